@@ -1,7 +1,7 @@
-//! The cap of a link: a rate and a volume that hold for all nodes together (decision 34).
+//! A link's bandwidth cap: a rate limit and a volume quota shared by all nodes (decision 34).
 //!
-//! No node coordinates. For the rate, the nodes ask each other what they need and what they have taken.
-//! For the volume, each node stores its count in the replicated state.
+//! There is no coordinator. For the rate, the nodes query each other's demand and current share.
+//! For the volume, each node stores its byte count in the replicated state.
 
 mod rate;
 mod volume;

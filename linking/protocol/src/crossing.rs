@@ -1,8 +1,8 @@
-//! What happens to a message at the border of the cluster, over any kind of link: its topic changes
-//! prefix, and its trail keeps it from going in circles.
+//! Transforms a message as it leaves or enters the cluster over any kind of link: translates its
+//! topic prefix, and prevents loops with its trail, the list of clusters that it has passed.
 //!
-//! *Invariant*: a link without prefixes that speaks the link protocol leaves a message of this cluster
-//! as it is.
+//! *Invariant*: a cluster link without prefixes does not modify a message published in this
+//! cluster.
 
 mod table;
 #[cfg(test)]
@@ -21,11 +21,11 @@ use crate::inbound::DropCause;
 use crate::message::MessageRecord;
 use crate::topics::may_cross;
 
-/// A message as it goes out over `link`. `came_over` names the transit link that brought it, and `own`
-/// is this cluster's [`signature`].
+/// Prepares a message for sending over `link`. `came_over` is the name of the transit link on which
+/// it arrived, if any, and `own` is this cluster's [`signature`].
 ///
 /// # Errors
-/// Why it stays here.
+/// The reason why the message must not be sent.
 pub fn leave<'r>(
     link: &LinkConfig,
     record: &'r MessageRecord,
@@ -33,7 +33,7 @@ pub fn leave<'r>(
     own: &str,
 ) -> Result<Cow<'r, MessageRecord>, DropCause> {
     if link.sink.is_some() {
-        // Nothing comes back from there, so it needs no trail.
+        // A sink never sends messages back, so no loop detection is needed.
         return Ok(Cow::Borrowed(record));
     }
     let trail = Trail::of(record);
@@ -47,7 +47,8 @@ pub fn leave<'r>(
     let last = trail.clusters.last().map(|last| trail::name_in(last));
     let unsigned = came_over.filter(|link| last != Some(link));
     trail.clusters.extend(unsigned.map(str::to_owned));
-    // Only the link protocol makes sure that a link has the name of its remote.
+    // A link's name is guaranteed to be the remote cluster's name only with the cluster link
+    // protocol, so MQTT links skip the name check.
     if trail.clusters.len() >= CLUSTERS_MAX
         || (link.mqtt.is_none() && trail.clusters.contains(&link.name))
     {
@@ -67,10 +68,11 @@ pub fn leave<'r>(
     Ok(Cow::Owned(record))
 }
 
-/// Gives a message that came over `link` its local form.
+/// Checks a message received over `link`, and translates its topic and response topic to the local
+/// prefix.
 ///
 /// # Errors
-/// Why it is not delivered.
+/// The reason why the message must be dropped.
 pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result<(), DropCause> {
     let trail = Trail::of(record);
     if trail.as_ref().is_some_and(|trail| trail.has_passed(own)) {
@@ -100,7 +102,7 @@ pub fn sends_synced(link: &LinkConfig, topic: &str) -> bool {
     link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_sent)
 }
 
-/// Whether the link receives a local topic.
+/// Whether a topic, given by its local name, is among those that the link receives from the remote.
 pub fn receives(link: &LinkConfig, topic: &str) -> bool {
     topic.strip_prefix(&link.prefixes.local).is_some_and(|rest| link.topics.matches(rest))
 }

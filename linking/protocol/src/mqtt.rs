@@ -1,10 +1,11 @@
 //! A link as an ordinary MQTT client of its remote (`protocol = mqtt`).
 //!
-//! [`Session`] decides when to connect, what to subscribe to, what to send and what an answer means.
-//! The shell speaks the packets and delivers what arrives.
+//! [`Session`] decides when to connect, what to subscribe to and send, and how to handle responses.
+//! The I/O layer encodes and decodes the packets and delivers incoming messages.
 //!
-//! *Invariants*: a filter is recorded before it is subscribed to; a wanted topic stays subscribed
-//! while one filter replaces another; the messages of a node leave in the order of its stream.
+//! *Invariants*: a filter is recorded in the cluster before it is subscribed to; a wanted topic
+//! stays subscribed while one filter replaces another; a node's messages are sent in the order of
+//! its stream.
 
 mod aliases;
 mod denials;
@@ -40,30 +41,33 @@ use crate::reason::Reason;
 
 /// User property in the CONNECT of an MQTT link. A SpanMQ remote then allows it a larger window.
 pub const LINK_PROPERTY: &str = "spanmq-link";
-/// User property in the CONNACK for any link: `ID/COUNT`, the node and the size of its cluster.
+/// CONNACK user property for any link. Its value is `ID/COUNT`: the node's ID and the cluster's
+/// size.
 pub const NODE_PROPERTY: &str = "spanmq-node";
 
-/// Topic filters as the remote spells them.
+/// A set of topic filters, with the remote prefix applied.
 pub type Filters = BTreeSet<String>;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     Tick,
     Connected(Remote),
-    /// The attempt failed, or the connection is gone.
+    /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
     Progress(Progress),
-    /// The line takes `room` bytes, and TCP has acknowledged the next `departed` tracked messages.
+    /// The socket can accept `send_capacity` more bytes, and TCP has acknowledged `departed` more
+    /// of the tracked QoS 0 messages.
     Line {
-        room: usize,
+        send_capacity: usize,
         departed: usize,
     },
     Pong,
-    /// What this cluster wanted of the remote at that time, if it has changed.
+    /// The filters that this cluster wants from the remote as of the given time; `None` if
+    /// unchanged.
     Wanted(Instant, Option<Vec<TopicFilter>>),
-    /// [`Command::Record`] is done.
+    /// A [`Command::Record`] has completed, and these filters are stored.
     Recorded(Filters),
-    /// SUBACK with its codes, or UNSUBACK.
+    /// A SUBACK with its reason codes, or an UNSUBACK, has arrived.
     Answered {
         id: NonZeroU16,
         codes: Vec<u8>,
@@ -79,7 +83,7 @@ pub enum Command {
     Connect,
     Close,
     Ping,
-    /// Store in the cluster which subscriptions the session may have.
+    /// Store in the replicated state the filters that the remote session may be subscribed to.
     Record(Filters),
     Subscribe {
         id: NonZeroU16,
@@ -89,24 +93,25 @@ pub enum Command {
         id: NonZeroU16,
         filters: Vec<String>,
     },
-    /// With an id at QoS 1, without at QoS 0.
+    /// Send a PUBLISH: at QoS 1 if it has a packet ID, otherwise at QoS 0.
     Publish {
         id: Option<NonZeroU16>,
         record: Box<MessageRecord>,
         class: ClassTag,
-        /// It is to be counted in [`Event::Line`].
+        /// Whether to report the TCP acknowledgement of this message in [`Event::Line`].
         is_tracked: bool,
     },
-    /// Something went wrong that the link's state does not show.
+    /// Report a problem that is not visible in the link's connection state.
     Warn(Reason),
 }
 
-/// The kind of MQTT that a connection speaks.
+/// The MQTT protocol variant of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Variant {
     V5,
-    /// 3.1.1 with the top bit of the protocol level set, which stands for No Local and Retain As Published.
+    /// MQTT 3.1.1 with the bridge bit (the top bit of the protocol level), which requests No Local
+    /// and Retain As Published.
     Bridge,
-    /// 3.1.1 as specified: a client gets its own messages back.
+    /// Standard MQTT 3.1.1, where a client receives its own messages if it is subscribed to them.
     Plain,
 }

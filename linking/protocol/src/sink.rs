@@ -1,7 +1,7 @@
-//! Links to HTTP and Kafka: what is sent for a message, and what follows from the answer.
+//! Links to HTTP and Kafka: builds the request for a message and interprets the response.
 //!
-//! A connection has one batch under way. What is not settled goes back into the link's buffer, so
-//! that order, priority and expiry stay the buffer's business.
+//! Each connection has one batch in flight. Messages that must be retried return to the link's
+//! buffer, so the buffer alone handles order, priority and expiry.
 
 mod delivery;
 mod event;
@@ -10,7 +10,7 @@ mod kafka;
 #[cfg(test)]
 mod tests;
 
-pub use delivery::{Decision, Delivery, Fate, Refusal, Verdict};
+pub use delivery::{Decision, Delivery, DeliveryResult, Refusal, Verdict};
 pub use event::Event;
-pub use http::{HttpAnswer, HttpCredentials, HttpRequest};
+pub use http::{HttpResponse, HttpCredentials, HttpRequest};
 pub use kafka::KafkaRecord;

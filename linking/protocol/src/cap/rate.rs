@@ -1,17 +1,18 @@
-//! One node's part of the rate, and keeping to it.
+//! Computes and enforces one node's share of a link's rate limit.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// Seconds of the rate that may leave at once.
+/// Burst size of the token bucket, in seconds' worth of the rate.
 const BURST_S: f64 = 0.25;
-/// Seconds of the rate below which nothing leaves, since small portions would leave in small packets.
+/// Minimum credit for sending, in seconds' worth of the rate. Less would produce small packets.
 const PORTION_S: f64 = 0.05;
-/// A throttle counts as limiting for this long after it has refused.
+/// A throttle is reported as limiting for this long after it last denied a write.
 const LIMITING_FOR: Duration = Duration::from_secs(1);
 
-/// A token bucket over a counter of written bytes. A large message leaves a debt.
+/// A token bucket driven by a counter of written bytes. A large message can make the credit
+/// negative.
 #[derive(Debug, Default)]
 pub struct Throttle {
     rate: Option<u64>,
@@ -21,7 +22,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Bytes a second. None: no limit.
+    /// Sets the rate in bytes per second; `None` removes the limit.
     pub fn set(&mut self, rate: Option<u64>) {
         if self.rate.is_none() {
             *self = Self::default();
@@ -33,12 +34,13 @@ impl Throttle {
         self.rate
     }
 
-    /// Bytes that may be written now, after `written` in all.
-    pub fn room(&mut self, now: Instant, written: u64) -> usize {
+    /// Returns how many bytes may be written now. `written` is the total written so far.
+    pub fn available_bytes(&mut self, now: Instant, written: u64) -> usize {
         let Some(rate) = self.rate.map(|rate| rate as f64) else { return usize::MAX };
         let (then, before) = self.last.replace((now, written)).unwrap_or((now, written));
         let earned = now.saturating_duration_since(then).as_secs_f64() * rate;
-        // Bytes are mostly written right after a look, so they are paid from the credit of then.
+        // Most bytes are written right after the previous call, so deduct them before capping the
+        // credit at the burst size.
         let spent = written.saturating_sub(before) as f64;
         self.credit = (self.credit - spent + earned).min(rate * BURST_S);
         if self.credit <= rate * PORTION_S {
@@ -53,19 +55,21 @@ impl Throttle {
     }
 }
 
-/// What a node tells the others. Rates are bytes a second.
+/// The bandwidth demand that a node reports to its peers. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RateDemand {
-    /// The highest priority that waits because of its share.
+    /// The highest priority among the messages held back by the node's rate share.
     pub waiting: Option<u8>,
     pub used: u64,
     pub share: u64,
 }
 
-/// This node's share of `rate`, given the demands of the `others`; none for a node that does not answer.
+/// Returns this node's share of `rate`. `others` holds each peer's demand, or `None` for a peer
+/// that did not respond.
 ///
-/// The nodes with the most urgent backlog divide what the others do not need. A node takes only what the
-/// others have given up, and an equal share stays reserved for a silent one, which may still be sending.
+/// The nodes with the highest-priority backlog split the bandwidth that the others do not need. A
+/// node only takes bandwidth that its peers have already released. An equal share stays reserved
+/// for each unresponsive peer, which may still be sending.
 pub fn rate_share(rate: u64, own: RateDemand, others: &[Option<RateDemand>]) -> u64 {
     let (known, equal) = (others.iter().flatten(), rate / (others.len() as u64 + 1));
     let mut left = rate - equal * others.iter().filter(|it| it.is_none()).count() as u64;
@@ -92,7 +96,7 @@ pub fn rate_share(rate: u64, own: RateDemand, others: &[Option<RateDemand>]) -> 
 mod tests {
     use super::*;
 
-    /// The shares of 48,000 after each node has looked at the others a few times.
+    /// Returns each node's share of a rate of 48,000 after three rounds of exchanging demands.
     fn shares<const N: usize>(nodes: [(Option<u8>, u64); N]) -> [u64; N] {
         let share = 48_000 / N as u64;
         let mut all = nodes.map(|(waiting, used)| RateDemand { waiting, used, share });
@@ -105,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_urgent_backlog_gets_what_the_others_do_not_need() {
+    fn highest_priority_backlog_gets_the_spare_rate() {
         assert_eq!(shares([(None, 0); 3]), [16_000; 3]);
         assert_eq!(shares([(Some(5), 0), (None, 0), (None, 4_000)]), [39_000, 2_000, 7_000]);
         assert_eq!(shares([(Some(5), 0), (Some(9), 0), (Some(9), 0)]), [2_000, 23_000, 23_000]);
@@ -113,20 +117,20 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_partition_stay_within_the_rate() {
-        let hungry = RateDemand { waiting: Some(5), ..RateDemand::default() };
-        assert_eq!(rate_share(48_000, hungry, &[None, None]), 16_000);
-        assert_eq!(rate_share(48_000, hungry, &[None, Some(hungry)]), 16_000);
+        let backlogged = RateDemand { waiting: Some(5), ..RateDemand::default() };
+        assert_eq!(rate_share(48_000, backlogged, &[None, None]), 16_000);
+        assert_eq!(rate_share(48_000, backlogged, &[None, Some(backlogged)]), 16_000);
     }
 
     #[test]
-    fn a_throttle_keeps_its_rate_with_large_messages_and_saves_nothing_up() {
+    fn throttle_caps_idle_credit_and_holds_rate_with_large_messages() {
         let (start, mut throttle, mut written) = (Instant::now(), Throttle::default(), 0);
         throttle.set(Some(10_000));
-        throttle.room(start, 0);
+        throttle.available_bytes(start, 0);
         let later = start + Duration::from_secs(3_600);
-        assert_eq!(throttle.room(later, 0), 2_500);
+        assert_eq!(throttle.available_bytes(later, 0), 2_500);
         for step in 0..1_000 {
-            while throttle.room(later + Duration::from_millis(100) * step, written) > 0 {
+            while throttle.available_bytes(later + Duration::from_millis(100) * step, written) > 0 {
                 written += 30_000;
             }
         }

@@ -1,50 +1,52 @@
-//! How much of a day's or month's volume is used, by the counts that the nodes have stored.
+//! Computes the usage of a daily or monthly volume quota from the byte counts that the nodes store.
 
 use serde::{Deserialize, Serialize};
 use time::{Date, Duration, OffsetDateTime};
 
 use crate::config::Period;
 
-/// The start of 2025. A clock before it is not set yet, as on a device without a battery.
+/// The start of 2025. An earlier time means that the clock is not set yet, as on a device without a
+/// battery-backed clock.
 const CLOCK_SET_S: u64 = 1_735_689_600;
-/// A node stores its count after this part of the volume, which is what a crash can forget.
+/// A node stores its count after each 1/`STEPS` of the quota, so a crash loses at most that much.
 const STEPS: u64 = 1_000;
 
-/// What one node has used, as it is stored.
+/// One node's volume usage, as stored in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     /// The start of the period, in Unix seconds.
     pub since_s: u64,
     pub bytes: u64,
-    /// Its counter when `bytes` was taken. Storing a record twice therefore counts nothing twice.
+    /// The node's counter at the time `bytes` was computed. It makes storing a record idempotent.
     pub counter: Counter,
 }
 
-/// Bytes of a link on one node, since a start that `run` names.
+/// The bytes that a link has transferred on one node since the start identified by `run`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     pub run: u64,
     pub bytes: u64,
 }
 
-/// The volume as one node sees it.
+/// One node's view of a link's volume quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Volume {
     pub limit: u64,
     pub used: u64,
     /// The end of the period, in Unix seconds.
     pub resets_at_s: u64,
-    /// Bytes that this node may use until it looks again.
+    /// Bytes that this node may use until the next recalculation.
     pub allowance: u64,
-    /// This node's present count, unless it is stored already.
+    /// This node's current usage record; `None` if the stored one is up to date.
     pub unstored: Option<VolumeRecord>,
-    /// The others need that count now.
+    /// Whether `unstored` should be stored immediately, so that the peers can account for it.
     pub is_urgent: bool,
 }
 
 impl Volume {
-    /// Each of the `senders` may use an equal part of what the stored counts leave. So together they
-    /// stay within the limit, also while they cannot store.
+    /// Computes this node's view of the quota. Each of the `senders` nodes may use an equal part of
+    /// the quota that remains according to the stored counts. Together they therefore stay within
+    /// the limit, even while they cannot store their counts.
     pub fn of(
         (limit, period): (u64, Period),
         now_s: u64,
@@ -60,16 +62,16 @@ impl Volume {
         let stored: u64 = all().map(bytes).sum();
         let counted =
             own.filter(|it| it.counter.run == counter.run).map_or(0, |it| it.counter.bytes);
-        let news = counter.bytes.saturating_sub(counted);
+        let unstored_bytes = counter.bytes.saturating_sub(counted);
         let part = limit.saturating_sub(stored).div_ceil(senders.max(1));
-        let record = VolumeRecord { since_s, bytes: own.as_ref().map_or(0, bytes) + news, counter };
+        let record = VolumeRecord { since_s, bytes: own.as_ref().map_or(0, bytes) + unstored_bytes, counter };
         Self {
             limit,
-            used: stored + news,
+            used: stored + unstored_bytes,
             resets_at_s,
-            allowance: part.saturating_sub(news),
-            unstored: (news > 0).then_some(record),
-            is_urgent: news > limit / STEPS || (part > 0 && news > part / 2),
+            allowance: part.saturating_sub(unstored_bytes),
+            unstored: (unstored_bytes > 0).then_some(record),
+            is_urgent: unstored_bytes > limit / STEPS || (part > 0 && unstored_bytes > part / 2),
         }
     }
 
@@ -103,7 +105,8 @@ mod tests {
         VolumeRecord { since_s, bytes, counter: Counter { run, bytes: 100 } }
     }
 
-    /// Run 1 of one of three nodes has counted 130 bytes, under a limit of 1,000 a day.
+    /// Returns the quota as seen by one of three nodes, which has counted 130 bytes in run 1. The
+    /// limit is 1,000 bytes per day.
     fn volume(now_s: u64, own: VolumeRecord, others: &[VolumeRecord]) -> Volume {
         Volume::of(
             (1_000, Period::Day),
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_use_its_part_of_what_is_left() {
+    fn node_may_use_an_equal_part_of_the_remaining_quota() {
         let seen = volume(MARCH_S, record(MARCH_S, 100, 1), &[record(MARCH_S, 600, 7)]);
         assert_eq!((seen.used, seen.allowance), (730, 100 - 30));
         let stored = seen.unstored.unwrap();
@@ -132,13 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_keeps_the_count_and_a_new_period_ends_it() {
+    fn usage_survives_a_restart_and_resets_in_a_new_period() {
         assert_eq!(volume(MARCH_S, record(MARCH_S, 500, 9), &[]).used, 630);
         assert_eq!(volume(MARCH_S + DAY_S, record(MARCH_S, 500, 1), &[]).used, 30);
     }
 
     #[test]
-    fn a_clock_that_is_not_set_or_was_ahead_gives_no_new_volume() {
+    fn unset_or_corrected_clock_does_not_reset_the_quota() {
         for (now_s, since_s) in [(60, MARCH_S), (MARCH_S, MARCH_S + 900 * DAY_S)] {
             let seen = volume(now_s, record(since_s, 990, 1), &[]);
             assert!(seen.is_used_up() && seen.allowance == 0);

@@ -1,26 +1,27 @@
-//! `cap`: how many bytes a link may use, on all nodes together.
+//! The `cap` section: a link's rate limit and volume quota, summed over all nodes.
 
 use serde_json::{Map, Value};
 
 use super::fields::Fields;
 use super::{ByteSize, ValidationError};
 
-/// Below this, pings and routes alone would use the rate.
+/// Lowest accepted rate in bytes per second. Pings and route updates alone would use up a lower
+/// one.
 const RATE_MIN: u64 = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cap {
-    /// Bytes sent in a second.
+    /// Maximum bytes sent per second.
     pub rate: Option<ByteSize>,
-    /// Bytes sent and received in a period.
+    /// Maximum bytes sent and received per period.
     pub volume: Option<(ByteSize, Period)>,
 }
 
-/// Begins at midnight, UTC.
+/// The accounting period of a volume quota. It begins at midnight UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Period {
     Day,
-    /// From this day of the month on, 1 to 28.
+    /// A month that begins on the given day, 1 to 28.
     Month(u8),
 }
 
@@ -68,7 +69,7 @@ impl Cap {
     }
 }
 
-/// Lower-case units are refused: `kb/s` usually means bits.
+/// Parses a byte size. Lower-case units are refused, because `kb/s` usually means bits.
 fn size(text: &str) -> Option<ByteSize> {
     ByteSize::parse(&text.replace("kB", "KB")).filter(|_| text.ends_with('B'))
 }

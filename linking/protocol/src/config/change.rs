@@ -1,23 +1,24 @@
-//! What a change of a running link means for its parts (C-15).
+//! Decides which parts of a running link a configuration change restarts (C-15).
 
 use super::LinkConfig;
 
-/// The parts of a link that a change restarts, on every node. Buffers outlive every restart.
+/// The parts of a link that a configuration change restarts on every node. Buffers survive a
+/// restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restarts {
-    /// Replication actors; a restart is a new incarnation.
+    /// Restart the replication actors, which gives them a new incarnation.
     pub replication: bool,
-    /// Forwarding connections.
+    /// Restart the pool of forwarding connections.
     pub pool: bool,
 }
 
 impl Restarts {
-    /// Compares two configurations of one link. Enabling and disabling start and stop it as a whole,
-    /// which is no restart.
+    /// Compares two configurations of one link. Enabling or disabling starts or stops the whole
+    /// link, and does not count as a restart.
     pub fn between(old: &LinkConfig, new: &LinkConfig) -> Restarts {
         let (runs, reconnect) = (old.enable && new.enable, connects_differently(old, new));
         Restarts {
-            replication: runs && (reconnect || asks_differently(old, new)),
+            replication: runs && (reconnect || subscribes_differently(old, new)),
             pool: runs && (reconnect || forwards_differently(old, new)),
         }
     }
@@ -34,7 +35,7 @@ fn connects_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
         || old.compression != new.compression
 }
 
-fn asks_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
+fn subscribes_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
     old.topics != new.topics
         || old.prefixes != new.prefixes
         || old.syncs_retained != new.syncs_retained

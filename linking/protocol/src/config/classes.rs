@@ -1,4 +1,5 @@
-//! `classes`: which messages go first, how long they wait, and which are dropped first.
+//! The `classes` section: traffic classes, which set the send order, maximum age and drop order of
+//! messages.
 
 use std::sync::Arc;
 
@@ -7,33 +8,34 @@ use serde_json::{Value, json};
 use super::fields::Fields;
 use super::{DurationOrInfinity, TopicList, ValidationError};
 
-/// Classes of one link, besides the default class.
+/// Maximum number of classes per link, besides the default class.
 pub const CLASSES_MAX: usize = 16;
-/// Priorities are 0 to 9. A higher one is sent first and dropped last.
+/// Number of priorities, which range from 0 to 9. A higher one is sent first and dropped last.
 pub const PRIORITIES: usize = 10;
-/// Of the default class, and of a class that names none.
+/// Priority of the default class, and of any class that does not set one.
 pub const DEFAULT_PRIORITY: u8 = 5;
-/// The class of the topics that no other class has.
+/// Name of the class for topics that match no configured class.
 pub const DEFAULT_CLASS: &str = "default";
 const NAME_BYTES_MAX: usize = 32;
 
 /// One entry of `classes`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrafficClass {
-    /// Also names its folder, so it has only lower-case letters, digits, `-` and `_`.
+    /// Also used as a folder name, so it may contain only lower-case letters, digits, `-` and `_`.
     pub name: Arc<str>,
-    /// Without the link's prefixes, like `topics` and `send`.
+    /// The topic filters of the class, written without the link's prefixes like `topics` and
+    /// `send`.
     pub topics: TopicList,
     pub priority: u8,
-    /// Default: `buffer.max_age`.
+    /// Maximum time that a message stays buffered. Default: `buffer.max_age`.
     pub max_age: Option<DurationOrInfinity>,
-    /// Percent of the buffer that it may fill. Default: 100.
+    /// Percentage of the link's buffer that the class may fill. Default: 100.
     pub buffer_share: u8,
-    /// A message replaces the one of its topic that waits.
+    /// Buffer only the latest message per topic: a new message replaces the queued one.
     pub latest: bool,
-    /// After an outage, new messages go before those that waited.
+    /// After an outage, send new messages before the backlog.
     pub live_first: bool,
-    /// It crosses when the volume of `cap` is used up.
+    /// Keep sending this class even when the volume quota of `cap` is used up.
     pub exempt: bool,
 }
 
@@ -50,7 +52,8 @@ impl Classes {
         self.0.iter()
     }
 
-    /// The first class that has the topic, which is without prefix. None: the default class.
+    /// Returns the first class that matches `topic`, given without prefix. `None` means the default
+    /// class.
     pub fn of(&self, topic: &str) -> Option<&Arc<TrafficClass>> {
         self.iter().find(|class| class.topics.matches(topic))
     }
@@ -124,7 +127,7 @@ fn read_name(fields: &mut Fields<'_, '_>) -> Option<Arc<str>> {
             && name.bytes().all(is_plain)
             && name != DEFAULT_CLASS
     };
-    let advice = "Use 1 to 32 lower-case letters, digits, - or _. The name default is taken: \
+    let advice = "Use 1 to 32 lower-case letters, digits, - or _. The name default is reserved: \
                   to set options for all other topics, end the list with a class for #.";
     fields.advised("name", |name| is_name(name).then(|| name.into()), advice)
 }

@@ -1,10 +1,10 @@
-//! Changing some settings of a link and keeping the others: a JSON merge patch (RFC 7396).
+//! Partial updates of a link's settings, as a JSON merge patch (RFC 7396).
 
 use serde_json::{Map, Value};
 
-/// Settings that answers show under several names: a change under one of them is meant, whatever
-/// the others still say.
-const SAME: [&[(&str, &str)]; 3] = [
+/// Groups of `(section, field)` aliases for one setting. If a patch sets one alias, it overrides
+/// the old values under the others.
+const ALIASES: [&[(&str, &str)]; 3] = [
     &[
         ("resource_opts", "request_ttl"),
         ("resource_opts", "request_timeout"),
@@ -18,11 +18,12 @@ const SAME: [&[(&str, &str)]; 3] = [
     &[("resource_opts", "inflight_window"), ("resource_opts", "async_inflight_window")],
 ];
 
-/// Makes `change` in a link as answers show it: what the change does not name stays, at every depth,
-/// and `null` removes. The result is the body of an update.
+/// Applies the patch `change` to `link`, the JSON from an API response. Fields that the patch omits
+/// are kept at every depth, and `null` removes a field. The result is the body of an update
+/// request.
 pub fn edit(link: &mut Value, change: &Value) {
-    for names in SAME {
-        if !names.iter().any(|(section, name)| names_it(change.get(section), name)) {
+    for names in ALIASES {
+        if !names.iter().any(|(section, name)| affects(change.get(section), name)) {
             continue;
         }
         for (section, name) in names {
@@ -34,12 +35,14 @@ pub fn edit(link: &mut Value, change: &Value) {
     merge(link, change);
 }
 
-/// Removing a section removes each setting in it.
-fn names_it(section: Option<&Value>, name: &str) -> bool {
+/// Whether a patch's `section` affects the setting `name`. A `null` section removes all its
+/// settings.
+fn affects(section: Option<&Value>, name: &str) -> bool {
     section.is_some_and(|section| section.is_null() || section.get(name).is_some())
 }
 
-/// RFC 7396, section 2. As deep as the change, whose parser has a limit.
+/// Applies a JSON merge patch (RFC 7396, section 2). Recursion is bounded by the JSON parser's
+/// depth limit for `change`.
 pub fn merge(target: &mut Value, change: &Value) {
     let Value::Object(change) = change else {
         *target = change.clone();

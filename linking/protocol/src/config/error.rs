@@ -2,30 +2,33 @@
 
 use serde_json::{Map, Value};
 
-/// One violation: where, and what, in the words of the reference.
+/// One schema violation: its path and its details, worded as EMQX words them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidationError {
-    /// Field names from the link object down. Empty = the object itself; `None` = no path shown.
+    /// Field names leading from the link object to the error. Empty means the link object itself;
+    /// with `None`, no path is shown.
     pub path: Option<Vec<String>>,
-    /// The inner object without `kind` and `path`.
+    /// The fields of the JSON error object other than `kind` and `path`.
     pub body: Map<String, Value>,
 }
 
-/// What the path of an error is relative to.
+/// Selects the prefix of the path in a validation error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathBase {
-    /// `root.<field>`.
+    /// For a create request, paths have the form `root.<field>`.
     Create,
-    /// `<field>`; unknown fields are found when saving, as link number `position` of the list.
+    /// For an update request, paths have the form `<field>`. Unknown fields are reported as for
+    /// `Saving`, with `position` as the link's index in the list.
     Update { position: usize },
-    /// `cluster.links.<i>.<field>`, i counted from 1. `position` counts from 0.
+    /// For a link in the list of links, paths have the form `cluster.links.<i>.<field>`, where `i`
+    /// is the zero-based `position` plus 1.
     Saving { position: usize },
-    /// `cluster.links`, for rules about the whole list.
+    /// For rules about the whole list of links, the path is `cluster.links`.
     List,
 }
 
 impl ValidationError {
-    /// Without a path yet. `body` is an object.
+    /// Creates an error without a path. `body` should be a JSON object.
     pub(crate) fn new(body: Value) -> ValidationError {
         let body = match body {
             Value::Object(map) => map,
@@ -38,7 +41,7 @@ impl ValidationError {
         ValidationError { path: None, body: Map::from_iter([("reason".to_owned(), reason.into())]) }
     }
 
-    /// A machine word, and what to do about it.
+    /// Creates an error from a machine-readable reason and advice for the user.
     pub(crate) fn advised(reason: &str, advice: &str) -> ValidationError {
         ValidationError::new(serde_json::json!({ "reason": reason, "advice": advice }))
     }
@@ -52,7 +55,7 @@ impl ValidationError {
         self.body.get("reason").is_some_and(|reason| reason == "unknown_fields")
     }
 
-    /// The inner object of R-1.
+    /// Renders the error as the JSON object that an API error message contains.
     pub fn to_json(&self, base: PathBase) -> Value {
         let mut object = Map::new();
         object.insert("kind".into(), "validation_error".into());
@@ -87,7 +90,7 @@ fn join(base: PathBase, parts: &[String]) -> String {
     path
 }
 
-/// The `message` of POST: one object, or an array of them.
+/// Builds the error `message` of a POST response: one JSON object, or an array for several errors.
 pub fn all_errors_text(errors: &[ValidationError], base: PathBase) -> String {
     match errors {
         [one] => one.to_json(base).to_string(),
@@ -95,8 +98,8 @@ pub fn all_errors_text(errors: &[ValidationError], base: PathBase) -> String {
     }
 }
 
-/// The `message` of PUT: the first violation. Unknown fields come last, because they are found
-/// only when saving.
+/// Builds the error `message` of a PUT response, which has only the first violation. Unknown fields
+/// rank last, because they count as errors of the later saving step.
 pub fn first_error_text(errors: &[ValidationError], base: PathBase) -> String {
     let first = errors.iter().find(|error| !error.is_unknown_fields()).or(errors.first());
     first.map(|error| error.to_json(base).to_string()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Reading typed fields out of a JSON object, every violation collected (docs/linking.md, R-1).
+//! Reads typed fields from a JSON object and collects all violations (docs/linking.md, R-1).
 
 use super::{ByteSize, DurationOrInfinity, Span, ValidationError};
 use serde::de::DeserializeOwned;
@@ -6,8 +6,8 @@ use serde_json::{Map, Value, json};
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
-/// A cursor over one object of the configuration. Each read registers the field as known; what is
-/// left over in [`Fields::finish`] is unknown.
+/// A reader for one JSON object of the configuration. Each read registers the field as known;
+/// `report_unknown` reports the remaining ones.
 pub(super) struct Fields<'v, 'e> {
     object: &'v Map<String, Value>,
     path: Vec<String>,
@@ -50,7 +50,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.fail(name, ValidationError::reason("required_field"));
     }
 
-    /// Text; a number is taken as its decimal text.
+    /// Reads a string. A number is converted to its decimal text.
     pub(super) fn text(&mut self, name: &'static str) -> Option<String> {
         let value = self.value(name)?;
         match scalar_text(value) {
@@ -59,7 +59,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         }
     }
 
-    /// As [`Fields::text`], an empty text counts as absent.
+    /// Like [`Fields::text`], but an empty string counts as absent.
     pub(super) fn text_not_empty(&mut self, name: &'static str) -> Option<String> {
         self.text(name).filter(|text| !text.is_empty())
     }
@@ -125,7 +125,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         }
     }
 
-    /// Text that `parse` accepts; the error says what to use instead.
+    /// Reads a string with `parse`. If that fails, records an error with `advice`.
     pub(super) fn advised<T>(
         &mut self,
         name: &'static str,
@@ -139,14 +139,14 @@ impl<'v, 'e> Fields<'v, 'e> {
         parsed
     }
 
-    /// One of a closed list of words.
+    /// Reads an enum variant by its name.
     pub(super) fn choice<T: DeserializeOwned>(&mut self, name: &'static str) -> Option<T> {
         let value = self.value(name)?;
         let found = T::deserialize(value).ok().filter(|_| value.is_string());
         found.or_else(|| self.reason(name, "not_a_enum_symbol"))
     }
 
-    /// As [`Fields::choice`], with an error that lists the words.
+    /// Like [`Fields::choice`], but the error lists the accepted words.
     pub(super) fn word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
         let text = scalar_text(self.value(name)?);
         match words.iter().find(|(word, _)| Some(*word) == text.as_deref()) {
@@ -158,7 +158,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         }
     }
 
-    /// An array of texts.
+    /// Reads an array of strings.
     pub(super) fn texts(&mut self, name: &'static str) -> Option<Vec<String>> {
         let value = self.value(name)?;
         let Value::Array(elements) = value else {
@@ -173,7 +173,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         texts
     }
 
-    /// A nested object, read by `read`; its unknown fields are reported there.
+    /// Reads a nested object with `read`, and reports its unknown fields under its own path.
     pub(super) fn object<T>(
         &mut self,
         name: &'static str,
@@ -183,7 +183,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.nested(value, [name.to_owned()], read)
     }
 
-    /// As [`Fields::object`], but one that is absent reads as empty.
+    /// Like [`Fields::object`], but an absent object is treated as an empty one.
     pub(super) fn section<T>(
         &mut self,
         name: &'static str,
@@ -194,7 +194,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.nested(value, [name.to_owned()], read)?
     }
 
-    /// An array of up to `most` objects. Their positions count from 1 in the paths of errors.
+    /// Reads an array of up to `most` objects. Error paths number the elements from 1.
     pub(super) fn objects<T>(
         &mut self,
         name: &'static str,
@@ -230,7 +230,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         Some(result)
     }
 
-    /// Reports what nobody asked for, except `ignored`.
+    /// Reports all fields that were never read as unknown, except those in `ignored`.
     pub(super) fn report_unknown(&mut self, ignored: &[&str]) {
         let mut unknown: Vec<&str> = self
             .object

@@ -1,4 +1,4 @@
-//! One link, checked (docs/linking.md).
+//! The validated configuration of one link (docs/linking.md).
 
 use std::sync::Arc;
 
@@ -8,14 +8,15 @@ use super::{
 };
 use crate::binding::InboundRule;
 
-/// `max_inflight` of a link that leaves it to the path. A number, as EMQX has one there and 0.1.0 has
-/// stored it with every link.
+/// The value of `max_inflight` that means "adapt to the network path". It is a number because EMQX
+/// has a number in this field, and because 0.1.0 stores this value with every link.
 pub const INFLIGHT_UNSET: u32 = 32;
 
-/// `pool_size` of a link that leaves it to the path, for the same reasons.
+/// The value of `pool_size` that means "adapt to the network path". It is a number for
+/// compatibility with EMQX and 0.1.0.
 pub const POOL_UNSET: u32 = 8;
 
-/// A valid link. Made by [`super::parse_create`], [`super::parse_update`] or
+/// A validated link configuration, created by [`super::parse_create`], [`super::parse_update`] or
 /// [`super::parse_stored`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkConfig {
@@ -29,21 +30,24 @@ pub struct LinkConfig {
     pub username: Option<String>,
     pub password: Option<Secret>,
     pub ssl: SslConfig,
-    /// What this cluster wants to receive; empty = nothing.
+    /// Topic filters that this cluster wants to receive from the remote. If empty, it receives
+    /// nothing.
     pub topics: TopicList,
-    /// With `protocol = mqtt`: this cluster is an ordinary client of the remote.
+    /// Set for `protocol = mqtt`, where this cluster is an ordinary MQTT client of the remote.
     pub mqtt: Option<MqttOptions>,
-    /// With `protocol = http` or `kafka`.
+    /// Set for `protocol = http` or `kafka`.
     pub sink: Option<Arc<Sink>>,
     pub prefixes: Prefixes,
-    /// `retained = sync`. Default: off.
+    /// Whether retained messages are synchronised with the remote (`retained = sync`). Default:
+    /// off.
     pub syncs_retained: bool,
-    /// What came over this link may go on over others. Default: false.
+    /// Whether messages received over this link may be forwarded over other links. Default: false.
     pub transit: bool,
     pub compression: Compression,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
-    /// Default: 15 s. Used as C-13 says.
+    /// A connection is replaced after this long, but at least 30 s, without a PUBACK or progress
+    /// (C-13). Default: 15 s.
     pub retry_interval: Span,
     /// Unacknowledged messages per forwarding connection; 0 works as 1. Default: [`INFLIGHT_UNSET`].
     pub max_inflight: u32,
@@ -51,21 +55,22 @@ pub struct LinkConfig {
     pub resource_opts: ResourceOpts,
     pub buffer: BufferConfig,
     pub cap: Cap,
-    /// Who may speak for the remote.
+    /// Which clients may connect on behalf of the remote.
     pub inbound: InboundRule,
-    /// Send the publisher's address along (W-55). Default: true.
+    /// Include the publisher's network address in forwarded messages (W-55). Default: true.
     pub share_client_address: bool,
-    /// Grows with each change (C-12), as other brokers show it. Kept by the server.
+    /// Counts the changes to the link, for compatibility with EMQX (C-12). Maintained by the
+    /// broker.
     pub ps_actor_incarnation: u64,
 }
 
 impl LinkConfig {
-    /// Whether it speaks the link protocol.
+    /// Whether the link uses the cluster link protocol rather than plain MQTT, HTTP or Kafka.
     pub fn is_cluster_link(&self) -> bool {
         self.mqtt.is_none() && self.sink.is_none()
     }
 
-    /// Whether it has a setting that nodes below feature level 6 would silently ignore.
+    /// Whether the link has a setting that nodes below feature level 6 would silently ignore.
     pub fn is_extended(&self) -> bool {
         !self.is_cluster_link()
             || !self.prefixes.is_empty()
@@ -74,18 +79,20 @@ impl LinkConfig {
             || !self.ssl.alpn.is_empty()
     }
 
-    /// Whether it has classes or a cap. Such a link keeps little on its line, and uses few connections.
+    /// Whether the link has traffic classes or a cap. Such a link keeps little data queued in its
+    /// sockets and uses few connections.
     pub fn has_budget(&self) -> bool {
         !self.buffer.classes.is_empty() || self.cap.is_set()
     }
 
-    /// Whether it sends only what its hub has subscribers for.
+    /// Whether the link sends only the topics that its hub has subscribers for.
     pub fn sends_on_demand(&self) -> bool {
         self.mqtt.as_ref().is_some_and(|mqtt| mqtt.on_demand)
     }
 
-    /// Why the link is refused, if a member would silently ignore some of its settings. `member_below`
-    /// names a member whose release is older than a feature level.
+    /// Returns an error text if a cluster member is too old for the link's settings and would
+    /// silently ignore them. `member_below` returns the name of a member below the given feature
+    /// level.
     pub fn too_new(&self, member_below: impl Fn(u32) -> Option<Arc<str>>) -> Option<String> {
         let settings = [
             (8, self.sink.is_some(), "protocol = http or kafka"),
@@ -100,25 +107,26 @@ impl LinkConfig {
         })
     }
 
-    /// The class of a local topic. None: the default class.
+    /// Returns the traffic class of a local topic, or `None` for the default class.
     pub fn class_of(&self, topic: &str) -> Option<&Arc<TrafficClass>> {
         let classes = Some(&self.buffer.classes).filter(|classes| !classes.is_empty())?;
         classes.of(topic.strip_prefix(&self.prefixes.local)?)
     }
 
-    /// Forwarding connections per node, unless the path needs more. Priorities hold only within one
-    /// connection.
+    /// The initial number of forwarding connections per node; the network path may need more. The
+    /// default is one with classes or a cap, because priorities apply only within a connection.
     pub fn connections(&self) -> u32 {
         let is_single = self.mqtt.is_some() || (self.pool_size == POOL_UNSET && self.has_budget());
         if is_single { 1 } else { self.pool_size }
     }
 
-    /// `send`. None for a cluster link, whose remote says what it wants.
+    /// Returns the `send` filters. `None` for a cluster link, whose remote announces its own
+    /// routes.
     pub fn send(&self) -> Option<&TopicList> {
         self.mqtt.as_ref().map(|mqtt| &mqtt.send).or(self.sink.as_ref().map(|sink| &sink.send))
     }
 
-    /// The window of one forwarding connection, where somebody has set it.
+    /// The in-flight window of one forwarding connection, if it is configured explicitly.
     pub fn inflight(&self) -> Option<u16> {
         let is_set = self.max_inflight != INFLIGHT_UNSET;
         is_set.then(|| u16::try_from(self.max_inflight).unwrap_or(u16::MAX).max(1))

@@ -12,7 +12,7 @@ pub fn check_list(links: &[LinkConfig]) -> Vec<ValidationError> {
         let names: Vec<String> = duplicates.into_iter().map(|(name, _)| name).collect();
         errors.push(list_error("duplicated_cluster_links", "duplicates", &names));
     }
-    // Two links with one server and client id take each other's connections over (W-4).
+    // Two links with the same server and client ID would take over each other's sessions (W-4).
     let clashes = repeated(links, |link| (link.clientid.clone(), format!("{:?}", sorted(link))));
     for (_, names) in clashes {
         if names.iter().any(|name| Some(name) != names.first()) {

@@ -1,12 +1,12 @@
 //! Link configuration: from JSON to checked values and back (docs/dev/link-protocol.md#configuration, R-1,
 //!
 //!
-//! Decides what a valid link is, what its defaults are, how errors read, and what a change means
-//! for a running link. Leaves files, certificates on disk and storage to the shells.
+//! Defines validation, defaults, error texts and the effect of a change on a running link. Files,
+//! certificates on disk and storage are left to the I/O crates.
 //!
-//! *Invariants*: a [`LinkConfig`] exists only when every rule of section 1 that needs no I/O
-//! holds; no `Debug`, no error and no [`LinkConfig::to_json`] with [`Reveal::Redacted`] contains a
-//! secret.
+//! *Invariants*: a [`LinkConfig`] satisfies every configuration rule that can be checked without
+//! I/O. Secrets never appear in `Debug` output, in errors, or in [`LinkConfig::to_json`] with
+//! [`Reveal::Redacted`].
 
 mod cap;
 mod change;

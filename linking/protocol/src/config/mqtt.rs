@@ -9,26 +9,28 @@ use super::{Prefixes, Span, TopicList, ValidationError};
 use crate::mqtt::Variant;
 use crate::topics::{may_cross, may_leave};
 
-/// `send` and the section `mqtt`.
+/// The `send` filters and the `mqtt` section of a link with `protocol = mqtt`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MqttOptions {
-    /// What goes to the remote. Default: nothing.
+    /// Topic filters of the messages to send to the remote. Default: none.
     pub send: TopicList,
-    /// Default: the newest that the remote accepts.
+    /// Default: the newest MQTT version that the remote accepts.
     pub version: MqttVersion,
-    /// Try the bridge bit in 3.1.1. Default: true.
+    /// With MQTT 3.1.1, try to connect with the bridge bit set in the protocol level. Default:
+    /// true.
     pub bridge: bool,
-    /// Keep the retain flag of what is sent. Default: true.
+    /// Preserve the retain flag of outgoing messages. Default: true.
     pub retain: bool,
     /// Default: 30 s.
     pub keepalive: Span,
     /// How long the remote is asked to keep the session (5.0). Default: one day.
     pub session_expiry: Span,
-    /// Beyond this many, the link subscribes to whole filters of `topics`. Default: 100.
+    /// Maximum number of subscriptions at the remote. Above it, the link subscribes to the broader
+    /// filters in `topics` instead. Default: 100.
     pub max_subscriptions: u32,
-    /// Default: no WebSocket.
+    /// URL path for MQTT over WebSocket. Default: none, which disables WebSocket.
     pub websocket_path: Option<String>,
-    /// A site sends only the part of `send` that its hub wants. Default: false.
+    /// At a site, send only those `send` topics that the hub has subscribers for. Default: false.
     pub on_demand: bool,
 }
 
@@ -56,7 +58,7 @@ impl Default for MqttOptions {
 }
 
 impl MqttOptions {
-    /// What to try at the remote, best first.
+    /// Returns the MQTT variants to try when connecting, most preferred first.
     pub fn variants(&self) -> Vec<Variant> {
         let is_allowed = |variant: &Variant| match variant {
             Variant::V5 => self.version != MqttVersion::V311,
@@ -66,7 +68,8 @@ impl MqttOptions {
         [Variant::V5, Variant::Bridge, Variant::Plain].into_iter().filter(is_allowed).collect()
     }
 
-    /// Names two filters by which a message would go out and come back in.
+    /// Describes a `send` filter and a `topics` filter that overlap, so that a message could loop
+    /// back.
     pub fn overlap(&self, topics: &TopicList) -> Option<String> {
         self.send.iter().find_map(|out| {
             let back = topics.iter().find(|back| intersect(back, out).is_some())?;
@@ -97,7 +100,7 @@ impl MqttOptions {
         out
     }
 
-    /// None for other protocols.
+    /// Reads the MQTT link settings. Returns `None` for other protocols.
     pub(super) fn read(
         fields: &mut Fields<'_, '_>,
         protocol: Protocol,
@@ -127,7 +130,7 @@ impl MqttOptions {
         Some(options)
     }
 
-    /// Refuses filters whose local topics never cross a link.
+    /// Refuses filters for reserved local topics, which are never forwarded over a link.
     pub(super) fn refuse_reserved(
         &self,
         fields: &mut Fields<'_, '_>,

@@ -1,4 +1,4 @@
-//! From a JSON object to a [`LinkConfig`], all violations collected (docs/linking.md).
+//! Parses a JSON object into a [`LinkConfig`] and collects all violations (docs/linking.md).
 
 use super::fields::Fields;
 use super::protocol::Protocol;
@@ -12,7 +12,7 @@ use super::{
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
-/// Fields of answers that a client may send back; they are ignored.
+/// Read-only fields of API responses. They are ignored if a client sends them back.
 const READ_ONLY: [&str; 14] = [
     "session",
     "retained_sync",
@@ -29,20 +29,21 @@ const READ_ONLY: [&str; 14] = [
     "routes",
     "certificates",
 ];
-/// Most connections of one pool. EMQX has no limit; a typing error must not cost every descriptor.
+/// Maximum connections per pool. EMQX has no limit, but a typo must not exhaust file descriptors.
 const POOL_SIZE_MAX: u32 = 1024;
 const NAME_BYTES_MAX: usize = 254;
 const HEALTH_CHECK_MS: std::ops::RangeInclusive<u64> = 1..=3_600_000;
 
-/// What parsing needs to know besides the text.
+/// Facts about the local cluster that are needed to parse a link.
 #[derive(Debug, Clone, Copy)]
 pub struct ParseContext<'a> {
-    /// Name of this cluster: the default client id, and a name no link may have (C-3).
+    /// Name of this cluster. It is the default client ID, and no link may have this name (C-3).
     pub local_cluster: &'a str,
 }
 
 impl ParseContext<'_> {
-    /// Several sinks may have one server, which two links with the same client id may not.
+    /// Returns the default client ID. A sink's includes the link name, because several sinks may
+    /// share a server, and links with the same server need different client IDs.
     fn default_clientid(self, protocol: Protocol, link: &str) -> String {
         let cluster = self.local_cluster;
         if protocol.is_sink() { format!("{cluster}-{link}") } else { cluster.to_owned() }
@@ -51,20 +52,20 @@ impl ParseContext<'_> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strictness {
-    /// REST create: the name rules of C-2 too.
+    /// REST create: the naming rules of C-2 also apply.
     Create,
-    /// REST update: the name comes from the path.
+    /// REST update: the link name comes from the URL path.
     Update,
-    /// Configuration file: strict, but a scheme without TLS is a warning.
+    /// Configuration file: strict, but `mqtts://` without `ssl.enable` is only a warning.
     File,
-    /// Our own replicated state: unknown fields are those of a newer version.
+    /// Replicated state: unknown fields are ignored, because they come from a newer version.
     Stored,
 }
 
-/// Reads the body of a create. Redacted secrets are dropped.
+/// Parses the body of a create request. Redacted secrets are dropped.
 ///
 /// # Errors
-/// All violations; the text of the answer is [`super::all_errors_text`] with `PathBase::Create`.
+/// All violations. Render them with [`super::all_errors_text`] and `PathBase::Create`.
 pub fn parse_create(
     body: &Value,
     context: ParseContext<'_>,
@@ -74,11 +75,11 @@ pub fn parse_create(
     parse(&body, context, Strictness::Create)
 }
 
-/// Reads the body of an update. The path's name wins (C-4), redacted secrets keep the stored
-/// value, the hidden counter stays what it is (C-12).
+/// Parses the body of an update request. The name in the URL path overrides the one in the body
+/// (C-4). Redacted secrets and `ps_actor_incarnation` (C-12) keep their stored values.
 ///
 /// # Errors
-/// All violations; the text of the answer is [`super::first_error_text`] with `PathBase::Update`.
+/// All violations. Render them with [`super::first_error_text`] and `PathBase::Update`.
 pub fn parse_update(
     body: &Value,
     stored: &LinkConfig,
@@ -95,10 +96,10 @@ pub fn parse_update(
     parse(&body, context, Strictness::Update)
 }
 
-/// Reads a link of the configuration file or the environment.
+/// Parses a link from the configuration file or from environment variables.
 ///
 /// # Errors
-/// All violations, for `PathBase::Saving`.
+/// All violations. Render them with `PathBase::Saving`.
 pub fn parse_file(
     link: &Value,
     context: ParseContext<'_>,
@@ -108,10 +109,10 @@ pub fn parse_file(
     parse(&link, context, Strictness::File)
 }
 
-/// Reads what [`LinkConfig::to_json`] with [`Reveal::Stored`] wrote.
+/// Parses the output of [`LinkConfig::to_json`] with [`Reveal::Stored`].
 ///
 /// # Errors
-/// All violations: the text was not written by us, or the rules became stricter.
+/// All violations. They mean that SpanMQ did not write the JSON, or that the rules became stricter.
 pub fn parse_stored(
     link: &Value,
     context: ParseContext<'_>,
@@ -119,9 +120,9 @@ pub fn parse_stored(
     parse(link, context, Strictness::Stored)
 }
 
-/// `resource_opts.request_ttl` and `buffer.max_age` are one thing under two names, as are
-/// `max_buffer_bytes` and `disk_max_bytes`. A client that reads, changes one and writes both back
-/// means the one it changed.
+/// `resource_opts.request_ttl` is an alias of `buffer.max_age`, and `max_buffer_bytes` of
+/// `disk_max_bytes`. If a client reads a link, changes one alias and writes both back, the changed
+/// one wins.
 fn prefer_changed_limits(fields: &mut Map<String, Value>, old: &Value) {
     let pairs = [
         (["request_ttl", "request_timeout"], "max_age"),
@@ -163,7 +164,7 @@ fn parse(
     }
 }
 
-/// Reads every field before it answers, so that every violation is found.
+/// Reads all fields even after an error, so that every violation is reported.
 fn read_link(
     fields: &mut Fields<'_, '_>,
     context: ParseContext<'_>,
@@ -229,7 +230,7 @@ fn read_link(
     })
 }
 
-/// Both sections set the buffer's limits; `buffer` wins.
+/// Reads `resource_opts` and `buffer`. Both can set the buffer's limits; `buffer` takes precedence.
 fn read_buffering(fields: &mut Fields<'_, '_>) -> (ResourceOpts, BufferConfig) {
     let mut buffer = BufferConfig { classes: Classes::read(fields), ..BufferConfig::default() };
     let resource_opts =
@@ -274,7 +275,7 @@ fn read_name(
     Some(name)
 }
 
-/// C-2, in its order and words.
+/// Returns the first naming rule that `name` violates, in the order and wording of C-2.
 fn broken_rule_of_create(name: &str) -> Option<String> {
     let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     if name.is_empty() {
@@ -293,7 +294,7 @@ fn broken_rule_of_create(name: &str) -> Option<String> {
     ))
 }
 
-/// The name becomes a topic level (C-2, "everywhere").
+/// Whether `name` is unusable as a topic level. This part of C-2 applies to links from any source.
 fn is_unusable(name: &str) -> bool {
     name.is_empty()
         || name.len() > NAME_BYTES_MAX
@@ -338,7 +339,7 @@ fn read_tcp_opts(fields: &mut Fields<'_, '_>) -> TcpOpts {
     }
 }
 
-/// Reads the hop's options; the two limits of the buffer go to `buffer`.
+/// Reads `resource_opts`. Its size and age limits are stored in `buffer`.
 fn read_resource_opts(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) -> ResourceOpts {
     let defaults = ResourceOpts::default();
     let health_check_interval = read_health_check_interval(fields);
@@ -385,7 +386,7 @@ fn read_health_check_interval(fields: &mut Fields<'_, '_>) -> Option<Span> {
     health_check_interval
 }
 
-/// The limits of the buffer under the names of the reference.
+/// Reads the buffer's age and size limits under their EMQX names.
 fn read_legacy_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
     for name in ["request_timeout", "request_ttl"] {
         if let Some(age) = fields.span_or_infinity(name) {

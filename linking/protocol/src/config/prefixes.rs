@@ -1,4 +1,4 @@
-//! `local_prefix` and `remote_prefix`: what a topic is called on each side of a link.
+//! `local_prefix` and `remote_prefix`: translates topic names between the two sides of a link.
 
 use std::borrow::Cow;
 
@@ -9,8 +9,8 @@ use super::{TopicList, ValidationError};
 
 const PREFIX_BYTES_MAX: usize = 1_024;
 
-/// Topic `T` of a link's filters is `local + T` here and `remote + T` there. Each prefix is empty or
-/// ends with `/`.
+/// A link's topic prefixes. Topic `T` in the link's filters is `local + T` in this cluster and
+/// `remote + T` at the remote. Each prefix is empty or ends with `/`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Prefixes {
     pub local: String,
@@ -22,35 +22,38 @@ impl Prefixes {
         self.local.is_empty() && self.remote.is_empty()
     }
 
-    /// The remote name of a local topic, if it is under the prefix and `within` the filters.
+    /// Translates a local topic to its remote name, if it has the local prefix and the rest matches
+    /// `within`.
     pub fn outward<'t>(&self, topic: &'t str, within: Option<&TopicList>) -> Option<Cow<'t, str>> {
         rename(topic, &self.local, &self.remote, within)
     }
 
-    /// The local name of a remote topic, on the same conditions.
+    /// Translates a remote topic to its local name, if it has the remote prefix and the rest
+    /// matches `within`.
     pub fn inward<'t>(&self, topic: &'t str, within: Option<&TopicList>) -> Option<Cow<'t, str>> {
         rename(topic, &self.remote, &self.local, within)
     }
 
-    /// The filters as this cluster spells them.
+    /// Returns the filters with the local prefix prepended.
     pub fn here(&self, filters: &TopicList) -> Vec<TopicFilter> {
         filters.iter().filter_map(|filter| joined(&self.local, filter)).collect()
     }
 
-    /// The filters as the remote spells them.
+    /// Returns the filters with the remote prefix prepended.
     pub fn there(&self, filters: &TopicList) -> Vec<TopicFilter> {
         filters.iter().filter_map(|filter| joined(&self.remote, filter)).collect()
     }
 
-    /// What to ask the remote for, so that a local subscription gets its share of `topics`.
-    pub fn asked(&self, topics: &TopicList, subscription: &str) -> Vec<TopicFilter> {
+    /// Returns the filters to request from the remote for a local subscription: its intersection
+    /// with `topics`, translated to the remote prefix.
+    pub fn requested_filters(&self, topics: &TopicList, subscription: &str) -> Vec<TopicFilter> {
         if self.is_empty() {
             return topics.intersections(subscription);
         }
         let Some(rest) = below(&self.local, subscription) else { return Vec::new() };
         let mut common = topics.intersections(&rest);
         if !self.local.is_empty() && rest.starts_with(['+', '#']) {
-            // Behind a prefix, `$SYS` is a level like any other, which wildcards match.
+            // After a prefix, `$SYS` is an ordinary topic level, so wildcards match it.
             let reserved = topics.iter().filter(|filter| filter.starts_with('$'));
             common.extend(reserved.filter_map(|filter| {
                 let both = intersect(subscription, &joined(&self.local, filter)?)?;
@@ -60,13 +63,14 @@ impl Prefixes {
         common.iter().filter_map(|filter| joined(&self.remote, filter)).collect()
     }
 
-    /// The local filter that feeds a filter of the remote.
-    pub fn feeding(&self, filter: &str) -> Option<TopicFilter> {
+    /// Translates a filter that the remote wants into the corresponding local filter.
+    pub fn to_local_filter(&self, filter: &str) -> Option<TopicFilter> {
         joined(&self.local, &below(&self.remote, filter)?)
     }
 
     pub(super) fn read(fields: &mut Fields<'_, '_>, is_mqtt: bool) -> Self {
-        // Clouds keep their own topics under `$`.
+        // An MQTT link's remote prefix may begin with `$`, as cloud brokers use topics like
+        // `$aws/`.
         Self {
             local: read(fields, "local_prefix", false),
             remote: read(fields, "remote_prefix", is_mqtt),
@@ -109,7 +113,7 @@ fn joined(prefix: &str, filter: &str) -> Option<TopicFilter> {
     TopicFilter::new([prefix, filter].concat()).ok()
 }
 
-/// The part of a filter that lies under a prefix, without the prefix.
+/// Returns the intersection of `filter` with the topics under `prefix`, with the prefix removed.
 fn below(prefix: &str, filter: &str) -> Option<String> {
     if prefix.is_empty() {
         return Some(filter.to_owned());

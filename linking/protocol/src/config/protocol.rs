@@ -1,4 +1,4 @@
-//! `protocol`: what the remote of a link speaks.
+//! The `protocol` setting: the protocol that a link uses to talk to its remote.
 
 use super::fields::Fields;
 

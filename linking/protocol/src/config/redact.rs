@@ -1,9 +1,9 @@
-//! Hiding secrets in JSON, and taking them back.
+//! Redacts secrets in JSON, and restores them when a client sends redacted JSON back.
 
 use super::ssl::{is_pem, is_pem_path};
 use serde_json::Value;
 
-/// What stands where a secret was.
+/// The placeholder that replaces a secret.
 pub const REDACTED: &str = "******";
 
 /// Fields that hold secrets, at any depth.
@@ -18,8 +18,8 @@ pub(super) fn is_secret_header(name: &str) -> bool {
     words.iter().any(|word| name.to_ascii_lowercase().contains(word))
 }
 
-/// The JSON with every secret replaced, for audit records and for error texts that quote a body.
-/// References to files stay, a key stays only when it is a path.
+/// Returns the JSON with every secret redacted, for audit records and for errors that quote a
+/// request body. `file://` references are kept, and `keyfile` is kept only if it is a path.
 pub fn redact(value: &Value) -> Value {
     redact_in("", value)
 }
@@ -50,14 +50,14 @@ fn is_secret(section: &str, name: &str, value: &Value) -> bool {
     }
 }
 
-/// A certificate that was given as text is shown as the path of its file (C-10).
-fn stands_for_text(name: &str, value: &Value, stored: Option<&Value>) -> bool {
+/// Whether `value` is the file path that the API shows in place of a stored inline PEM text (C-10).
+fn is_path_of_inline_pem(name: &str, value: &Value, stored: Option<&Value>) -> bool {
     let was_text = stored.and_then(Value::as_str).is_some_and(is_pem);
     was_text && value.as_str().is_some_and(|shown| is_pem_path(name, shown))
 }
 
-/// Puts the stored value where `body` carries the mark, or the path that is shown for a certificate,
-/// at any depth; a mark without a stored value is dropped.
+/// Restores the stored value wherever `body`, at any depth, has the redaction placeholder or the
+/// path shown for an inline certificate. A placeholder without a stored value is removed.
 pub fn keep_stored_secrets(body: &mut Value, stored: &Value) {
     keep_in("", body, stored);
 }
@@ -68,7 +68,7 @@ fn keep_in(section: &str, body: &mut Value, stored: &Value) {
             fields.retain(|name, field| {
                 let old = stored.get(name);
                 let is_redacted = may_be_secret(section, name) && *field == REDACTED;
-                if is_redacted || stands_for_text(name, field, old) {
+                if is_redacted || is_path_of_inline_pem(name, field, old) {
                     let Some(old) = old else { return false };
                     *field = old.clone();
                 } else {
@@ -86,7 +86,8 @@ fn keep_in(section: &str, body: &mut Value, stored: &Value) {
     }
 }
 
-/// Drops fields that carry the mark: a create has nothing to keep.
+/// Removes fields with the redaction placeholder, since a new link has no stored secrets to
+/// restore.
 pub(super) fn drop_redacted(body: &mut Value) {
     keep_stored_secrets(body, &Value::Null);
 }

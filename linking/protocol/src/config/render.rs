@@ -1,4 +1,5 @@
-//! From a [`LinkConfig`] to JSON: defaults filled in, absent optional fields omitted.
+//! Renders a [`LinkConfig`] as JSON, with defaults filled in and absent optional fields
+//! omitted.
 
 use super::ssl::{ignored_defaults, is_pem, pem_path};
 use super::{
@@ -8,17 +9,17 @@ use super::{
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
-/// Who reads the JSON.
+/// Whether the rendered JSON includes secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reveal {
-    /// People and programs outside: secrets show as `******`.
+    /// For users and API clients: secrets are shown as `******`.
     Redacted,
-    /// Our own replicated state: everything. Never for answers or logs.
+    /// For the replicated state: secrets are included. Never use this for API responses or logs.
     Stored,
 }
 
 impl LinkConfig {
-    /// The link object of R-4, without status.
+    /// Renders the link's JSON object, without its status.
     pub fn to_json(&self, reveal: Reveal) -> Value {
         let mut out = Map::new();
         out.insert("name".into(), json!(self.name));
@@ -29,7 +30,7 @@ impl LinkConfig {
         put(&mut out, "password", self.password.as_ref().map(|p| password(p, reveal)));
         let topics: Vec<&str> = self.topics.iter().map(|filter| filter.as_str()).collect();
         out.insert("topics".into(), json!(topics));
-        // Only where they are set, so that other links read as they do in EMQX and in 0.1.0.
+        // These fields appear only if set, so that other links look the same as in EMQX and 0.1.0.
         if let Some(mqtt) = &self.mqtt {
             out.insert("protocol".into(), json!("mqtt"));
             out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());
@@ -86,7 +87,8 @@ fn key(secret: &Secret, reveal: Reveal) -> &str {
     }
 }
 
-/// Text becomes a file of each node; people see its path (C-10).
+/// Renders a certificate field. Each node saves inline PEM text to a file, and the redacted form
+/// shows that file's path (C-10).
 fn certificate(source: &str, link: &str, field: &str, reveal: Reveal) -> String {
     match reveal {
         Reveal::Redacted if is_pem(source) => pem_path(link, field),
@@ -163,7 +165,7 @@ fn buffer(buffer: &BufferConfig) -> Value {
         "max_age": buffer.max_age.as_text(),
         "overflow": buffer.overflow,
     });
-    // Not always: nodes of 0.1.0 do not know it.
+    // The default `replay_rate` is omitted, because 0.1.0 nodes do not know the field.
     match buffer.replay_rate {
         ReplayRate::Measured => {}
         ReplayRate::Most(count) => out["replay_rate"] = json!(count),

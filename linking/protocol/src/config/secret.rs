@@ -1,4 +1,4 @@
-//! Secrets: shown to nobody, read where they are used (C-9, R-6).
+//! Secrets, which are never displayed and are read only where they are used (C-9, R-6).
 
 /// A password or key. `Debug` and `Display` print `***`; equality compares the value.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
@@ -11,13 +11,14 @@ impl Secret {
         Secret(text.into())
     }
 
-    /// The text as configured. For storing and for the wire only.
+    /// Returns the secret as configured. Use it only for storage and for sending to the remote.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// The path of `file://path`, with environment references not yet expanded. The content is the
-    /// secret, without trailing whitespace; the reference is no secret itself.
+    /// Returns the path of a `file://path` reference, with environment variables not yet expanded.
+    /// The secret is the file's content without trailing whitespace; the reference itself is not
+    /// secret.
     pub fn file(&self) -> Option<&str> {
         self.0.strip_prefix("file://")
     }

@@ -23,7 +23,7 @@ pub enum Scheme {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ServerAddress {
-    /// A name, an IPv4 address, or an IPv6 address without brackets.
+    /// A host name, an IPv4 address, or an IPv6 address without brackets.
     pub host: String,
     pub port: u16,
 }
@@ -40,17 +40,18 @@ impl fmt::Display for ServerAddress {
 
 impl Servers {
     /// # Errors
-    /// One error with the word of C-5, without a path.
+    /// An error without a path, with one of the reason codes of C-5.
     pub fn parse(text: &str) -> Result<Servers, ValidationError> {
         Self::parse_list(text, MQTT_PORT)
     }
 
-    /// The bootstrap servers of Kafka.
+    /// Parses a list of Kafka bootstrap servers.
     pub(super) fn parse_kafka(text: &str) -> Result<Servers, ValidationError> {
         Self::parse_list(text, KAFKA_PORT)
     }
 
-    /// The one address in a URL. The error does not quote it, since it may hold a secret.
+    /// Parses the host and port of a URL. The error does not quote the URL, which may contain a
+    /// secret.
     pub(super) fn parse_url(text: &str) -> Result<Servers, ValidationError> {
         let refusal = |advice| ValidationError::advised("invalid_url", advice);
         let origin = split_url(text).and_then(|(origin, _)| origin.split_once("://"));
@@ -95,7 +96,7 @@ impl Servers {
         for part in text.split(',') {
             match parse_one(part.trim(), default_port) {
                 Ok((given, address)) => {
-                    // One TLS scheme is enough to ask for TLS.
+                    // A single `mqtts://` address makes the whole list require TLS.
                     scheme = match (scheme, given) {
                         (Some(Scheme::Mqtts), _) | (_, None) => scheme,
                         _ => given,
@@ -108,7 +109,7 @@ impl Servers {
         Ok(Servers { text: text.to_owned(), scheme, addresses })
     }
 
-    /// As configured.
+    /// Returns the `server` setting exactly as configured.
     pub fn as_text(&self) -> &str {
         &self.text
     }
@@ -121,9 +122,10 @@ impl Servers {
         &self.addresses
     }
 
-    /// The addresses with their positions, in the order of one round of attempts: from a
-    /// pseudo-random position on, each once (C-14). `home` comes before them: the node that took
-    /// the last messages knows which of them it has, so none of these comes twice (W-44).
+    /// Returns each address once, with its index, in the order for one round of connection
+    /// attempts. The order starts at a pseudo-random index (C-14), but `home`, the index of the
+    /// last used address, comes first: that remote node can recognise resent messages as duplicates
+    /// (W-44).
     pub fn round(
         &self,
         home: Option<usize>,
@@ -139,14 +141,14 @@ impl Servers {
     }
 }
 
-/// The origin of an HTTP URL, and the rest.
+/// Splits an HTTP URL into its origin and its path and query.
 pub(super) fn split_url(url: &str) -> Option<(&str, &str)> {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"))?;
     let target = rest.find(['/', '?']).map_or(0, |at| rest.len().saturating_sub(at));
     url.split_at_checked(url.len().saturating_sub(target))
 }
 
-/// The text without a login that does not belong there and may be a secret.
+/// Masks any `user:password@` part of an address, so that errors do not reveal it.
 fn without_login(text: &str) -> String {
     match text.rsplit_once('@') {
         Some((_, rest)) => format!("******@{rest}"),

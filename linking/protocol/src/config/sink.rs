@@ -16,9 +16,10 @@ use crate::topics::{CLIENT_EVENTS, may_leave};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sink {
-    /// What goes to the receiver; client events are named by their topics.
+    /// Topic filters of the messages to send. Client events are selected by their `$events/`
+    /// topics.
     pub send: TopicList,
-    /// Where a message is published that the receiver refuses.
+    /// The topic on which messages that the receiver refuses are published.
     pub dead_letter_topic: Option<String>,
     pub receiver: Receiver,
 }
@@ -30,7 +31,7 @@ pub enum Receiver {
 }
 
 impl Sink {
-    /// None for other protocols, and after a violation.
+    /// Reads the sink settings. Returns `None` for other protocols, or if the settings are invalid.
     pub(super) fn read(
         fields: &mut Fields<'_, '_>,
         protocol: Protocol,
@@ -62,7 +63,7 @@ impl Sink {
         Some(Self { send: read_send(fields)?, dead_letter_topic, receiver: receiver? })
     }
 
-    /// Adds its fields to a link object. `show` renders a secret.
+    /// Adds the sink's fields to a link's JSON object. `show` renders a secret.
     pub(super) fn render(&self, out: &mut Map<String, Value>, show: &dyn Fn(&Secret) -> Value) {
         let (protocol, section) = match &self.receiver {
             Receiver::Http(http) => ("http", http.to_json(show)),

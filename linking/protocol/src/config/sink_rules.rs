@@ -1,9 +1,9 @@
-//! What the settings that all links have mean for a sink.
+//! Applies sink-specific defaults and restrictions to the settings that all links share.
 
 use super::fields::Fields;
 use super::{LinkConfig, Receiver, ReplayRate, ServerName, ValidationError};
 
-/// Sets the defaults that differ, and refuses the settings that a sink cannot follow.
+/// Sets the sink-specific defaults, and refuses settings that a sink does not support.
 pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
     let Some(sink) = link.sink.clone() else { return };
     let meaningless = [
@@ -17,11 +17,11 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
     ];
     for (name, _) in meaningless.into_iter().filter(|(_, is_set)| *is_set) {
         let advice = format!(
-            "Remove {name}: it is only for links to MQTT brokers. The filters of this link are in send."
+            "Remove {name}: it is only for links to MQTT brokers. This link's topic filters belong in the send setting."
         );
         fields.fail(name, ValidationError::advised("requires_other_protocol", &advice));
     }
-    // The receiver sets the pace by its answers.
+    // A sink needs no default replay limit, because the receiver's responses pace it.
     if link.buffer.replay_rate == ReplayRate::Measured {
         link.buffer.replay_rate = ReplayRate::Infinity;
     }
@@ -38,7 +38,7 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
         {
             (
                 "ssl",
-                "A Kafka link verifies a name. Remove ssl.server_name_indication, or set it to a name in the brokers' certificates.",
+                "A Kafka link always verifies the server name. Remove ssl.server_name_indication, or set it to a name in the brokers' certificates.",
             )
         }
         Receiver::Kafka(_) => return,

@@ -1,4 +1,4 @@
-//! TLS of the client side of a link (docs/linking.md).
+//! Client-side TLS settings of a link (docs/linking.md).
 
 use super::fields::Fields;
 use super::{Secret, ValidationError};
@@ -10,24 +10,26 @@ use sha2::{Digest, Sha256};
 pub struct SslConfig {
     /// Default: false.
     pub enable: bool,
-    /// Paths, or PEM text that the shell moves to files (C-10). `None` = the system's roots.
+    /// A file path, or inline PEM text that each node saves to a file (C-10). `None` selects the
+    /// system's root certificates.
     pub cacertfile: Option<String>,
     pub certfile: Option<String>,
-    /// A path, or the key itself until the shell has moved it to a file.
+    /// A file path, or the inline PEM key until the node has saved it to a file.
     pub keyfile: Option<Secret>,
-    /// Password of the key.
+    /// Password of the private key.
     pub password: Option<Secret>,
     /// Default: `verify_peer`.
     pub verify: Verify,
-    /// Default: the host name, when it is a name.
+    /// Default: the server's host name, unless it is an IP address.
     pub server_name_indication: ServerName,
-    /// Longest chain of intermediate certificates. Default: 10.
+    /// Maximum number of intermediate certificates in a chain. Default: 10.
     pub depth: u32,
-    /// Default: both.
+    /// Default: TLS 1.3 and 1.2.
     pub versions: Vec<TlsVersion>,
     /// Protocol names offered in the handshake. Default: none.
     pub alpn: Vec<String>,
-    /// Accepted, stored and ignored (docs/linking.md); only what differs from the default.
+    /// Fields that are accepted and stored but have no effect (docs/linking.md). Holds only values
+    /// that differ from their defaults.
     pub ignored: Map<String, Value>,
 }
 
@@ -77,15 +79,15 @@ pub(super) fn is_pem(text: &str) -> bool {
     text.contains("-----BEGIN")
 }
 
-/// Where the PEM text of a file field lies below the data folder of each node (C-10); answers show
-/// this path instead of the text.
+/// Returns the path, relative to each node's data folder, at which a field's inline PEM text is
+/// saved (C-10). API responses show this path instead of the text.
 pub fn pem_path(link: &str, field: &str) -> String {
     format!("{PEM_FOLDER}{link}/{}.pem", field.trim_end_matches("file"))
 }
 
 const PEM_FOLDER: &str = "certs/cluster/links/";
 
-/// Whether `shown` is what [`pem_path`] gives for the field of some link.
+/// Whether `shown` is a path that [`pem_path`] returns for `field` of any link.
 pub(super) fn is_pem_path(field: &str, shown: &str) -> bool {
     let link = shown.rfind(PEM_FOLDER).and_then(|at| shown.get(at + PEM_FOLDER.len()..));
     let name = link.and_then(|rest| rest.split_once('/')).map(|(_, name)| name);
@@ -93,8 +95,8 @@ pub(super) fn is_pem_path(field: &str, shown: &str) -> bool {
 }
 
 impl SslConfig {
-    /// Tells apart the certificates that were given as text, without showing them; none when there
-    /// are none. Keys are left out.
+    /// Returns a digest that identifies the inline certificates without showing them, or `None` if
+    /// there are none. Private keys are not included.
     pub fn certificates_digest(&self) -> Option<String> {
         let texts: Vec<&str> = [&self.cacertfile, &self.certfile]
             .into_iter()
@@ -105,15 +107,16 @@ impl SslConfig {
         (!texts.is_empty()).then(|| format!("sha256:{hex}"))
     }
 
-    /// Whether a field names a file that each node must have (C-10).
+    /// Whether any certificate or key is given as a file path, which must exist on each node
+    /// (C-10).
     pub fn names_files(&self) -> bool {
         let key = self.keyfile.as_ref().map(Secret::reveal);
         let fields = [self.cacertfile.as_deref(), self.certfile.as_deref(), key];
         fields.into_iter().flatten().any(|text| !is_pem(text))
     }
 
-    /// The file fields that still hold PEM text: (field, text). The shell writes each below
-    /// `certs/cluster/links/<name>/` and puts the path in its place.
+    /// Returns the `(field, text)` pairs that hold inline PEM text. The caller saves each under
+    /// `certs/cluster/links/<name>/` and replaces the text with the path.
     pub fn inline_pems(&self) -> Vec<(&'static str, &str)> {
         [
             ("cacertfile", self.cacertfile.as_deref()),
@@ -145,7 +148,7 @@ pub(super) fn read_ssl(fields: &mut Fields<'_, '_>) -> SslConfig {
     let defaults = SslConfig::default();
     let mut ignored = Map::new();
     for (name, default) in ignored_defaults() {
-        // Kept only when it differs, so that writing back what was read changes nothing.
+        // Keep only non-default values, so that writing back an API response changes nothing.
         if let Some(value) = fields.value(name).filter(|value| Some(*value) != default.as_ref()) {
             ignored.insert(name.to_owned(), value.clone());
         }

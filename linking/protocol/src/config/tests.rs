@@ -24,7 +24,7 @@ fn created(fields: Value) -> LinkConfig {
     parse_create(&body(fields), CONTEXT).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
 
-/// The violations of a create as R-1 shows them.
+/// Returns the validation errors of a create request as JSON.
 fn violations(fields: Value) -> Vec<Value> {
     let errors = parse_create(&body(fields), CONTEXT).unwrap_err();
     errors.iter().map(|error| error.to_json(PathBase::Create)).collect()

@@ -1,4 +1,4 @@
-//! The `topics` of a link: what this cluster wants to receive (C-6…C-8).
+//! A link's `topics`: the filters that this cluster wants to receive (C-6…C-8).
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use super::ValidationError;
 use serde_json::{Map, Value, json};
 use spanmq_topic::{FilterTable, TopicFilter, intersect, intersections, union};
 
-/// Filters below this are never carried by a link (C-7).
+/// A link's filters must not overlap these reserved topics (C-7).
 const FORBIDDEN: &str = "$LINK/#";
-const UNSHARE: &str = "Give the filter without $share/GROUP/ or $queue/. Shared subscribers here still get what the link brings.";
+const SHARED_FILTER_ADVICE: &str = "Give the filter without $share/GROUP/ or $queue/. Local shared subscriptions still receive the link's messages.";
 
-/// A valid list: every filter well formed, none below `$LINK/`, none covered by another. Clones share
-/// it: some links have thousands.
+/// A validated filter list: every filter is well formed, none is under `$LINK/`, and none is
+/// covered by another. Clones share the data, because some links have thousands of filters.
 #[derive(Debug, Clone, Default)]
 pub struct TopicList(Arc<Topics>);
 
@@ -30,7 +30,7 @@ impl PartialEq for TopicList {
 impl Eq for TopicList {}
 
 impl TopicList {
-    /// Checks filter texts.
+    /// Parses and validates a list of topic filters.
     ///
     /// # Errors
     /// One error, either `invalid_topics` with all causes or `redundant_topics`, without a path.
@@ -51,7 +51,7 @@ impl TopicList {
         if !causes.is_empty() {
             let is_shared = causes.values().any(|cause| cause == "share_not_allowed");
             let mut error = refusal("invalid_topics", causes.into(), texts);
-            error.body.extend(is_shared.then(|| ("advice".to_owned(), UNSHARE.into())));
+            error.body.extend(is_shared.then(|| ("advice".to_owned(), SHARED_FILTER_ADVICE.into())));
             return Err(error);
         }
         let redundant = union(&filters).redundant;
@@ -76,14 +76,15 @@ impl TopicList {
         self.0.table.matches_any(topic)
     }
 
-    /// Whether one of its filters matches all that `filter` does.
+    /// Whether a single filter in the list matches every topic that `filter` matches.
     pub fn covers(&self, filter: &str) -> bool {
         self.iter().any(|wide| spanmq_topic::is_subset(filter, wide))
     }
 
-    /// What the remote must know for one subscription (T-4).
+    /// Intersects a subscription with the list, giving the filters to announce to the remote (T-4).
     pub fn intersections(&self, subscription: &str) -> Vec<TopicFilter> {
-        // Most subscriptions are names, and some links have thousands of topics.
+        // Fast path: most subscriptions have no wildcards, and some links have thousands of
+        // filters.
         if !subscription.contains(['+', '#']) {
             let name = TopicFilter::new(subscription).ok().filter(|name| self.matches(name));
             return name.into_iter().collect();

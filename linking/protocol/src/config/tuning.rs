@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ByteSize, Classes, DurationOrInfinity, Span};
 
-/// Unset = the system's default.
+/// Socket options. An unset option keeps the operating system's default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TcpOpts {
     /// Accepted and ignored.
@@ -12,40 +12,43 @@ pub struct TcpOpts {
     pub nodelay: Option<bool>,
     pub sndbuf: Option<ByteSize>,
     pub recbuf: Option<ByteSize>,
-    /// Accepted and ignored: reads are as large as what has come.
+    /// Accepted and ignored: each read takes all the data that has arrived.
     pub buffer: Option<ByteSize>,
     pub keepalive: Option<bool>,
-    /// Accepted and ignored: what one tick sends is always one write.
+    /// Accepted and ignored: the output of one event-loop pass always goes out in a single write.
     pub delay_send: Option<bool>,
 }
 
 impl TcpOpts {
-    /// Fields that are set and have no effect here; `active_n` is one that nobody misses (docs/linking.md).
+    /// Returns the fields that are set but have no effect, for a warning. `active_n` is left out,
+    /// because ignoring it makes no noticeable difference (docs/linking.md).
     pub(super) fn ignored(&self) -> Vec<&'static str> {
         let set = [("buffer", self.buffer.is_some()), ("delay_send", self.delay_send.is_some())];
         set.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     }
 }
 
-/// `resource_opts`. `request_ttl` and `max_buffer_bytes` live in [`BufferConfig`].
+/// The `resource_opts` section, except `request_ttl` and `max_buffer_bytes`, which are stored in
+/// [`BufferConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceOpts {
-    /// Buffer lanes per node and link, 1…1024. Default: 16.
+    /// Accepted for compatibility with EMQX, but has no effect. 1…1024. Default: 16.
     pub worker_pool_size: u32,
     pub dispatch_strategy: DispatchStrategy,
-    /// Period of the status probe, 1 ms…1 h. Default: 15 s.
+    /// Interval between health checks, 1 ms…1 h. Default: 15 s.
     pub health_check_interval: Span,
-    /// Default: 0.
+    /// Accepted for compatibility with EMQX, but has no effect. Default: 0.
     pub health_check_interval_jitter: Span,
-    /// Default: 60 s.
+    /// Accepted for compatibility with EMQX, but has no effect. Default: 60 s.
     pub health_check_timeout: DurationOrInfinity,
-    /// How long create and update wait for the pool. Default: 5 s.
+    /// How long a create or update request waits for the link to start. Default: 5 s.
     pub start_timeout: Span,
-    /// Unacknowledged messages per lane. Default: 100.
+    /// Accepted for compatibility with EMQX, but has no effect. Default: 100.
     pub inflight_window: u32,
-    /// Accepted and shown; what counts is [`BufferConfig::mode`].
+    /// Accepted and shown, but has no effect; [`BufferConfig::mode`] applies instead.
     pub buffer_mode: HopBufferMode,
-    /// Hidden fields, accepted and stored.
+    /// This and the following fields are hidden options of EMQX. They are stored but have no
+    /// effect.
     pub buffer_seg_bytes: Option<ByteSize>,
     pub resume_interval: Option<Span>,
     pub metrics_flush_interval: Option<Span>,
@@ -69,11 +72,11 @@ impl Default for ResourceOpts {
     }
 }
 
-/// Whether a link compresses towards SpanMQ, and uses topic aliases towards other brokers.
+/// Whether a link compresses traffic to a SpanMQ remote and uses topic aliases with other brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
-    /// Up to a rate that takes little CPU.
+    /// Compress only up to a data rate that costs little CPU.
     #[default]
     Auto,
     Always,
@@ -85,7 +88,8 @@ impl Compression {
         [("auto", Self::Auto), ("always", Self::Always), ("off", Self::Off)];
 }
 
-/// W-31.
+/// How messages are assigned to the pool's connections. `Random` gives up per-publisher order
+/// (W-31).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DispatchStrategy {
@@ -102,7 +106,7 @@ pub enum HopBufferMode {
     VolatileOffload,
 }
 
-/// Messages that wait for the remote, per link and node.
+/// Settings of the buffer in which each node queues a link's outgoing messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BufferConfig {
     /// Default: disk.
@@ -116,19 +120,19 @@ pub struct BufferConfig {
     /// Default: drop the oldest.
     pub overflow: Overflow,
     pub replay_rate: ReplayRate,
-    /// `classes` of the link. Default: none.
+    /// The link's traffic classes (`classes`). Default: none.
     pub classes: Classes,
 }
 
-/// How fast messages follow that have waited for the remote, beside those that come new.
+/// Limits how fast the backlog is replayed to the remote, on top of new messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplayRate {
-    /// As fast as new ones come, and some more.
+    /// Adaptive: the backlog shrinks by a base rate plus the rate of new messages.
     #[default]
     Measured,
-    /// So many a second.
+    /// At most this many messages per second.
     Most(u32),
-    /// As fast as the link can.
+    /// No limit: as fast as the link allows.
     Infinity,
 }
 
@@ -144,7 +148,7 @@ pub enum BufferMode {
 pub enum Overflow {
     DropOldest,
     DropNewest,
-    /// QoS 1 and 2 get 0x97; clients of 3.1.1 are closed.
+    /// Refuse QoS 1 and 2 messages with reason code 0x97. MQTT 3.1.1 clients are disconnected.
     RejectQos1,
 }
 

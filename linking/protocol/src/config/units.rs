@@ -1,4 +1,4 @@
-//! Durations and sizes as 1.1 spells them. The text given is kept, so that it reads back the same.
+//! Durations and sizes in EMQX's notation. The original text is kept, so that it is shown as given.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ const UNITS_MS: [(&str, f64); 7] = [
     ("f", 1_209_600_000.0),
 ];
 
-/// Longest duration we accept, in ms: about 285 years, exact as a float.
+/// Longest accepted duration in ms: about 285 years, which an `f64` still represents exactly.
 const SPAN_MS_MAX: f64 = 9_000_000_000_000.0;
 
-/// A duration of the configuration.
+/// A configured duration, together with its original text.
 #[derive(Debug, Clone)]
 pub struct Span {
     ms: u64,
@@ -32,7 +32,7 @@ impl Span {
         Span { ms, text }
     }
 
-    /// `1m30s`, `1.5s`, or digits alone as milliseconds.
+    /// Parses a duration such as `1m30s` or `1.5s`. A bare integer means milliseconds.
     pub fn parse(text: &str) -> Option<Span> {
         let trimmed = text.trim();
         if let Ok(ms) = trimmed.parse::<u64>() {
@@ -69,7 +69,7 @@ impl Span {
     }
 }
 
-/// Two spans are equal when they last as long, however they are written.
+/// Two spans are equal if their durations are equal, regardless of notation.
 impl PartialEq for Span {
     fn eq(&self, other: &Span) -> bool {
         self.ms == other.ms
@@ -78,7 +78,7 @@ impl PartialEq for Span {
 
 impl Eq for Span {}
 
-/// A duration, or none at all.
+/// A duration, or `infinity` for no limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DurationOrInfinity {
     Infinity,
@@ -127,7 +127,8 @@ impl ByteSize {
         ByteSize { bytes, text }
     }
 
-    /// `<int>` or `<int>` + `B|KB|MB|GB`, all upper or all lower case, without space or fraction.
+    /// Parses an integer with an optional unit `B|KB|MB|GB`, all upper or all lower case. Spaces
+    /// and fractions are not allowed.
     pub fn parse(text: &str) -> Option<ByteSize> {
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);

@@ -1,12 +1,12 @@
-//! What is allowed, but probably not meant (C-5, C-11, docs/linking.md, K1).
+//! Warnings about settings that are valid but probably unintended (C-5, C-11, docs/linking.md, K1).
 
 use super::{DurationOrInfinity, LinkConfig, Scheme, TcpOpts, Verify};
 use serde::Serialize;
 
-/// One warning, for the log and the `warnings` array of an answer.
+/// One warning, for the log and for the `warnings` array of an API response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ConfigWarning {
-    /// Stable machine word.
+    /// Stable, machine-readable identifier of the warning.
     pub code: &'static str,
     pub message: String,
 }
@@ -31,7 +31,7 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
     if link.ssl.enable && link.ssl.verify == Verify::None {
         warn(
             "tls_verify_none",
-            "ssl.verify = verify_none: anybody on the way can read and change what this link carries. Set verify_peer and cacertfile.".to_owned(),
+            "ssl.verify = verify_none: anyone on the network path can read and change what this link carries. Set verify_peer and cacertfile.".to_owned(),
         );
     }
     if link.server.scheme() == Some(Scheme::Mqtts) && !link.ssl.enable {
@@ -63,17 +63,18 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
     found
 }
 
-/// A class gets no message if earlier ones have all its topics, or if none of them is sent.
+/// Warns of a class that never matches, because earlier classes cover all its topics or because
+/// none of its topics is in `send`.
 fn unmatched_class(link: &LinkConfig) -> Option<ConfigWarning> {
     let classes: Vec<_> = link.buffer.classes.iter().collect();
     let message = classes.iter().enumerate().find_map(|(at, class)| {
         let (name, earlier) = (&class.name, || classes[..at].iter().flat_map(|it| it.topics.iter()));
         if class.topics.iter().all(|own| earlier().any(|wide| spanmq_topic::is_subset(own, wide))) {
-            return Some(format!("Earlier classes have all topics of class {name}. The first match counts, so move it up."));
+            return Some(format!("Earlier classes already match all topics of class {name}. The first matching class is used, so move it up in the list."));
         }
         let send = link.send()?;
         class.topics.iter().all(|own| send.intersections(own).is_empty()).then(|| {
-            format!("No topic of class {name} is in send. Write its filters like those of send, without a prefix.")
+            format!("No topic of class {name} matches the send filters. Write its filters like the send filters, without a prefix.")
         })
     })?;
     Some(ConfigWarning { code: "class_never_matches", message })
@@ -82,7 +83,7 @@ fn unmatched_class(link: &LinkConfig) -> Option<ConfigWarning> {
 fn latest_and_live_first(link: &LinkConfig) -> Option<ConfigWarning> {
     let class = link.buffer.classes.iter().find(|class| class.latest && class.live_first)?;
     let message = format!(
-        "live_first has no effect on class {}: with latest, every message that waits is the newest of its topic.",
+        "live_first has no effect on class {}: with latest, every buffered message is already the newest of its topic.",
         class.name
     );
     Some(ConfigWarning { code: "live_first_ignored", message })
@@ -91,23 +92,24 @@ fn latest_and_live_first(link: &LinkConfig) -> Option<ConfigWarning> {
 fn on_demand_without_hub(link: &LinkConfig) -> Option<ConfigWarning> {
     (link.sends_on_demand() && crate::topics::site_of(&link.clientid).is_none()).then(|| ConfigWarning {
         code: "on_demand_ignored",
-        message: "mqtt.on_demand works only for a site that a hub has invited. This link sends all of send.".to_owned(),
+        message: "mqtt.on_demand works only for a site that a hub has invited. This link sends all messages that match its send filters.".to_owned(),
     })
 }
 
-/// A comma is valid in a filter, but mostly the sign of a list in one pair of quotes.
+/// A comma is valid in a filter, but usually means that a list was written as a single string.
 fn comma_in_topic(link: &LinkConfig) -> Option<ConfigWarning> {
     let filter = link.topics.iter().find(|it| it.contains(','))?;
     let apart =
         Vec::from_iter(filter.split(',').map(|part| format!("{:?}", part.trim()))).join(", ");
     let message = format!(
-        "{:?} of topics is one filter with a comma in it. For several filters, write [{apart}].",
+        "{:?} in the topics setting is one filter with a comma in it. For several filters, write [{apart}].",
         filter.as_str()
     );
     Some(ConfigWarning { code: "topic_has_comma", message })
 }
 
-/// A broker may send one copy for each subscription that matches (MQTT 5.0 §3.3.4).
+/// Warns of overlapping filters: a broker may send one copy of a message for each matching
+/// subscription (MQTT 5.0 §3.3.4).
 fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
     let most = link.mqtt.as_ref()?.max_subscriptions as usize;
     let wide: Vec<_> = link.topics.iter().filter(|it| it.has_wildcard()).take(most).collect();
@@ -115,7 +117,7 @@ fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
         wide.iter().enumerate().flat_map(|(at, a)| wide[..at].iter().map(move |b| (b, a)));
     let (a, b) = pairs.find(|(a, b)| spanmq_topic::intersect(a, b).is_some())?;
     let message = format!(
-        "{a} and {b} of topics overlap: the remote may send a message that matches both twice. Replace them with one filter."
+        "{a} and {b} in the topics setting overlap: a message that matches both may arrive twice. Replace them with one filter."
     );
     Some(ConfigWarning { code: "topics_overlap", message })
 }

@@ -1,4 +1,5 @@
-//! Which links take a message, where the routes learnt from remotes do not say it all.
+//! Selects the links for a message where learnt routes alone are not enough: links with `send`
+//! filters or prefixes.
 
 use std::sync::Arc;
 
@@ -8,11 +9,12 @@ use spanmq_topic::{FilterTable, TopicFilter};
 use crate::config::LinkConfig;
 use crate::topics::may_cross;
 
-/// The enabled links with `send`, prefixes, transit or retained sync, arranged for publishers.
+/// An index of the enabled links with `send`, prefixes, transit or retained sync, for the publish
+/// path.
 #[derive(Debug, Default)]
 pub struct Crossings {
     links: HashMap<Arc<str>, Arc<LinkConfig>>,
-    /// Local filter → the links that may want what it matches.
+    /// Maps each local filter to the links that may want matching messages.
     candidates: FilterTable<Vec<Arc<str>>>,
 }
 
@@ -46,7 +48,7 @@ impl Crossings {
         self.links.get(link).is_some_and(|link| link.syncs_retained)
     }
 
-    /// The sinks that send a client event, named by its topic.
+    /// Returns the sinks that send the client event with this `$events/` topic.
     pub fn of_event(&self, topic: &str) -> Vec<Arc<str>> {
         let mut chosen = Vec::new();
         self.candidates.for_each_match(topic, |names| chosen.extend(names.iter().cloned()));
@@ -56,8 +58,9 @@ impl Crossings {
         chosen
     }
 
-    /// Turns the links whose learnt routes match `topic` into the links that take it. `is_learnt`
-    /// tells whether a link has a learnt route for another spelling of the topic.
+    /// On entry, `chosen` holds the links whose learnt routes match `topic`; on return, the links
+    /// that must send the message. `is_learnt` checks whether a link has a learnt route for the
+    /// topic's remote name.
     pub fn choose(
         &self,
         topic: &str,

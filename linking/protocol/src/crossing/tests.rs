@@ -5,7 +5,7 @@ use crate::config::{ParseContext, Reveal, parse_create};
 use crate::mqtt::tests::{link, record};
 
 #[test]
-fn a_plain_link_leaves_messages_and_its_stored_form_as_they_were() {
+fn plain_cluster_link_alters_no_message_and_stores_no_extra_fields() {
     let plain = link(json!({ "protocol": "link" }));
     assert!(matches!(leave(&plain, &record(1), None, "us#1"), Ok(Cow::Borrowed(_))));
     let stored = plain.to_json(Reveal::Stored);
@@ -23,7 +23,7 @@ fn subscriptions_are_translated_between_the_prefixes() {
     );
     let asked = |filter| {
         link.prefixes
-            .asked(&link.topics, filter)
+            .requested_filters(&link.topics, filter)
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
@@ -34,7 +34,7 @@ fn subscriptions_are_translated_between_the_prefixes() {
 }
 
 #[test]
-fn removing_a_prefix_never_opens_reserved_topics() {
+fn removing_a_prefix_never_exposes_reserved_topics() {
     let link = link(
         json!({ "topics": ["#"], "send": ["#"], "local_prefix": "p/", "remote_prefix": "p/" }),
     );
@@ -44,7 +44,7 @@ fn removing_a_prefix_never_opens_reserved_topics() {
 }
 
 #[test]
-fn a_trail_survives_renaming_and_stops_the_message_where_it_began() {
+fn loop_is_detected_at_the_origin_despite_prefix_translation() {
     let out = link(json!({ "send": ["#"], "remote_prefix": "us/" }));
     let back = link(json!({ "topics": ["#"], "local_prefix": "far/" }));
     let mut message = leave(&out, &record(1), None, "us#1").unwrap().into_owned();
@@ -53,7 +53,7 @@ fn a_trail_survives_renaming_and_stops_the_message_where_it_began() {
 }
 
 #[test]
-fn a_message_passes_a_limited_number_of_clusters() {
+fn message_is_dropped_after_the_maximum_number_of_clusters() {
     let (out, mut message) = (link(json!({ "send": ["#"] })), record(1));
     for number in 0..CLUSTERS_MAX {
         message = leave(&out, &message, None, &format!("c#{number}")).unwrap().into_owned();
@@ -62,7 +62,7 @@ fn a_message_passes_a_limited_number_of_clusters() {
 }
 
 #[test]
-fn bad_settings_are_refused_at_their_field() {
+fn invalid_settings_are_reported_with_their_field_path() {
     for (more, path) in [
         (json!({ "protocol": "amqp" }), "protocol"),
         (json!({ "protocol": "link", "send": ["a"] }), "send"),
@@ -86,7 +86,7 @@ fn bad_settings_are_refused_at_their_field() {
 }
 
 #[test]
-fn a_filter_that_can_never_cross_is_refused_with_the_prefixes_that_would_carry_it() {
+fn reserved_filter_is_refused_with_advice_to_use_prefixes() {
     for name in ["topics", "send"] {
         let mut body = link(json!({})).to_json(Reveal::Stored);
         body[name] = json!(["$aws/things/#"]);
@@ -97,6 +97,6 @@ fn a_filter_that_can_never_cross_is_refused_with_the_prefixes_that_would_carry_i
         link(json!({ name: ["$aws/things/#"], "local_prefix": "cloud/" }));
         link(json!({ name: ["$SYS/#"] }));
     }
-    // 0.1.0 accepted this.
+    // A cluster link still accepts such a filter, for compatibility with 0.1.0.
     link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }

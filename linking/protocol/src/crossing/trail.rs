@@ -1,13 +1,15 @@
-//! The clusters that a message has passed, as a user property that any MQTT 5 broker passes on.
+//! The trail: the list of clusters that a message has passed, for loop detection. It is stored in a
+//! user property, which any MQTT 5 broker forwards.
 
 use crate::message::MessageRecord;
 
-/// Name of the property. Its value is `CHECKSUM[@WRITTEN_MS]/CLUSTER/CLUSTER…`.
+/// Name of the user property that holds the trail, as `CHECKSUM[@WRITTEN_MS]/CLUSTER/CLUSTER…`.
 pub const VIA: &str = "spanmq-via";
-/// A message that has passed this many clusters goes no further.
+/// A message that has passed this many clusters is not forwarded further.
 pub const CLUSTERS_MAX: usize = 16;
 
-/// How a cluster signs a trail. The id tells apart clusters that were given the same name.
+/// Returns the entry that identifies a cluster in a message's trail. The hash of `id` distinguishes
+/// clusters with the same name.
 pub fn signature(name: &str, id: &[u8]) -> String {
     format!("{name}#{:08x}", crc32fast::hash(id))
 }
@@ -20,12 +22,13 @@ pub(super) fn name_in(signature: &str) -> &str {
 pub struct Trail {
     /// When a retained message was first published, in Unix milliseconds.
     pub written_ms: Option<u64>,
-    /// Oldest first: signatures, or the link's name for a remote that did not sign.
+    /// The clusters passed, oldest first. Each entry is the cluster's signature, or the link's name
+    /// if the remote added no signature.
     pub clusters: Vec<String>,
 }
 
-/// Applications copy user properties from a request to its reply. The checksum keeps such a reply
-/// from passing for a loop.
+/// Ties a trail to one message. Applications copy user properties from a request to its reply, and
+/// without the checksum such a reply would be mistaken for a loop.
 fn checksum(topic: &str, payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(topic.as_bytes());
@@ -34,7 +37,7 @@ fn checksum(topic: &str, payload: &[u8]) -> u32 {
 }
 
 impl Trail {
-    /// The trail among the user properties, if it was written for this very message.
+    /// Parses the trail from the user properties, if its checksum matches this topic and payload.
     pub fn find<T: AsRef<str>>(properties: &[(T, T)], topic: &str, payload: &[u8]) -> Option<Self> {
         let (_, value) = properties.iter().find(|(name, _)| name.as_ref() == VIA)?;
         let mut parts = value.as_ref().split('/');

@@ -1,7 +1,8 @@
-//! What a transit link asks its remote for on behalf of other remotes.
+//! Computes the routes that a transit link requests from its remote on behalf of other remotes.
 //!
-//! Such a route names, in its id, the clusters that it has come through, and is never told to one of
-//! them. Otherwise a ring would keep a route alive after its last subscriber has left.
+//! The ID of such a route lists the clusters that it has passed, and the route is never announced
+//! to one of them. Otherwise a ring of links would keep it alive after its last subscriber has
+//! left.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use super::CLUSTERS_MAX;
 use crate::config::LinkConfig;
 use crate::interest::{LocalSubscription, Source};
 
-/// Gathers the wishes of the other links, with the shortest path for each filter.
+/// Collects the filters that the other links want, keeping the shortest cluster path for each
+/// filter.
 #[derive(Debug)]
 pub struct TransitDemand<'a> {
     local_cluster: &'a str,
@@ -18,12 +20,12 @@ pub struct TransitDemand<'a> {
 }
 
 impl<'a> TransitDemand<'a> {
-    /// `asked` is the name of the transit link.
+    /// `asked` is the name of the transit link over which the routes will be requested.
     pub fn new(local_cluster: &'a str, asked: &'a str) -> Self {
         Self { local_cluster, asked, paths: BTreeMap::new() }
     }
 
-    /// Adds `send` of another link.
+    /// Adds the `send` filters of another link.
     pub fn sent(&mut self, other: &LinkConfig) {
         for filter in other.send().map(|send| other.prefixes.here(send)).unwrap_or_default() {
             self.add(&filter, &[&other.name]);
@@ -38,7 +40,7 @@ impl<'a> TransitDemand<'a> {
             .flat_map(|path| path.split('+'))
             .chain([other.name.as_str()])
             .collect();
-        if let Some(filter) = other.prefixes.feeding(filter) {
+        if let Some(filter) = other.prefixes.to_local_filter(filter) {
             self.add(&filter, &path);
         }
     }

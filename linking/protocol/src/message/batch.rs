@@ -5,16 +5,17 @@ use super::{RouteAction, RouteOp};
 use crate::term::Encoder;
 use bytes::Bytes;
 
-/// Most entries of one batch that we send (W-6).
+/// Maximum number of entries in an outgoing route batch (W-6).
 pub const BATCH_ENTRIES_MAX: usize = 4000;
-/// Upper bound of a batch in bytes, whatever the remote would accept (W-6).
+/// Maximum size of a batch in bytes, even if the remote accepts larger packets (W-6).
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Left for the PUBLISH around the payload (W-6).
-const PACKET_ROOM_BYTES: usize = 1024;
-/// A remote that accepts less than this gets packets of this size and refuses them itself.
+/// Bytes reserved for the PUBLISH packet's own header and topic (W-6).
+const PACKET_OVERHEAD_BYTES: usize = 1024;
+/// Lower bound of the batch size limit. A remote that accepts less still gets batches of this size,
+/// and refuses them.
 const BATCH_BYTES_MIN: usize = 512;
 
-/// Bounds of one batch, from the remote's CONNACK.
+/// Size limits of one route batch, derived from the remote's CONNACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchLimits {
     pub entries: usize,
@@ -30,7 +31,7 @@ impl BatchLimits {
             .min(BATCH_BYTES_MAX);
         BatchLimits {
             entries: BATCH_ENTRIES_MAX,
-            bytes: packet.saturating_sub(PACKET_ROOM_BYTES).max(BATCH_BYTES_MIN),
+            bytes: packet.saturating_sub(PACKET_OVERHEAD_BYTES).max(BATCH_BYTES_MIN),
         }
     }
 }
@@ -41,8 +42,8 @@ impl Default for BatchLimits {
     }
 }
 
-/// Splits operations into batches that fit the limits. One operation that alone exceeds them goes
-/// out alone; the remote's refusal then names the problem.
+/// Splits route operations into batches that fit the limits. An operation that exceeds them by
+/// itself is sent in its own batch, so that the remote's refusal reveals the problem.
 #[derive(Debug)]
 pub struct Batches<I: Iterator<Item = RouteOp>> {
     ops: std::iter::Peekable<I>,
@@ -61,7 +62,7 @@ impl<I: Iterator<Item = RouteOp>> Batches<I> {
         Batches { ops: ops.into_iter().peekable(), limits, overhead }
     }
 
-    /// Nothing is left to send.
+    /// Whether no operations are left to send.
     pub fn is_empty(&mut self) -> bool {
         self.ops.peek().is_none()
     }
@@ -75,8 +76,8 @@ impl<I: Iterator<Item = RouteOp>> Iterator for Batches<I> {
         let mut bytes = self.overhead.saturating_add(entry_bytes(&first));
         let mut batch = vec![first];
         while batch.len() < self.limits.entries {
-            let room = self.limits.bytes.saturating_sub(bytes);
-            let Some(op) = self.ops.next_if(|op| entry_bytes(op) <= room) else { break };
+            let bytes_left = self.limits.bytes.saturating_sub(bytes);
+            let Some(op) = self.ops.next_if(|op| entry_bytes(op) <= bytes_left) else { break };
             bytes = bytes.saturating_add(entry_bytes(&op));
             batch.push(op);
         }
@@ -84,7 +85,8 @@ impl<I: Iterator<Item = RouteOp>> Iterator for Batches<I> {
     }
 }
 
-/// Encoded size of one entry: tuple, delete mark, two binaries with their headers.
+/// Encoded size of one route entry: the tuple header, the delete marker if any, and two binaries
+/// with their headers.
 pub(crate) fn entry_bytes(op: &RouteOp) -> usize {
     let mark = match op.action {
         RouteAction::Add => 0,

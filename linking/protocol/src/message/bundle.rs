@@ -1,28 +1,29 @@
-//! Several messages in one PUBLISH, between two clusters of ours, with one answer for all.
+//! Bundles: several messages in one PUBLISH with a single PUBACK, between two SpanMQ clusters.
 //!
-//! Only for a receiver that has said in its CONNACK that it reads them ([`BUNDLE_OFFER`]). Where the
-//! messages do not all fare alike, the PUBACK has a user property ([`CODES`]) with the code of each.
+//! They are sent only to a receiver that announces support in its CONNACK ([`BUNDLE_OFFER`]). If
+//! the messages get different reason codes, the PUBACK lists them in a user property ([`CODES`]).
 
 use bytes::Bytes;
 
-/// User property in the CONNACK for a forwarding connection: the receiver reads bundles, too.
+/// CONNACK user property by which the receiver of a forwarding connection announces bundle support.
 pub const BUNDLE_OFFER: (&str, &str) = ("spanmq-link-message", "2");
-/// Name of the user property in a PUBACK that tells the code of each message.
+/// Name of the PUBACK user property that lists the reason code of each message in a bundle.
 pub const CODES: &str = "spanmq-link-codes";
-/// Unacknowledged PUBLISH that a receiver of ours takes from a forwarding connection.
+/// The Receive Maximum that a SpanMQ receiver grants to a forwarding connection.
 pub const RECEIVE_MAXIMUM: u16 = 4_096;
 
-/// First byte, and version of the form. A single message begins with 1 or 131.
+/// First byte of a bundle, which is also its format version. A single message begins with 1 or 131.
 const FORM: u8 = 2;
-/// The answer may tell the code of each.
+/// Maximum messages per bundle, limited because the PUBACK may list a reason code for each.
 const MESSAGES_MAX: usize = 1_024;
-/// Many packets of a network; the first message of a larger one would wait for the last.
+/// Maximum bundle size. This already spans many network packets, and in a larger bundle the first
+/// message would wait too long for the last.
 const BYTES_MAX: usize = 64 * 1024;
 const SHARED_BYTES: usize = 2 * 1024;
-/// The length of a message in front of it.
+/// Size of the length prefix before each message.
 const LENGTH_BYTES: usize = 4;
 
-/// Messages that are to travel together.
+/// A group of encoded messages to be sent in one PUBLISH.
 #[derive(Debug, Default)]
 pub struct Bundle {
     bytes: Vec<u8>,
@@ -50,20 +51,21 @@ impl Bundle {
         self.count
     }
 
-    /// The payload of its PUBLISH: a single message travels as itself.
+    /// Returns the PUBLISH payload. A single message is sent without the bundle framing.
     pub fn payload(&self) -> &[u8] {
         let skipped = if self.count == 1 { LENGTH_BYTES.saturating_add(1) } else { 0 };
         self.bytes.get(skipped..).unwrap_or_default()
     }
 
-    /// Begins a new one in the same room.
+    /// Empties the bundle but keeps its allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.count = 0;
     }
 }
 
-/// The messages of a bundle. None: it is none, or its lengths do not add up, or it has too many.
+/// Splits a bundle into its messages. Returns `None` if the payload is not a bundle, has
+/// inconsistent lengths or has too many messages.
 pub fn unbundle(payload: &[u8]) -> Option<Vec<Bytes>> {
     let (_, mut rest) = payload.split_first().filter(|(form, _)| **form == FORM)?;
     let mut messages: Vec<&[u8]> = Vec::new();
@@ -79,7 +81,8 @@ pub fn unbundle(payload: &[u8]) -> Option<Vec<Bytes>> {
     (rest.is_empty() && !messages.is_empty()).then(|| copied(&messages))
 }
 
-/// Neighbours share a copy, up to [`SHARED_BYTES`]: one that is kept for long keeps no more than that.
+/// Copies the messages. Adjacent ones share an allocation of up to [`SHARED_BYTES`], so a
+/// long-lived small message pins no more memory than that.
 fn copied(messages: &[&[u8]]) -> Vec<Bytes> {
     let (mut copies, mut begin) = (Vec::with_capacity(messages.len()), 0);
     while let Some(rest) = messages.get(begin..).filter(|rest| !rest.is_empty()) {
@@ -96,7 +99,8 @@ fn copied(messages: &[&[u8]]) -> Vec<Bytes> {
     copies
 }
 
-/// Codes in the order of their messages, for [`CODES`]: `0*3,151` is three times 0, then 151.
+/// Run-length encodes the messages' reason codes for [`CODES`]: `0*3,151` is three times 0, then
+/// 151.
 pub fn write_codes(codes: &[u8]) -> String {
     let run = |run: &[u8]| match run {
         [code] => code.to_string(),
@@ -107,7 +111,7 @@ pub fn write_codes(codes: &[u8]) -> String {
     runs.join(",")
 }
 
-/// Reads what [`write_codes`] has written for `count` messages.
+/// Parses the output of [`write_codes`], which must hold exactly `count` codes.
 pub fn read_codes(text: &str, count: usize) -> Option<Vec<u8>> {
     let mut codes = Vec::with_capacity(count);
     for run in text.split(',') {
@@ -132,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_out_as_they_went_in() {
+    fn messages_round_trip_through_a_bundle() {
         let bundle = bundle(&[b"one", b"", b"three"]);
         let golden = [&[2, 0, 0, 0, 3][..], b"one", &[0; 4], &[0, 0, 0, 5], b"three"].concat();
         assert_eq!(bundle.payload(), golden);
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_message_travels_as_itself() {
+    fn single_message_is_sent_without_bundle_framing() {
         let mut bundle = bundle(&[b"\x01one"]);
         assert_eq!(bundle.payload(), b"\x01one");
         assert!(unbundle(bundle.payload()).is_none());
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn it_has_limits_that_the_first_message_may_break() {
+    fn bundle_limits_apply_to_all_but_the_first_message() {
         let mut bundle = Bundle::default();
         assert!(bundle.add(&vec![1; 2 * BYTES_MAX], 10));
         assert!(!bundle.add(b"", usize::MAX));
@@ -169,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_add_up_is_refused() {
+    fn truncated_or_overfull_bundle_is_refused() {
         let whole = bundle(&[b"one", b"three"]).payload().to_vec();
-        // Between two messages it is whole, only shorter.
+        // Skip offset 8: a cut between two messages leaves a valid, shorter bundle.
         for end in (1..whole.len()).filter(|end| *end != 8) {
             assert!(unbundle(&whole[..end]).is_none(), "{end}");
         }
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_come_back_and_a_lie_about_their_number_does_not() {
+    fn reason_codes_round_trip_and_malformed_lists_are_refused() {
         for codes in [&[0, 0, 0, 0x97, 0x10, 0x10][..], &[0], &[1, 2, 1]] {
             assert_eq!(read_codes(&write_codes(codes), codes.len()).as_deref(), Some(codes));
         }

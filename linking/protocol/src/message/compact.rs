@@ -1,7 +1,8 @@
-//! Messages between two clusters of ours: the fields of W-54 alone. The term format repeats the name of
-//! each field in each message, which has to be packed, unpacked and read on the way.
+//! The compact message format between two SpanMQ clusters: the field values of W-54 without their
+//! names. The Erlang term format repeats every field name in every message, which costs time to
+//! compress, decompress and parse.
 //!
-//! Only for a receiver that has said in its CONNACK that it reads them ([`COMPACT_OFFER`]).
+//! It is sent only to a receiver that announces support in its CONNACK ([`COMPACT_OFFER`]).
 
 use super::{MessageError, MessageProperties, MessageRecord, Publisher, Qos, Received, Sender};
 use bytes::Bytes;
@@ -11,18 +12,20 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// User property in the CONNACK for a forwarding connection: the receiver reads this form, too.
+/// CONNACK user property by which the receiver of a forwarding connection announces support for the
+/// compact format.
 pub const COMPACT_OFFER: (&str, &str) = ("spanmq-link-message", "1");
 
-/// First byte, and version of the form. A term begins with 131.
+/// First byte of a compact message, which is also its format version. An Erlang term begins with
+/// 131.
 const FORM: u8 = 1;
-/// Most that is read in front of the payload: everything that one MQTT packet holds.
+/// Decoding limit for the fields before the payload; enough for those of one MQTT packet.
 const HEAD_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 const RETAIN: u8 = 0b0100;
 const DUP: u8 = 0b1000;
 
-/// Everything but the id, which stands in front, and the payload, which follows up to the end.
+/// All fields of a message except the ID, which precedes them, and the payload, which follows them.
 #[derive(Serialize, Deserialize)]
 struct Head<'a> {
     timestamp_ms: i64,
@@ -54,13 +57,13 @@ struct Properties<'a> {
     user: Pairs<'a>,
 }
 
-/// Texts by name, in order.
+/// An ordered list of name-value pairs.
 #[derive(Serialize)]
 struct Pairs<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for Pairs<'a> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        /// Grows with what is there, whatever number a stranger claims (K2).
+        /// Grows the vector as elements arrive, instead of trusting the claimed length (K2).
         struct Growing;
         impl<'de> Visitor<'de> for Growing {
             type Value = Pairs<'de>;
@@ -90,20 +93,21 @@ fn owned<C: FromIterator<(String, String)>>(Pairs(pairs): &Pairs<'_>) -> C {
 }
 
 impl MessageRecord {
-    /// The compact form; `share_client_address` as for [`MessageRecord::encode`].
+    /// Encodes the message in the compact format. For `share_client_address`, see
+    /// [`MessageRecord::encode`].
     pub fn encode_compact(&self, share_client_address: bool) -> Bytes {
         let mut out = Vec::with_capacity(self.compact_size_hint());
         self.encode_compact_into(share_client_address, &mut out);
         out.into()
     }
 
-    /// Room that the compact form takes, but for unusual properties.
+    /// Estimated size of the compact encoding. Unusually large properties may exceed it.
     pub fn compact_size_hint(&self) -> usize {
         let texts = self.topic.len().saturating_add(self.from.as_str().len());
         self.payload.len().saturating_add(texts).saturating_add(96)
     }
 
-    /// As [`MessageRecord::encode_compact`], behind what `out` has.
+    /// Like [`MessageRecord::encode_compact`], but appends to `out`.
     pub fn encode_compact_into(&self, share_client_address: bool, out: &mut Vec<u8>) {
         let properties = &self.properties;
         let head = Head {
@@ -131,7 +135,7 @@ impl MessageRecord {
         out.extend_from_slice(&self.id);
         match bincode::serde::encode_into_std_write(&head, out, bincode::config::standard()) {
             Ok(_) => out.extend_from_slice(&self.payload),
-            // Nothing in it can refuse; terms are always right.
+            // Encoding these fields cannot fail. If it does, Erlang terms are a valid fallback.
             Err(_) => {
                 out.truncate(begin);
                 out.extend_from_slice(&self.encode_compressed(share_client_address));
@@ -145,15 +149,17 @@ pub fn is_compact(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM)
 }
 
-/// The same message for a remote that reads terms only. None: it is in terms already.
+/// Converts a compact message to Erlang terms, for a remote that supports only those. Returns
+/// `None` if the payload is not a valid compact message.
 pub fn in_terms(payload: &Bytes) -> Option<Bytes> {
     let received =
         is_compact(payload).then(|| decode(payload, &mut LastTexts::default()).ok())??;
-    // Where the publisher connected from was left out before if it is not to be told.
+    // If the publisher's address must not be shared, the compact encoding already omitted it.
     Some(received.message.encode_compressed(true))
 }
 
-/// Texts of the message before, which the next one often has, too.
+/// Caches the strings of the previous message, so that the next one can reuse them if they are
+/// equal.
 #[derive(Debug, Default)]
 pub struct LastTexts {
     from: Option<Arc<str>>,
@@ -233,11 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_form_1() {
+    fn compact_format_1_matches_the_golden_bytes() {
         let golden = [
             &[1][..],
             b"0123456789abcdef",
-            // Zigzag of the time in eight bytes, behind their mark.
+            // The timestamp as a varint: the marker 253, then eight bytes in zigzag encoding.
             &[253, 0xf6, 0xd8, 0xa0, 0x88, 0x41, 0x03, 0, 0],
             &[1, 3],
             b"pub",
@@ -251,16 +257,16 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_nothing_follows_is_refused() {
+    fn truncated_header_or_oversized_count_is_refused() {
         let whole = plain().encode_compact(true);
         for end in 0..whole.len() - plain().payload.len() {
             let cut = whole.slice(..end);
             assert!(MessageRecord::decode(cut, DecodeLimits::default()).is_err(), "{end}");
         }
-        // The number of client attributes, in eight bytes.
+        // Replace the number of client attributes with a huge eight-byte value.
         let at = whole.len() - plain().payload.len() - 2;
-        let lie = [&whole[..at], &[253, 255, 255, 255, 255, 255, 255, 255, 127], b"abc"].concat();
-        assert!(MessageRecord::decode(lie.into(), DecodeLimits::default()).is_err());
+        let forged = [&whole[..at], &[253, 255, 255, 255, 255, 255, 255, 255, 127], b"abc"].concat();
+        assert!(MessageRecord::decode(forged.into(), DecodeLimits::default()).is_err());
     }
 
     prop_compose! {
@@ -307,7 +313,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_forms_say_the_same(record in any_record(), share in any::<bool>()) {
+        fn compact_and_term_formats_decode_to_the_same_message(record in any_record(), share in any::<bool>()) {
             let (compact, terms) = (record.encode_compact(share), record.encode_compressed(share));
             let message = read(&compact);
             prop_assert_eq!(&message, &read(&terms));

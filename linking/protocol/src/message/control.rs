@@ -1,4 +1,5 @@
-//! Control operations (docs/dev/link-protocol.md): handshake, its answer, route batches, heartbeats.
+//! Control operations (docs/dev/link-protocol.md): the handshake and its acknowledgement, route
+//! batches and heartbeats.
 
 use super::{
     ACTOR_BYTES_MAX, BATCH_ENTRIES_ACCEPTED_MAX, MessageError, PROTOCOL_VERSION, Received,
@@ -15,22 +16,22 @@ pub(super) mod key {
     pub(in super::super) const VERSION: i64 = 14;
     pub(in super::super) const RESULT: i64 = 15;
     pub(in super::super) const NEED_BOOTSTRAP: i64 = 16;
-    /// First element of a delete entry.
+    /// The marker that begins the tuple of a route deletion.
     pub(in super::super) const DELETE: i64 = 100;
 }
 
-/// The downstream introduces an actor.
+/// The handshake request, by which the downstream cluster registers a replication actor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActorInit {
     pub actor: String,
     pub incarnation: u64,
-    /// The cluster that the initiator believes to talk to.
+    /// The name that the initiator expects the receiving cluster to have.
     pub target_cluster: String,
-    /// Any number is accepted and served as version 1.
+    /// Any version number is accepted and treated as version 1.
     pub protocol_version: i64,
 }
 
-/// What an upstream says to an actor.
+/// The upstream cluster's result for an actor's handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InitResult {
     Accepted { need_bootstrap: bool },
@@ -67,10 +68,11 @@ pub enum ControlOp {
 }
 
 impl ControlOp {
-    /// Reads a payload of `route/` or `resp/`. Keys that are not ours are ignored, in any order.
+    /// Decodes the payload of a `route/` or `resp/` topic. Keys may be in any order, and unknown
+    /// keys are ignored.
     ///
     /// # Errors
-    /// [`MessageError`]; every one of them is a protocol error for an upstream (W-25).
+    /// [`MessageError`]. An upstream cluster treats each of them as a protocol error (W-25).
     pub fn decode(
         payload: Bytes,
         limits: DecodeLimits,
@@ -81,10 +83,10 @@ impl ControlOp {
         Ok(Received { message, trailing_bytes: decoded.trailing_bytes })
     }
 
-    /// Reads a decoded term.
+    /// Parses a control operation from a decoded term.
     ///
     /// # Errors
-    /// As [`ControlOp::decode`].
+    /// The same as for [`ControlOp::decode`].
     pub fn from_term(term: &Term<'_>) -> Result<ControlOp, MessageError> {
         if !matches!(term, Term::Map(_)) {
             return Err(MessageError::NotAMap);
@@ -116,7 +118,7 @@ impl ControlOp {
         }
     }
 
-    /// The plain payload.
+    /// Encodes the operation as an uncompressed payload.
     pub fn encode(&self) -> Bytes {
         match self {
             ControlOp::ActorInit(init) => init.encode(),
@@ -196,7 +198,8 @@ pub(super) fn operation(out: &mut Encoder, name: &str) {
     out.text(name);
 }
 
-/// Incarnations are milliseconds or small counters; past `i64` they stop growing.
+/// Converts an incarnation to `i64`, saturating. Real ones are millisecond timestamps or small
+/// counters.
 pub(super) fn signed(incarnation: u64) -> i64 {
     i64::try_from(incarnation).unwrap_or(i64::MAX)
 }
@@ -206,7 +209,7 @@ fn text(term: &Term<'_>, key: i64, name: &'static str) -> Result<String, Message
     Ok(text.to_owned())
 }
 
-/// An actor name becomes a topic level of the answer and part of log lines.
+/// Reads and validates the actor name, which is used as a level of the response topic and in logs.
 fn actor(term: &Term<'_>) -> Result<String, MessageError> {
     let name = text(term, key::ACTOR, "actor (10)")?;
     let bad_char = |c: char| matches!(c, '/' | '+' | '#') || c.is_control();

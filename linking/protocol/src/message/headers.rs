@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-/// What is known about the publisher. Everything may be absent.
+/// Metadata about a message's publisher. All of it is optional.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Publisher {
     pub username: Option<Arc<str>>,
     pub address: Option<SocketAddr>,
-    /// 3, 4 or 5.
+    /// The MQTT protocol level: 3, 4 or 5.
     pub protocol_version: Option<u8>,
     pub client_attrs: BTreeMap<String, String>,
 }
 
-/// The properties that cross a link; others are dropped.
+/// The MQTT 5 properties that are forwarded over a link. All others are dropped.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MessageProperties {
     pub payload_format_indicator: Option<u8>,
@@ -88,7 +88,7 @@ fn address(headers: &Term<'_>) -> Option<SocketAddr> {
     known(SocketAddr::new(ip, 0))
 }
 
-/// The unspecified address is how a remote says that it does not tell (W-55).
+/// Returns `None` for the unspecified address, which a remote sends to hide the publisher's (W-55).
 fn known(address: SocketAddr) -> Option<SocketAddr> {
     (!address.ip().is_unspecified()).then_some(address)
 }

@@ -1,7 +1,8 @@
-//! What travels on a link: control operations and message records (docs/dev/link-protocol.md#forwarding).
+//! The payloads sent over a link: control operations and message records
+//! (docs/dev/link-protocol.md#forwarding).
 //!
-//! Decides which terms are valid messages and how ours are written. Leaves to the machines what
-//! an operation means for their state.
+//! This module validates incoming payloads and encodes outgoing ones. The state machines decide the
+//! effect of each operation.
 #![deny(
     clippy::indexing_slicing,
     clippy::unwrap_used,
@@ -33,12 +34,12 @@ use std::sync::Arc;
 
 /// Version of the link protocol that we speak (key 14).
 pub const PROTOCOL_VERSION: i64 = 1;
-/// Most entries of one route batch that we accept (K2).
+/// Maximum number of entries in an incoming route batch (K2).
 pub const BATCH_ENTRIES_ACCEPTED_MAX: usize = 10_000;
 /// Longest actor name that we accept, in bytes: a node name, or `ps-routes-v1`.
 pub const ACTOR_BYTES_MAX: usize = 512;
 
-/// A decoded message and what was odd about its payload.
+/// A decoded message, with the number of unexpected bytes that followed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received<T> {
     pub message: T,
@@ -46,13 +47,13 @@ pub struct Received<T> {
     pub trailing_bytes: usize,
 }
 
-/// One entry of the replicated routes: the filter wanted, and the id that says why
+/// Identifies a replicated route: the wanted filter, and an ID for the subscription behind it
 /// (docs/dev/link-protocol.md#routes).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RouteKey {
     /// Intersection of the subscription with the link's topics.
     pub filter: Arc<str>,
-    /// Opaque for the upstream.
+    /// Identifies the subscription behind the route. The upstream cluster treats it as opaque.
     pub id: Arc<str>,
 }
 

@@ -1,4 +1,4 @@
-//! The forwarded message (W-54): a tuple of ten.
+//! A forwarded message, encoded as an Erlang tuple of ten fields (W-54).
 
 use super::{LastTexts, MessageError, MessageProperties, Publisher, Received, compact, headers};
 use crate::term::{
@@ -40,7 +40,8 @@ impl Qos {
     }
 }
 
-/// Who published: a client, or a part of the remote broker known by an atom.
+/// The publisher of a message: a client, or a component of the remote broker named by an Erlang
+/// atom.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Sender {
     Client(Arc<str>),
@@ -55,13 +56,13 @@ impl Sender {
     }
 }
 
-/// One message as it crosses a link. Payload and correlation data share the received buffer.
-/// `Debug` shows no content: messages belong to their publishers, not to logs.
+/// A message as it is sent over a link. Payload and correlation data share the receive buffer.
+/// `Debug` omits the content, to keep user data out of logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MessageRecord {
     /// Globally unique; opaque.
     pub id: [u8; 16],
-    /// QoS of the message itself, not of its carrier.
+    /// QoS of the original message, not of the PUBLISH that forwards it over the link.
     pub qos: Qos,
     pub from: Sender,
     pub retain: bool,
@@ -95,7 +96,8 @@ impl MessageRecord {
         Some(published_ms.saturating_add(u64::from(seconds).saturating_mul(1_000)))
     }
 
-    /// Reads a payload of `msg/`, in terms or compact. Headers that are unknown or of another shape mean "unknown".
+    /// Decodes the payload of a `msg/` topic, in Erlang term or compact format. Unknown or
+    /// malformed headers are ignored.
     ///
     /// # Errors
     /// [`MessageError`]; the message is then dropped and acknowledged (W-40).
@@ -103,10 +105,11 @@ impl MessageRecord {
         Self::decode_after(&mut LastTexts::default(), payload, limits)
     }
 
-    /// As [`MessageRecord::decode`]; shares texts with the message before.
+    /// Like [`MessageRecord::decode`], but reuses equal strings of the previous message from
+    /// `last`.
     ///
     /// # Errors
-    /// The same.
+    /// The same as for `decode`.
     pub fn decode_after(
         last: &mut LastTexts,
         payload: Bytes,
@@ -152,15 +155,16 @@ impl MessageRecord {
         })
     }
 
-    /// The payload in its plain form. `share_client_address` false hides where the publisher
-    /// connected from (W-55).
+    /// Encodes the message as an uncompressed Erlang term. If `share_client_address` is false, the
+    /// publisher's address is hidden (W-55).
     pub fn encode(&self, share_client_address: bool) -> Bytes {
         let mut out = Encoder::with_capacity(self.size_hint());
         out.tuple(10);
         out.atom(Atom::Message);
         out.binary(&self.id);
         out.int(i64::from(self.qos.as_u8()));
-        // A sender known by an atom goes out as text: the remote may not know the atom (W-53).
+        // Always encode the sender as a binary, because the remote may reject an unknown atom
+        // (W-53).
         out.text(self.from.as_str());
         out.map(2);
         out.atom(Atom::Dup);
@@ -175,7 +179,7 @@ impl MessageRecord {
         out.finish()
     }
 
-    /// As [`MessageRecord::encode`], compressed when that is smaller (W-50).
+    /// Like [`MessageRecord::encode`], but compresses the result if that makes it smaller (W-50).
     pub fn encode_compressed(&self, share_client_address: bool) -> Bytes {
         compress_when_smaller(self.encode(share_client_address))
     }
@@ -193,7 +197,7 @@ fn sender(from: &Term<'_>) -> Result<Sender, MessageError> {
     }
 }
 
-/// A binary shares the buffer; nested lists of bytes and binaries are gathered (W-54).
+/// Extracts the payload. A binary shares the buffer `plain`; an Erlang iolist is flattened (W-54).
 fn payload_bytes(term: &Term<'_>, plain: &Bytes) -> Result<Bytes, MessageError> {
     match term {
         Term::Binary(bytes) => Ok(plain.slice_ref(bytes)),

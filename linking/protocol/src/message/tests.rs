@@ -28,7 +28,7 @@ fn record() -> MessageRecord {
 }
 
 #[test]
-fn the_carrier_is_at_most_qos_one() {
+fn forwarding_publish_uses_at_most_qos_1() {
     assert_eq!(Qos::ExactlyOnce.on_carrier(), Qos::AtLeastOnce);
     assert_eq!(Qos::AtLeastOnce.on_carrier(), Qos::AtLeastOnce);
     assert_eq!(Qos::AtMostOnce.on_carrier(), Qos::AtMostOnce);
@@ -51,10 +51,10 @@ fn a_record_of_nine_or_eleven_fields_is_refused() {
 }
 
 #[test]
-fn a_payload_in_nested_lists_is_gathered() {
+fn payload_in_nested_lists_is_flattened() {
     let whole = record().encode(true);
     let binary = [&[109, 0, 0, 0, 5][..], b"hello"].concat();
-    // [<<"h">>, [101, "ll"], <<"o">>]
+    // The Erlang iolist [<<"h">>, [101, "ll"], <<"o">>].
     let nested = [
         &[108, 0, 0, 0, 3][..],
         &[109, 0, 0, 0, 1, b'h'],
@@ -69,14 +69,14 @@ fn a_payload_in_nested_lists_is_gathered() {
 }
 
 #[test]
-fn a_sender_known_by_an_atom_is_accepted_and_leaves_as_text() {
+fn internal_sender_is_encoded_as_text_not_as_an_atom() {
     let internal = MessageRecord { from: Sender::Internal("sys".into()), ..record() };
     let decoded = MessageRecord::decode(internal.encode(true), LIMITS).unwrap().message;
     assert_eq!(decoded.from, Sender::Client("sys".into()));
 }
 
 #[test]
-fn trailing_bytes_are_flagged_on_both_kinds() {
+fn trailing_bytes_are_counted_for_records_and_control_operations() {
     let mut bytes = record().encode(true).to_vec();
     bytes.push(0);
     assert_eq!(MessageRecord::decode(bytes.into(), LIMITS).unwrap().trailing_bytes, 1);
@@ -87,7 +87,7 @@ fn trailing_bytes_are_flagged_on_both_kinds() {
 }
 
 #[test]
-fn an_actor_name_that_is_no_topic_level_is_refused() {
+fn actor_name_that_is_not_a_valid_topic_level_is_refused() {
     for actor in ["", "a/b", "a+", "#", "a\nb", &"x".repeat(ACTOR_BYTES_MAX + 1)] {
         let beat = ControlOp::Heartbeat(Heartbeat { actor: actor.into(), incarnation: 1 });
         let error = ControlOp::decode(beat.encode(), LIMITS).unwrap_err();
@@ -108,7 +108,7 @@ fn a_batch_past_ten_thousand_routes_is_refused() {
 }
 
 #[test]
-fn a_long_bootstrap_splits_at_4000_entries_and_at_the_remotes_packet_size() {
+fn route_batches_split_at_4000_entries_or_the_packet_size_limit() {
     let ops: Vec<RouteOp> = (0..9000).map(|n| RouteOp::add(&format!("t/{n}"), "#")).collect();
     let sizes: Vec<usize> =
         Batches::new(ops.clone(), "n1@h", BatchLimits::default()).map(|b| b.len()).collect();
@@ -126,7 +126,7 @@ fn a_long_bootstrap_splits_at_4000_entries_and_at_the_remotes_packet_size() {
 }
 
 #[test]
-fn entry_sizes_are_those_of_the_encoder() {
+fn entry_bytes_matches_the_encoded_size() {
     for op in [RouteOp::add("t/1", "$s/g/t/1"), RouteOp::delete("", "x")] {
         let with = encode_batch("a", 1, [op.clone(), op.clone()].iter()).len();
         let without = encode_batch("a", 1, [op.clone()].iter()).len();
@@ -135,7 +135,7 @@ fn entry_sizes_are_those_of_the_encoder() {
 }
 
 #[test]
-fn nothing_to_report_is_no_batch() {
+fn empty_operation_list_yields_no_batch() {
     let mut batches = Batches::new(Vec::new(), "n1@h", BatchLimits::default());
     assert!(batches.is_empty());
     assert_eq!(batches.next(), None);
@@ -147,7 +147,7 @@ fn text() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn whatever_record_we_write_we_read_back(
+    fn any_message_record_round_trips(
         id in any::<[u8; 16]>(),
         qos in 0_i64..3,
         (retain, dup) in any::<(bool, bool)>(),
@@ -191,7 +191,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_batch_we_write_we_read_back(
+    fn any_route_batch_round_trips(
         entries in proptest::collection::vec((any::<bool>(), text(), text()), 0..40),
         incarnation in 0..i64::MAX as u64,
     ) {
@@ -206,7 +206,7 @@ proptest! {
 }
 
 #[test]
-fn thousands_of_long_filters_in_one_batch_are_read() {
+fn batch_of_thousands_of_long_filters_fits_the_route_decode_limits() {
     let filter = |n| format!("plant/{n:04}/{}/+", "x".repeat(130));
     let ops = (0..5_000).map(|n| RouteOp::add(&filter(n), &filter(n))).collect();
     let batch = RouteBatch { actor: "a".to_owned(), incarnation: 1, ops };

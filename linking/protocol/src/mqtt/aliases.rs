@@ -1,26 +1,27 @@
-//! Topic aliases towards a broker that does not compress (MQTT 5.0 §3.3.2.3.4).
+//! Outgoing topic aliases, for a broker that does not support compression (MQTT 5.0 §3.3.2.3.4).
 //!
-//! Brokers allow few, often ten. The first topics get them, and keep them while they are in use: replacing the
-//! least recently used one would never hit when more topics than aliases take turns.
+//! Brokers allow few aliases, often ten. The first topics get them and keep them while in use. LRU
+//! replacement would never hit when traffic cycles through more topics than there are aliases.
 
 use std::collections::HashMap;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-/// Bounds the memory, whatever the remote allows.
+/// Maximum number of aliases even if the remote allows more, to bound memory.
 const ALIASES_MAX: u16 = 4_096;
-/// An alias takes three bytes. Longer topics than these would cost both sides much memory.
+/// Lengths of topics that get an alias. Shorter ones save nothing, as an alias takes three bytes;
+/// longer ones would cost both sides too much memory.
 const TOPIC_BYTES: std::ops::RangeInclusive<usize> = 4..=1_024;
-/// An alias may go to another topic when so many messages have not used it.
+/// An alias may be reassigned after this many messages have been sent without using it.
 const IDLE_MESSAGES: u64 = 10_000;
 
 /// How a PUBLISH names its topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alias {
     None,
-    /// The topic and the alias.
+    /// Send both the topic and the alias, which assigns the alias.
     Set(NonZeroU16),
-    /// The alias alone.
+    /// Send only the alias, which is already assigned.
     Use(NonZeroU16),
 }
 
@@ -28,11 +29,11 @@ pub enum Alias {
 #[derive(Debug, Default)]
 pub struct Aliases {
     max: usize,
-    /// Each topic, and the number of its last message.
+    /// The topic of each alias, with the sequence number of the last message that used it.
     slots: Vec<(Arc<str>, u64)>,
     by_topic: HashMap<Arc<str>, usize>,
     messages: u64,
-    /// The slot that was last looked at for a new topic.
+    /// The slot last considered for reassignment, like the hand in clock page replacement.
     hand: usize,
 }
 
@@ -42,7 +43,7 @@ impl Aliases {
         Self { max: max.min(ALIASES_MAX).into(), ..Self::default() }
     }
 
-    /// For the next PUBLISH, which must then be sent.
+    /// Chooses the alias for the next PUBLISH. The caller must then send that PUBLISH.
     pub fn of(&mut self, topic: &Arc<str>) -> Alias {
         if self.max == 0 || !TOPIC_BYTES.contains(&topic.len()) {
             return Alias::None;
@@ -66,7 +67,8 @@ impl Aliases {
         Alias::Set(alias(self.hand))
     }
 
-    /// The remote may have missed an alias, so each is set again.
+    /// Clears all aliases so that they are assigned anew. Call this if the remote may have missed
+    /// one.
     pub fn forget(&mut self) {
         *self = Self { max: self.max, ..Self::default() };
     }
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remote_resolves_every_alias_and_busy_topics_take_over_those_of_idle_ones() {
+    fn aliases_resolve_correctly_and_move_from_idle_to_busy_topics() {
         let (mut aliases, mut remote, mut uses) = (Aliases::new(10), HashMap::new(), [0; 3]);
         for number in 0..30_000 {
             let topic: Arc<str> =

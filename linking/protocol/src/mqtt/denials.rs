@@ -1,7 +1,8 @@
-//! The filters that the remote refuses, and when to try them again.
+//! Tracks the filters that the remote refuses, and schedules their retries.
 //!
-//! Some brokers refuse a subscription by closing the connection, and any local client can ask for such
-//! filters. So once the remote has hung up, new filters are tried one at a time, and ever more seldom.
+//! Some brokers refuse a subscription by closing the connection, and any local client can request
+//! such a filter. So after the remote has closed the connection, new filters are tried one at a
+//! time, with growing delays.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,29 +10,31 @@ use std::time::{Duration, Instant};
 use super::Filters;
 use crate::reason::ReasonWord;
 
-/// Refused filters are tried again after this long. After a hang-up it doubles with each round.
+/// Delay before refused filters are retried. It doubles with each round if the remote refuses by
+/// closing the connection.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Hang-ups after which new filters go one at a time, and after which they wait for each other.
+/// After this many disconnects during a SUBSCRIBE, new filters are tried one at a time. After
+/// `HANGUPS_UNTIL_PACED`, the attempts are also delayed.
 const HANGUPS_UNTIL_SINGLY: u32 = 2;
 const HANGUPS_UNTIL_PACED: u32 = 4;
-/// The first wait of a new filter. It doubles with each hang-up.
+/// Initial delay before trying the next new filter. It doubles with each further disconnect.
 const TRIAL_PAUSE: Duration = Duration::from_secs(5);
 const TRIAL_PAUSE_MAX: Duration = Duration::from_secs(60);
 const HANGS_UP: &str = "it closes the connection";
 
 #[derive(Debug, Default)]
 pub(super) struct Denials {
-    /// Each with how it was refused.
+    /// Maps each refused filter to a description of the refusal.
     denied: BTreeMap<String, String>,
     retry_at: Option<Instant>,
     /// Filters of the session that the remote has granted before.
     pub(super) accepted: Filters,
-    /// Connections that ended before a SUBSCRIBE was answered, since all filters were last granted.
+    /// Number of connections closed with a SUBSCRIBE pending, since all filters were last granted.
     hangups: u32,
-    /// Retries since then.
+    /// Number of retry rounds in one-at-a-time mode, since all filters were last granted.
     rounds: u32,
-    /// The one filter that was unanswered at the last hang-up.
+    /// The filter of the pending SUBSCRIBE at the last disconnect, if it had only one.
     suspect: Option<String>,
     trial_at: Option<Instant>,
 }
@@ -41,7 +44,7 @@ impl Denials {
         self.denied.contains_key(filter)
     }
 
-    /// Each filter, and how it was refused.
+    /// Iterates over the refused filters, each with a description of the refusal.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&String, &String)> {
         self.denied.iter()
     }
@@ -53,9 +56,9 @@ impl Denials {
         self.retry_at.get_or_insert(now + pause);
     }
 
-    /// The connection has ended before the SUBSCRIBE of `filters` was answered.
+    /// Records that the connection closed before the SUBSCRIBE for `filters` was acknowledged.
     pub(super) fn hung_up(&mut self, now: Instant, word: ReasonWord, filters: Vec<String>) {
-        // Without DISCONNECT "Not authorized", it may have been the line.
+        // Without a "Not authorized" DISCONNECT, the cause may have been a network failure.
         let is_explicit = word == ReasonWord::AclDenied;
         self.hangups += if is_explicit && self.hangups == 0 { HANGUPS_UNTIL_SINGLY } else { 1 };
         self.accepted.retain(|filter| !filters.contains(filter));
@@ -75,7 +78,7 @@ impl Denials {
         self.hangups >= HANGUPS_UNTIL_SINGLY
     }
 
-    /// Whether filters that have cost a connection before are being tried again.
+    /// Whether filters that previously caused a disconnect are being retried.
     pub(super) fn is_retrying(&self) -> bool {
         self.rounds > 0
     }
@@ -84,14 +87,15 @@ impl Denials {
         self.trial_at.is_some()
     }
 
-    /// Every planned filter is granted.
+    /// Called once every planned filter is granted. Resets the back-off unless refusals remain.
     pub(super) fn all_granted(&mut self) {
         if self.denied.is_empty() {
             (self.hangups, self.rounds, self.suspect) = (0, 0, None);
         }
     }
 
-    /// Forgets the refusals that are due, unless they are to be kept. Returns whether to plan again.
+    /// Clears the refusals when their retry is due, except those selected by `keeps`. Returns
+    /// whether the subscriptions must be planned again.
     pub(super) fn tick(&mut self, now: Instant, keeps: impl Fn(&str) -> bool) -> bool {
         let may_try = self.trial_at.take_if(|at| now >= *at).is_some();
         if self.retry_at.take_if(|at| now >= *at).is_none() {

@@ -1,29 +1,31 @@
 //! Recognises the link's own messages when a remote accepts the bridge bit and sends them back anyway.
 //!
-//! MQTT 3.1.1 has no properties to mark a message with, so topic and payload are compared. Somebody at
-//! the remote may publish the same by chance. So a match is dropped only unless the remote has shown, by
-//! messages that did not come back, that it honours the bit.
+//! MQTT 3.1.1 has no properties to mark a message with, so topic and payload are compared. A client
+//! of the remote may publish an identical message by chance. So matches are not dropped once the
+//! remote has shown that it honours the bit, that is, sent messages did not come back.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
-/// How long an echo may take from a remote that is not known to send any.
+/// How long to wait for an echo from a remote that is not known to echo messages.
 const ECHO_WITHIN: Duration = Duration::from_secs(5);
-/// From one that is. It may wait behind a backlog, or in the session over a reconnect.
+/// How long to wait for an echo from a remote that is known to echo messages. The echo may be
+/// queued behind a backlog, or in the session during a reconnect.
 const KNOWN_ECHO_WITHIN: Duration = Duration::from_secs(600);
-/// Messages that are remembered; the oldest is forgotten first.
+/// Maximum number of sent messages to remember; the oldest is evicted first.
 const SENT_MAX: usize = 65_536;
-/// So many observations overturn a verdict.
+/// Bound of the evidence score, so that this many contrary observations can reverse the conclusion.
 const EVIDENCE_MAX: i8 = 8;
 
 #[derive(Debug, Default)]
 pub struct Echoes {
-    /// Time and hash, oldest first.
+    /// Send time and hash of each remembered message, oldest first.
     sent: VecDeque<(Instant, u64)>,
-    /// By hash: the entries in `sent`, and how many of them have not come back.
+    /// For each hash: its number of entries in `sent`, and how many of those have not been echoed
+    /// yet.
     open: HashMap<u64, (u32, u32)>,
-    /// Messages that came back, less those that did not.
+    /// Number of messages that were echoed, minus the number that were not.
     evidence: i8,
 }
 
@@ -37,7 +39,7 @@ impl Echoes {
         self.evidence > 0
     }
 
-    /// A message that matches a subscription of the link has left.
+    /// Records a sent message that matches one of the link's subscriptions and so could be echoed.
     pub fn sent(&mut self, now: Instant, topic: &str, payload: &[u8]) {
         self.expire(now);
         let hash = hash(topic, payload);
@@ -46,7 +48,7 @@ impl Echoes {
         (*entries, *open) = (*entries + 1, *open + 1);
     }
 
-    /// Whether a message that has arrived is to be dropped.
+    /// Whether an incoming message is an echo of a sent one, and must be dropped.
     pub fn is_echo(&mut self, now: Instant, topic: &str, payload: &[u8]) -> bool {
         self.expire(now);
         if self.open.is_empty() {
@@ -66,7 +68,8 @@ impl Echoes {
             self.sent.pop_front();
             let Some((entries, open)) = self.open.get_mut(&hash) else { continue };
             *entries -= 1;
-            // Echoes come in order, so the oldest entry is open only if all are.
+            // Echoes arrive in order, so the oldest entry is unechoed only if all with this hash
+            // are.
             if *open > *entries {
                 *open -= 1;
                 self.evidence = (self.evidence - 1).max(-EVIDENCE_MAX);
@@ -83,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_sent_message_is_dropped_once_when_it_comes_back() {
+    fn one_echo_is_dropped_per_sent_message() {
         let (now, mut echoes) = (Instant::now(), Echoes::default());
         (0..2).for_each(|_| echoes.sent(now, "t", b"on"));
         assert!(!echoes.is_echo(now, "t", b"off"));
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remote_that_does_not_echo_may_send_an_equal_message() {
+    fn identical_message_from_a_non_echoing_remote_is_kept() {
         let (start, mut echoes) = (Instant::now(), Echoes::default());
         echoes.sent(start, "t", b"1");
         let later = start + ECHO_WITHIN;
@@ -102,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_when_nothing_comes_back() {
+    fn memory_is_bounded_when_no_echo_arrives() {
         let (now, mut echoes) = (Instant::now(), Echoes::default());
         (0..2 * SENT_MAX).for_each(|number| echoes.sent(now, "t", &number.to_be_bytes()));
         assert_eq!((echoes.sent.len(), echoes.open.len()), (SENT_MAX, SENT_MAX));

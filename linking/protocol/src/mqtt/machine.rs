@@ -1,4 +1,4 @@
-//! The life of the one connection of an MQTT link.
+//! The state machine for the single connection of an MQTT link.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +15,11 @@ use crate::reason::{Reason, ReasonWord};
 use crate::replication::Phase;
 use crate::retry::Retry;
 
-/// Added to the pause after a refusal, which takes a person to mend.
+/// Extra reconnect delay after the remote refused the link, which usually needs an operator to fix.
 const REFUSED_PAUSE: Duration = Duration::from_secs(3);
 
-/// An MQTT link on the node that runs it. Wants [`Event::Tick`] several times a second.
+/// The state machine of an MQTT link on the node that runs it. Needs [`Event::Tick`] several times
+/// per second.
 pub struct Session {
     link: Arc<LinkConfig>,
     options: MqttOptions,
@@ -40,12 +41,12 @@ enum State {
 struct Connection {
     remote: Remote,
     has_answered: bool,
-    /// The subscriptions have been as wanted at least once.
+    /// Whether the subscriptions have been in sync at least once on this connection.
     is_ready: bool,
 }
 
 impl Session {
-    /// `recorded`: the last [`Command::Record`] of any node.
+    /// `recorded` holds the filters stored by the last [`Command::Record`] on any node.
     pub fn new(link: Arc<LinkConfig>, recorded: Filters, entropy: Entropy, now: Instant) -> Self {
         let options = link.mqtt.clone().unwrap_or_default();
         let mut topics = link.prefixes.there(&link.topics);
@@ -62,7 +63,8 @@ impl Session {
         }
     }
 
-    /// A link that is down stays so in the status while it tries again.
+    /// Returns the phase and reason for the link's status. A link that is down is still reported as
+    /// down during reconnection attempts.
     pub fn phase(&self) -> (Phase, Option<Reason>) {
         let phase = match &self.state {
             State::Up(connection) if connection.is_ready => return (Phase::Online, None),
@@ -74,42 +76,42 @@ impl Session {
         (phase, Some(self.reason.clone()))
     }
 
-    /// While connected: the session, and what it has to do without.
+    /// While connected, returns the session's status and the limitations that the remote imposes.
     pub fn report(&self, node: &str, sees_echoes: bool) -> Option<(SessionReport, Vec<Reason>)> {
         let State::Up(Connection { remote, .. }) = &self.state else { return None };
         let mut report = remote.report(node, &self.options, self.subscriptions.count());
-        let mut shortcomings = remote.shortcomings(&self.options, self.link.syncs_retained);
-        shortcomings.extend(self.subscriptions.shortcomings());
+        let mut limitations = remote.limitations(&self.options, self.link.syncs_retained);
+        limitations.extend(self.subscriptions.limitations());
         if sees_echoes && remote.variant == Variant::Bridge {
             "echo_filter".clone_into(&mut report.loop_prevention);
-            shortcomings.push(ReasonWord::RemoteEchoes.into());
+            limitations.push(ReasonWord::RemoteEchoes.into());
         }
-        Some((report, shortcomings))
+        Some((report, limitations))
     }
 
-    /// Queues the messages of a node. They leave with the next event.
+    /// Queues the messages that a node offers. They are sent when the next event is handled.
     pub fn offer(&mut self, offer: Offer) -> Receipt {
         self.outbox.streams.offer(offer, matches!(self.state, State::Up(_)))
     }
 
-    /// Adds the results that have come since a node's last receipt.
+    /// Adds to `receipt` the send results that have arrived since the node's last receipt.
     pub fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
         self.outbox.streams.collect(node, allowance, receipt);
     }
 
-    /// A SUBACK is held for these filters; they are subscribed to with the next event. Returns whether
-    /// waiting is over.
+    /// Requests filters for which a local client's SUBACK is being delayed; the next event
+    /// subscribes to them at the remote. Returns whether the SUBACK can be released.
     pub fn confirm(&mut self, now: Instant, filters: Vec<TopicFilter>) -> bool {
         let is_open = |filter: &TopicFilter| !self.subscriptions.pin(now, filter.clone());
         !matches!(self.state, State::Up(_)) || filters.into_iter().filter(is_open).count() == 0
     }
 
-    /// Whether a remote that echoes would send a message on this topic back.
+    /// Whether the link is subscribed to `topic`, so that an echoing remote would send it back.
     pub fn is_subscribed(&self, topic: &str) -> bool {
         self.subscriptions.matches(topic)
     }
 
-    /// Takes an event and returns what to do, in order.
+    /// Handles an event and returns the commands to execute, in order.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();
         if let Some(reason) = self.take(now, event, &mut out) {
@@ -118,16 +120,17 @@ impl Session {
         if let State::Up(connection) = &mut self.state {
             self.subscriptions.pump(now, &mut out);
             connection.is_ready |= self.subscriptions.is_in_sync();
-            let is_calm = connection.has_answered && self.subscriptions.waiting_since().is_none();
-            // Not before the subscriptions stand: the replies to what has waited would be lost.
+            let is_stable = connection.has_answered && self.subscriptions.waiting_since().is_none();
+            // Send only once the subscriptions are in place, or replies to the backlog would be
+            // lost.
             if connection.is_ready {
-                self.outbox.pump(now, &connection.remote, is_calm, &mut out);
+                self.outbox.pump(now, &connection.remote, is_stable, &mut out);
             }
         }
         out
     }
 
-    /// Returns why the connection ends, if it does.
+    /// Applies an event. Returns a reason if the connection must end.
     fn take(&mut self, now: Instant, event: Event, out: &mut Vec<Command>) -> Option<Reason> {
         match (event, &mut self.state) {
             (Event::Wanted(as_of, filters), _) => self.subscriptions.want(as_of, filters),
@@ -140,7 +143,7 @@ impl Session {
             (Event::Tick, State::Up(_)) => return self.watch(now, out),
             (Event::Connected(remote), State::Connecting) => return self.connected(remote, out),
             (Event::Lost(reason), State::Connecting | State::Up(_)) => return Some(reason),
-            (Event::Line { room, departed }, State::Up(_)) => self.outbox.line(room, departed),
+            (Event::Line { send_capacity, departed }, State::Up(_)) => self.outbox.line(send_capacity, departed),
             (Event::Progress(progress), State::Up(_)) => {
                 self.subscriptions.progress(now, progress);
                 self.outbox.progress(now, progress);
@@ -184,11 +187,11 @@ impl Session {
         self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing, out);
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
-            // Its advice is about `$LINK/#`, which this link does not use.
+            // The advice for these reasons is about `$LINK/#`, which an MQTT link does not use.
             ReasonWord::AclDenied | ReasonWord::RemoteProtocolError => {
                 self.reason.word = ReasonWord::SessionEnded
             }
-            // Half of the time the link is up, and would look well.
+            // Warn explicitly, because the link is up half of the time and would look healthy.
             ReasonWord::ClientIdConflict => out.push(Command::Warn(self.reason.clone())),
             _ => {}
         }

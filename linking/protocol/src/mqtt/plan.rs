@@ -1,28 +1,30 @@
-//! From the filters that are wanted to the few that are subscribed to.
+//! Reduces the wanted filters to the small set that the link subscribes to at the remote.
 
 use spanmq_topic::{TopicFilter, intersect, is_subset, union};
 
 use super::Filters;
 
-/// A longer filter gives way to its filter of `topics`, which keeps the record of subscriptions small.
+/// A longer filter is replaced by the filter in `topics` that covers it, which keeps the stored
+/// list of subscriptions small.
 const FILTER_BYTES_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) filters: Filters,
-    /// Whole filters of `topics` stand in for too many narrow ones.
+    /// Whether broad filters from `topics` replace narrow ones that exceeded the subscription
+    /// limit.
     pub(super) is_widened: bool,
 }
 
-/// Covers `wanted` with filters that lie within `topics`: at most `limit` of them, or else at most
-/// one for each of `topics`.
+/// Chooses filters within `topics` that cover `wanted`. Their number is at most `limit` or the
+/// number of `topics`, whichever is larger.
 pub(super) fn plan(
     wanted: &[TopicFilter],
     topics: &[TopicFilter],
     limit: usize,
     is_denied: impl Fn(&str) -> bool,
 ) -> Plan {
-    // A remote may allow just the filter that the link was configured with.
+    // Replace a refused filter with the configured one, which may be all that the remote allows.
     let allowed = wanted.iter().filter_map(|filter| {
         match filter.len() > FILTER_BYTES_MAX || is_denied(filter) {
             true => topics.iter().find(|topic| is_subset(filter, topic) && !is_denied(topic)),
@@ -46,7 +48,8 @@ pub(super) fn plan(
             filters.insert(0, topic.clone());
             is_widened = true;
         }
-        // Only where the remote has refused a wide filter, which the status says.
+        // This drops filters only if the remote has refused a broad filter, which the status
+        // reports.
         filters.truncate(limit.max(topics.len()));
     }
     let may_use =

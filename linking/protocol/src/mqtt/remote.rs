@@ -1,4 +1,4 @@
-//! What a remote says about itself in CONNACK, and what follows from it.
+//! The capabilities that a remote announces in its CONNACK, and their consequences for the link.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ pub struct Remote {
     pub maximum_packet_size: Option<u32>,
     pub maximum_qos: u8,
     pub retain_available: bool,
-    /// Where it overrules what the link asked for.
+    /// The Server Keep Alive, if the remote overrides the requested value.
     pub keepalive_s: Option<u16>,
-    /// The same.
+    /// The Session Expiry Interval, if the remote overrides the requested value.
     pub session_expiry_s: Option<u32>,
 }
 
-/// `session` in the status of an MQTT link.
+/// The `session` object in the status of an MQTT link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionReport {
     pub node: String,
@@ -31,12 +31,12 @@ pub struct SessionReport {
     pub maximum_qos: u8,
     pub maximum_packet_size: Option<u32>,
     pub retain_available: bool,
-    /// MQTT 3.1.1 does not tell.
+    /// `None` with MQTT 3.1.1, which does not report a session expiry.
     pub session_expiry_s: Option<u64>,
 }
 
 impl Remote {
-    /// A remote that names no limits.
+    /// Describes a remote that announces no limits.
     pub fn unlimited(variant: Variant, session_present: bool) -> Self {
         Self {
             variant,
@@ -50,14 +50,14 @@ impl Remote {
         }
     }
 
-    /// Why the link must not run against this remote.
+    /// Returns a reason if the link must not run with this remote, because messages would loop.
     pub fn objection(&self, options: &MqttOptions, topics: &TopicList) -> Option<Reason> {
         let overlap = (self.variant == Variant::Plain).then(|| options.overlap(topics))??;
         Some(Reason::with_detail(ReasonWord::LoopRisk, &overlap))
     }
 
-    /// What the link has to do without.
-    pub fn shortcomings(&self, options: &MqttOptions, syncs_retained: bool) -> Vec<Reason> {
+    /// Returns warnings for the features that the link wants but the remote does not provide.
+    pub fn limitations(&self, options: &MqttOptions, syncs_retained: bool) -> Vec<Reason> {
         let found = [
             (self.maximum_qos == 0, ReasonWord::QosDowngraded),
             (!self.retain_available && options.retain, ReasonWord::RetainUnavailable),
@@ -101,8 +101,9 @@ impl Remote {
         }
     }
 
-    /// Whether the message fits into a PUBLISH at QoS 1 (MQTT 5.0 §3.3).
-    pub(super) fn has_room_for(&self, record: &MessageRecord) -> bool {
+    /// Whether the message, as a QoS 1 PUBLISH, fits the remote's maximum packet size (MQTT 5.0
+    /// §3.3).
+    pub(super) fn fits_packet_size(&self, record: &MessageRecord) -> bool {
         let with_length = |bytes: usize| bytes + 1 + (bytes.max(1).ilog2() / 7) as usize;
         let all = &record.properties;
         let texts = [&all.content_type, &all.response_topic].into_iter().flatten();

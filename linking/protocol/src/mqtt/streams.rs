@@ -1,8 +1,9 @@
-//! The messages that the nodes have offered to the runner, and their results.
+//! Queues the messages that the nodes offer to the runner, the node that holds an MQTT link's
+//! connection, and collects their results.
 //!
-//! Each node offers its buffer as a numbered stream, without waiting for results. A stream ends with the
-//! connection. The node then begins a new one with all that has no result, which keeps the order.
-//! A message leaves before those of a lower priority, in its own stream and in others.
+//! Each node offers its buffer as a numbered stream, without waiting for results. A stream ends
+//! with the connection. The node then starts a new stream with all messages that have no result,
+//! which preserves their order. Higher-priority messages are sent first, within and across streams.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,22 +16,23 @@ use crate::forward::ClassTag;
 use crate::line::LineReport;
 use crate::message::MessageRecord;
 
-/// Streams at a time; each node has one.
+/// Maximum number of concurrent streams; each node has one.
 const STREAMS_MAX: usize = 256;
-/// Unsent bytes of one stream at which its node waits, unless the link has a budget.
+/// A node stops offering messages once its stream has this many unsent bytes. Links with classes or
+/// a cap use a different limit.
 pub const UNSENT_BYTES_MAX: usize = 256 * 1024;
-/// Counted for each message besides its topic and payload.
+/// Estimated overhead per message, besides its topic and payload.
 const MESSAGE_BYTES: usize = 8;
 const PAYLOAD_FORMAT_INVALID: u8 = 0x99;
 
-/// The next messages of a stream; perhaps none, to ask for results.
+/// The next messages of a node's stream. An empty offer only polls for results.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Offer {
     pub node: u64,
     pub stream: u64,
-    /// The number of the first message. Any but the next one ends the stream.
+    /// Sequence number of the first message. If it is not the expected one, the stream ends.
     pub first: u64,
-    /// None for a record that cannot be read.
+    /// An element is `None` for a record that could not be decoded.
     pub messages: Vec<Option<Offered>>,
 }
 
@@ -41,49 +43,50 @@ pub struct Offered {
     pub class: ClassTag,
 }
 
-/// What the runner's connection takes at present.
+/// The current limits on how much data the nodes may offer to the link's connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Allowance {
-    /// Unsent bytes of one stream at which its node waits, unless it has a higher priority to offer.
+    /// A node stops offering messages of a priority once its stream has this many unsent bytes of
+    /// that priority or higher.
     pub unsent_bytes: usize,
-    /// Bytes left of the volume of `cap`.
+    /// Bytes left of the volume quota in `cap`.
     pub volume: Option<usize>,
 }
 
-/// The answer to an [`Offer`].
+/// The response to an [`Offer`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Receipt {
-    /// By number, those that are new since the last receipt.
+    /// The results since the last receipt, each with its message's sequence number.
     pub results: Vec<(u64, SendResult)>,
-    /// False: the stream has ended, and a message without a result may have been sent.
+    /// If false, the stream has ended, and messages without a result may or may not have been sent.
     pub is_open: bool,
-    /// Bytes that may be offered next, by priority.
+    /// Bytes that may be offered next, indexed by priority. Nodes exchange this field name as JSON.
     pub room: [usize; PRIORITIES],
-    /// Bytes that may be offered next of the classes that are not exempt from the volume.
+    /// Bytes that may be offered next from the classes that are not exempt from the volume quota.
     pub volume: Option<usize>,
-    /// Messages that still wait at the runner.
+    /// Number of this stream's messages still queued on the node that holds the connection.
     pub unsent: usize,
     pub line: LineReport,
 }
 
-/// What became of an offered message.
+/// The result of an offered message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendResult {
-    /// To be offered again.
+    /// Not sent; the node must offer it again.
     Unsent,
-    /// Sent without success; to be offered again.
+    /// Sent but not confirmed; the node must offer it again.
     Unconfirmed,
-    /// Done, with this reason code.
+    /// Finished, with this MQTT reason code.
     Code(u8),
     Expired,
-    /// Given up, because the remote does not acknowledge it.
+    /// Abandoned, because the remote does not acknowledge it.
     Ignored,
 }
 
-/// Names an offered message.
+/// Identifies an offered message.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct MessageRef {
     node: u64,
     stream: u64,
     number: u64,
@@ -94,9 +97,9 @@ struct Stream {
     id: u64,
     next: u64,
     is_open: bool,
-    /// Highest priority first.
+    /// Unsent messages with their sequence numbers, highest priority first.
     unsent: VecDeque<(u64, Offered)>,
-    /// By priority.
+    /// Total size of the unsent messages, indexed by priority.
     unsent_bytes: [usize; PRIORITIES],
     results: Vec<(u64, SendResult)>,
 }
@@ -104,12 +107,12 @@ struct Stream {
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     by_node: BTreeMap<u64, Stream>,
-    /// The node that sent last; the others come first.
+    /// The node whose message was sent last, for round-robin among the nodes.
     last: u64,
 }
 
-/// About the bytes of a message on the line.
-pub(super) fn weight(record: &MessageRecord) -> usize {
+/// Approximate size of a message on the network, in bytes.
+pub(super) fn estimated_bytes(record: &MessageRecord) -> usize {
     MESSAGE_BYTES + record.topic.len() + record.payload.len()
 }
 
@@ -144,7 +147,7 @@ impl Streams {
         }
     }
 
-    /// Completes the receipt of an open stream.
+    /// Fills in the limits and new results in the receipt of an open stream.
     pub(super) fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
         let unsent = || self.by_node.values().flat_map(|stream| stream.unsent_bytes).sum();
         receipt.volume = allowance.volume.map(|left| left.saturating_sub(unsent()));
@@ -157,35 +160,36 @@ impl Streams {
         }
     }
 
-    /// The node whose turn it is among those with the highest priority, and its next message.
+    /// Returns the next message to send and its node: highest priority first, then round-robin by
+    /// node.
     pub(super) fn peek(&self) -> Option<(u64, &Offered)> {
         let heads =
             self.by_node.iter().filter_map(|(node, it)| Some((*node, &it.unsent.front()?.1)));
         heads.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
     }
 
-    /// The node and position of the first message that is `wanted`.
+    /// Returns the node and queue position of the first unsent message that satisfies `wanted`.
     pub(super) fn find(&self, wanted: impl Fn(&MessageRecord) -> bool) -> Option<(u64, usize)> {
         self.by_node.iter().find_map(|(node, stream)| {
             Some((*node, stream.unsent.iter().position(|(_, it)| wanted(&it.record))?))
         })
     }
 
-    pub(super) fn take(&mut self, node: u64, position: usize) -> Option<(Place, Offered)> {
+    pub(super) fn take(&mut self, node: u64, position: usize) -> Option<(MessageRef, Offered)> {
         let stream = self.by_node.get_mut(&node)?;
         let (number, message) = stream.unsent.remove(position)?;
-        stream.unsent_bytes[message.level()] -= weight(&message.record);
+        stream.unsent_bytes[message.level()] -= estimated_bytes(&message.record);
         self.last = node;
-        Some((Place { node, stream: stream.id, number }, message))
+        Some((MessageRef { node, stream: stream.id, number }, message))
     }
 
-    pub(super) fn settle(&mut self, place: Place, result: SendResult) {
+    pub(super) fn settle(&mut self, place: MessageRef, result: SendResult) {
         if let Some(stream) = self.by_node.get_mut(&place.node).filter(|it| it.id == place.stream) {
             stream.results.push((place.number, result));
         }
     }
 
-    /// The connection is gone. The results wait for their nodes.
+    /// Ends all streams after a disconnect. Their results are kept until the nodes collect them.
     pub(super) fn end(&mut self) {
         self.by_node.values_mut().for_each(|stream| stream.results = stream.end());
     }
@@ -198,14 +202,14 @@ impl Stream {
             None => self.results.push((number, SendResult::Code(PAYLOAD_FORMAT_INVALID))),
             Some(message) => {
                 let level = message.level();
-                self.unsent_bytes[level] += weight(&message.record);
+                self.unsent_bytes[level] += estimated_bytes(&message.record);
                 let behind = self.unsent.iter().rposition(|(_, it)| it.level() >= level);
                 self.unsent.insert(behind.map_or(0, |at| at + 1), (number, message));
             }
         }
     }
 
-    /// Returns all results.
+    /// Closes the stream and returns all its results, with `Unsent` for the queued messages.
     fn end(&mut self) -> Vec<(u64, SendResult)> {
         (self.is_open, self.unsent_bytes) = (false, [0; PRIORITIES]);
         let unsent = self.unsent.drain(..).map(|(number, _)| (number, SendResult::Unsent));

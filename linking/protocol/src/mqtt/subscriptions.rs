@@ -1,7 +1,7 @@
-//! Keeps the subscriptions of the session at the remote equal to what is wanted.
+//! Keeps the link's subscriptions at the remote in sync with the filters that this cluster wants.
 //!
-//! MQTT cannot list a session's subscriptions, so the cluster records each before it is made. Whichever
-//! node runs the link next can then end those that nobody wants any more.
+//! MQTT cannot list a session's subscriptions, so the cluster records each one before subscribing.
+//! Whichever node runs the link next can then unsubscribe from those that are no longer wanted.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -15,11 +15,11 @@ use super::{Command, Filters, Remote};
 use crate::line::Progress;
 use crate::reason::{Reason, ReasonWord};
 
-/// Hosted brokers limit this.
+/// Maximum filters per SUBSCRIBE or UNSUBSCRIBE packet, because hosted brokers limit their number.
 pub const FILTERS_PER_PACKET: usize = 8;
-/// Packet ids from here on are for subscriptions, those below for messages.
+/// Packet IDs from this value up are used for subscription requests, lower ones for messages.
 pub(super) const FIRST_ID: u16 = 0xF000;
-/// Requests that may be unanswered.
+/// Maximum number of unacknowledged SUBSCRIBE or UNSUBSCRIBE packets.
 const PACKETS_MAX: usize = 16;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
@@ -33,12 +33,14 @@ enum Request {
 pub(super) struct Subscriptions {
     topics: Vec<TopicFilter>,
     limit: usize,
-    /// What the replicated state says. Unknown at first, and nothing is unsubscribed until it is known.
+    /// The wanted filters according to the replicated state. Nothing is unsubscribed while this is
+    /// still `None`.
     demand: Option<Vec<TopicFilter>>,
-    /// Filters whose SUBACK is held, until `demand` is newer than they are.
+    /// Filters for which a local client's SUBACK is delayed, with the time of the request. Each is
+    /// kept until `demand` is more recent.
     pinned: BTreeMap<TopicFilter, Instant>,
-    /// Both together. It follows them only when the session is in sync, so that constant change cannot
-    /// starve the later steps.
+    /// The union of `demand` and `pinned`. It is refreshed only while the session is in sync, so
+    /// that constant changes cannot starve the later steps, such as unsubscribing.
     wanted: Option<Vec<TopicFilter>>,
     is_outdated: bool,
     plan: Plan,
@@ -46,14 +48,15 @@ pub(super) struct Subscriptions {
     is_in_sync: bool,
     recorded: Filters,
     is_recording: bool,
-    /// What the session may have.
+    /// Filters that the remote session may be subscribed to.
     possible: Filters,
-    /// What it certainly has, with the QoS granted.
+    /// Filters that the remote session is known to be subscribed to, with the granted QoS.
     granted: BTreeMap<String, u8>,
     denials: Denials,
     has_new_denial: bool,
     requests: BTreeMap<NonZeroU16, Request>,
-    /// When the last request was sent or answered, and when the line last moved towards an answer.
+    /// When the last request was sent or acknowledged. `moved_at` is the last time that the
+    /// connection made progress towards the response.
     asked_at: Option<Instant>,
     moved_at: Option<Instant>,
 }
@@ -76,7 +79,7 @@ impl Subscriptions {
         self.granted.keys().any(|filter| matches(topic, filter))
     }
 
-    /// Since when the remote owes an answer without progress.
+    /// While requests are pending, returns the time of the last request, response or progress.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
         self.asked_at.max(self.moved_at).filter(|_| !self.requests.is_empty())
     }
@@ -91,15 +94,17 @@ impl Subscriptions {
         self.granted.keys().any(|wide| is_subset(filter, wide) && self.plan.filters.contains(wide))
     }
 
-    /// A refusal that costs messages, or else one that a wider filter makes up for.
+    /// Describes one refused filter. `is_covered` selects whether a broader subscription covers it;
+    /// if none does, its messages are missed.
     fn denial(&self, is_covered: bool) -> Option<String> {
-        // `#` sorts first, and the filter that a client wants says more than the one that stood in for it.
+        // Iterate in reverse: `#` sorts first, and a client's own filter is more informative than
+        // the broad fallback filter.
         let mut denials = self.denials.iter().rev();
         let (filter, how) = denials.find(|(filter, _)| self.is_covered(filter) == is_covered)?;
         Some(format!("{filter}: {how}"))
     }
 
-    pub(super) fn shortcomings(&self) -> impl Iterator<Item = Reason> {
+    pub(super) fn limitations(&self) -> impl Iterator<Item = Reason> {
         let widened = match self.plan.is_widened {
             true => Some(format!("the limit is {}", self.limit)),
             false => self.denial(true).map(|denial| format!("the remote refuses {denial}")),
@@ -120,7 +125,8 @@ impl Subscriptions {
         self.demand = demand.or(self.demand.take());
     }
 
-    /// Wants `filter` ahead of the demand. Returns whether the remote has it, or nothing more can be done.
+    /// Marks `filter` as wanted before it appears in the replicated demand. Returns true if the
+    /// remote is subscribed to it, or if nothing more can be done.
     pub(super) fn pin(&mut self, now: Instant, filter: TopicFilter) -> bool {
         let is_covered = self.is_covered(&filter);
         self.is_outdated |= self.pinned.insert(filter, now).is_none() && !is_covered;
@@ -138,16 +144,17 @@ impl Subscriptions {
         (self.recorded, self.is_recording) = (filters, false);
     }
 
-    /// Returns whether the remote has lost subscriptions.
+    /// Resets the state for a new connection. Returns whether the remote has lost subscriptions.
     pub(super) fn connected(&mut self, remote: &Remote) -> bool {
-        // Even a session that is present may be an older copy, or one made by a failed attempt.
+        // Subscribe again even if the session is present: it may be a stale copy, or left over from
+        // a failed connection attempt.
         self.granted.clear();
         self.catch_up();
         self.is_in_sync = false;
         !remote.session_present && !std::mem::take(&mut self.possible).is_empty()
     }
 
-    /// Returns whether a SUBSCRIBE may be why the connection has ended.
+    /// Handles a lost connection. Returns whether a pending SUBSCRIBE may have caused the loss.
     pub(super) fn lost(&mut self, now: Instant, word: ReasonWord) -> bool {
         use ReasonWord as W;
         let first = std::mem::take(&mut self.requests).pop_first();
@@ -191,7 +198,7 @@ impl Subscriptions {
             return;
         }
         if code == QUOTA_EXCEEDED {
-            // Half, so that from now on new filters fit beside those that they replace.
+            // Use half of the remote's quota, so that new filters fit alongside those they replace.
             let limit = (self.granted.len() / 2).max(1);
             if limit < self.limit || !self.is_planned {
                 (self.limit, self.is_planned) = (limit.min(self.limit), false);
@@ -208,7 +215,8 @@ impl Subscriptions {
         (self.is_planned, self.has_new_denial) = (false, true);
     }
 
-    /// Takes the next step when the last one is answered: record, subscribe, unsubscribe, record.
+    /// Starts the next synchronisation step once the previous one has completed. The order is:
+    /// record the new filters, subscribe, unsubscribe, record the final set.
     pub(super) fn pump(&mut self, now: Instant, out: &mut Vec<Command>) {
         if self.is_in_sync || self.wanted.is_none() {
             self.catch_up();
@@ -221,7 +229,8 @@ impl Subscriptions {
         let (known, new): (Vec<_>, Vec<_>) = missing.cloned().partition(|filter| {
             !self.denials.tries_singly() || self.denials.accepted.contains(filter)
         });
-        // Filters of `topics` are few, and one of them may end the need for trials.
+        // Try the configured `topics` filters first: they are few, and if one is granted it may
+        // cover the remaining filters.
         let is_topic = |filter: &&String| self.topics.iter().any(|it| it.as_str() == *filter);
         let next = new.first().filter(|_| !self.denials.are_trials_paused());
         let trial = new.iter().find(is_topic).filter(|_| !self.denials.is_retrying()).or(next);
@@ -235,7 +244,7 @@ impl Subscriptions {
                 self.ask(now, Request::Subscribe(filters.to_vec()), out);
             }
         } else if !new.is_empty() {
-            // The session keeps what it has until the next trial.
+            // Keep the current subscriptions until the next filter may be tried.
             self.settle(out);
         } else if !surplus.is_empty() {
             for filters in surplus.chunks(FILTERS_PER_PACKET).take(PACKETS_MAX) {
@@ -250,17 +259,19 @@ impl Subscriptions {
         }
     }
 
-    /// Renews the plan if that is due. Returns whether there is something to do.
+    /// Recomputes the subscription plan if needed. Returns whether there is work to do.
     fn plan_again(&mut self, now: Instant) -> bool {
         let mut denials = std::mem::take(&mut self.denials);
-        // Trying a filter beside the one that stands in for it would double its messages.
+        // Do not retry a refused filter that a fallback filter covers, as that would duplicate
+        // messages.
         self.is_planned &= !denials.tick(now, |it| self.is_covered(it) && self.is_wanted(it));
         self.denials = denials;
         let Some(wanted) = &self.wanted else { return false };
         if std::mem::replace(&mut self.is_planned, true) {
             return !self.is_in_sync;
         }
-        // One subscriber more or less at the limit must not swap all filters each time.
+        // Hysteresis: near the limit, a single subscriber coming or going must not swap all
+        // filters.
         let limit = if self.plan.is_widened { self.limit.div_ceil(2) } else { self.limit };
         self.plan = plan(wanted, &self.topics, limit, |filter| self.denials.contains(filter));
         true
@@ -271,7 +282,8 @@ impl Subscriptions {
     }
 
     fn surplus(&self) -> Vec<String> {
-        // A refusal may be a passing one, of a subscription that the session still has.
+        // Keep a refused filter that is still wanted: the refusal may be temporary, and the session
+        // may still have the subscription.
         let is_kept =
             |it: &str| self.denials.contains(it) && self.is_wanted(it) && !self.is_covered(it);
         self.possible.difference(&self.plan.filters).filter(|it| !is_kept(it)).cloned().collect()

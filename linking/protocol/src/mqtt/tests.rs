@@ -36,19 +36,20 @@ fn offered(record: MessageRecord) -> Offered {
     Offered { record, expires_at: None, class: Default::default() }
 }
 
-/// A machine, and a remote that answers every subscription.
+/// Test fixture: a link's state machine, and a simulated remote that responds to every
+/// subscription.
 struct Rig {
     machine: Session,
     now: Instant,
     remote: Remote,
-    /// The remote's answer to a filter: a reason code, or the end of the connection.
+    /// The remote's response to a filter: a SUBACK reason code, or the reason for a disconnect.
     acl: fn(&str) -> Result<u8, ReasonWord>,
     logins: u32,
     recorded: Filters,
     subscribed: Filters,
-    /// Must be covered at every moment.
+    /// Filters that the subscriptions must cover at all times; checked after each command.
     needed: Vec<TopicFilter>,
-    /// The present stream, and how many messages it has had.
+    /// The ID of the current stream, and the number of messages offered on it.
     stream: (u64, u64),
 }
 
@@ -132,13 +133,14 @@ impl Rig {
         commands
     }
 
-    /// Begins a new stream. Returns the packet ids of what is sent at once, with their first bytes.
+    /// Offers `records` on a new stream. Returns the packet ID and first payload byte of each
+    /// message that is sent immediately.
     fn offer_records(&mut self, records: Vec<MessageRecord>) -> Vec<(NonZeroU16, u8)> {
         self.stream = (self.stream.0 + 1, records.len() as u64);
         let messages = records.into_iter().map(|record| Some(offered(record)));
         let (stream, messages) = (self.stream.0, messages.collect());
         self.machine.offer(Offer { node: 1, stream, first: 0, messages });
-        let sent = self.step(Event::Line { room: usize::MAX, departed: 0 }).into_iter();
+        let sent = self.step(Event::Line { send_capacity: usize::MAX, departed: 0 }).into_iter();
         sent.filter_map(|command| match command {
             Command::Publish { id, record, .. } => Some((id?, record.payload[0])),
             _ => None,
@@ -151,7 +153,7 @@ impl Rig {
         sent.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The results of the present stream since the last call; none for a message that has none.
+    /// Returns each message's result since the last call, or `None` if it has no new result.
     fn results(&mut self) -> Vec<Option<SendResult>> {
         let (stream, first) = self.stream;
         let mut receipt = self.machine.offer(Offer { node: 1, stream, first, messages: vec![] });
@@ -160,7 +162,8 @@ impl Rig {
         (0..first).map(of).collect()
     }
 
-    /// The results after `event` has ended the connection. The link then connects again.
+    /// Applies `event`, which ends the connection, and returns the results. Then lets the link
+    /// reconnect.
     fn results_after(&mut self, event: Event) -> Vec<Option<SendResult>> {
         self.step(event);
         let results = self.results();
@@ -171,7 +174,7 @@ impl Rig {
 
 proptest! {
     #[test]
-    fn subscriptions_follow_demand_without_gaps_or_overlaps_across_moves(
+    fn subscriptions_track_demand_without_gaps_or_overlaps_across_failovers(
         steps in prop::collection::vec((prop::collection::vec("t(/[abc+]){1,3}(/#)?", 0..8), any::<bool>()), 1..6),
     ) {
         let mut rig = Rig::new(|_| {});
@@ -192,7 +195,7 @@ proptest! {
 }
 
 #[test]
-fn no_more_is_under_way_than_the_remote_allows_and_a_loss_returns_the_rest() {
+fn receive_maximum_is_respected_and_disconnect_returns_unsent_messages() {
     let mut rig = Rig::new(|remote| remote.receive_maximum = Some(2));
     let ids = rig.offer(4);
     assert_eq!(ids.len(), 2);
@@ -202,7 +205,7 @@ fn no_more_is_under_way_than_the_remote_allows_and_a_loss_returns_the_rest() {
 }
 
 #[test]
-fn only_a_message_that_the_remote_keeps_hanging_up_on_is_given_up() {
+fn message_is_dropped_only_if_it_repeatedly_causes_a_disconnect() {
     let mut rig = Rig::new(|_| {});
     let mut round = |word: ReasonWord, after_s| {
         rig.offer(2);
@@ -221,7 +224,7 @@ fn only_a_message_that_the_remote_keeps_hanging_up_on_is_given_up() {
 }
 
 #[test]
-fn a_refusal_that_may_pass_is_retried_for_a_while() {
+fn temporary_refusal_is_retried_a_limited_number_of_times() {
     let mut rig = Rig::new(|_| {});
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
@@ -231,7 +234,7 @@ fn a_refusal_that_may_pass_is_retried_for_a_while() {
 }
 
 #[test]
-fn a_message_waits_for_as_long_as_the_remote_is_out_of_quota() {
+fn quota_exceeded_is_retried_indefinitely() {
     let mut rig = Rig::new(|_| {});
     for _ in 0..outbox::REFUSALS_MAX * 3 {
         let id = rig.offer(1)[0];
@@ -240,7 +243,7 @@ fn a_message_waits_for_as_long_as_the_remote_is_out_of_quota() {
 }
 
 #[test]
-fn a_message_has_no_timeout_while_its_bytes_move() {
+fn message_does_not_time_out_while_the_connection_makes_progress() {
     let mut rig = Rig::new(|_| {});
     rig.offer(1);
     for _ in 0..600 {
@@ -251,29 +254,29 @@ fn a_message_has_no_timeout_while_its_bytes_move() {
 }
 
 #[test]
-fn a_qos_0_message_succeeds_when_it_has_left_the_machine() {
+fn qos_0_message_succeeds_once_tcp_acknowledges_it() {
     let mut rig = Rig::new(|_| {});
     let at_most_once = |number| MessageRecord { qos: Qos::AtMostOnce, ..record(number) };
     rig.offer_records((0..2).map(at_most_once).collect());
     assert_eq!(rig.results(), [None, None]);
-    rig.step(Event::Line { room: 0, departed: 1 });
+    rig.step(Event::Line { send_capacity: 0, departed: 1 });
     assert_eq!(rig.results(), [Some(SendResult::Code(0)), None]);
 }
 
 #[test]
-fn a_message_that_expires_while_it_waits_for_the_line_is_not_sent() {
+fn message_that_expires_while_queued_is_not_sent() {
     let mut rig = Rig::new(|_| {});
     let expires_at = Some(rig.now + Duration::from_secs(2));
     let messages = vec![Some(Offered { expires_at, ..offered(record(0)) })];
     rig.machine.offer(Offer { node: 1, stream: 1, first: 0, messages });
     rig.stream = (1, 1);
     rig.wait(2);
-    assert_eq!(rig.step(Event::Line { room: 1_000, departed: 0 }), []);
+    assert_eq!(rig.step(Event::Line { send_capacity: 1_000, departed: 0 }), []);
     assert_eq!(rig.results(), [Some(SendResult::Expired)]);
 }
 
 #[test]
-fn a_held_filter_is_subscribed_to_before_the_replicated_demand_has_it() {
+fn filter_of_a_delayed_suback_is_subscribed_before_it_is_replicated() {
     let mut rig = Rig::new(|_| {});
     let filters = || vec![TopicFilter::new("t/reply").unwrap()];
     assert!(!rig.machine.confirm(rig.now, filters()));
@@ -285,7 +288,7 @@ fn a_held_filter_is_subscribed_to_before_the_replicated_demand_has_it() {
 }
 
 #[test]
-fn the_runner_sends_by_priority_across_nodes_and_keeps_room_for_higher_ones() {
+fn sends_by_priority_across_nodes_and_reserves_space_for_higher_ones() {
     let mut rig = Rig::new(|_| {});
     let mut offer = |node, messages: &[(u8, u8)]| {
         let messages = messages.iter().map(|&(number, priority)| {
@@ -299,11 +302,11 @@ fn the_runner_sends_by_priority_across_nodes_and_keeps_room_for_higher_ones() {
         rig.machine.collect(node, Allowance { unsent_bytes: 20, volume: Some(50) }, &mut receipt);
         receipt
     };
-    // Each message weighs 11 bytes.
+    // Each message counts as 11 bytes.
     let receipt = offer(1, &[(1, 1), (2, 1), (3, 9)]);
     assert_eq!((receipt.room[1], receipt.room[2], receipt.volume), (0, 9, Some(17)));
     offer(2, &[(4, 5), (5, 5)]);
-    let sent = rig.step(Event::Line { room: usize::MAX, departed: 0 }).into_iter();
+    let sent = rig.step(Event::Line { send_capacity: usize::MAX, departed: 0 }).into_iter();
     let numbers = sent.filter_map(|command| match command {
         Command::Publish { record, .. } => Some(record.payload[0]),
         _ => None,

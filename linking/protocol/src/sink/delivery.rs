@@ -1,22 +1,25 @@
-//! How many messages a connection sends next, which ones it gives up, and how long it waits.
+//! Decides the next batch size of a sink connection, which messages to abandon, and the retry
+//! delay.
 //!
-//! *Invariant*: a message is given up only if it was refused alone, or cannot be sent at all.
+//! *Invariant*: a message is abandoned only if it was refused when sent alone, or cannot be sent at
+//! all.
 
 use std::time::Duration;
 
 use crate::reason::{Reason, ReasonWord};
 use crate::retry::jittered;
 
-/// The pause after a failure doubles from the first to the second.
+/// Initial and maximum retry delay. The delay doubles with each failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The longest `Retry-After` that is followed.
+/// Upper limit for a delay requested with `Retry-After`.
 const ASKED_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Why a message will not be delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub reason: Reason,
-    /// The receiver's own words. They may quote the message, so they go only into the dead letter.
+    /// The receiver's response text. It may quote the message, so it appears only in the dead
+    /// letter.
     pub response: String,
 }
 
@@ -26,20 +29,21 @@ impl Refusal {
     }
 }
 
-/// What an attempt has shown about one message.
+/// The outcome of one send attempt for one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Delivered,
-    /// The receiver objects to it, or to another message of its batch.
+    /// The receiver refused this message, or another message in its batch.
     Refused(Refusal),
-    /// It was left out of the batch.
+    /// The message could not be encoded for the receiver, and was left out of the batch.
     Unsendable(Refusal),
-    /// The receiver is down, or a setting is wrong. It may have asked for a pause.
+    /// The receiver is down, or a setting is wrong. Includes the retry delay, if the receiver
+    /// requested one.
     Failed(Reason, Option<Duration>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeliveryResult {
     Delivered,
     GivenUp(Refusal),
     Again,
@@ -47,13 +51,13 @@ pub enum Fate {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// In the order of the verdicts.
-    pub fates: Vec<Fate>,
-    /// Why the connection is down, and when to try again.
+    /// The result for each message, in the order of the verdicts.
+    pub results: Vec<DeliveryResult>,
+    /// If the attempt failed: the reason, and the delay before the next attempt.
     pub failure: Option<(Reason, Duration)>,
 }
 
-/// One connection of a sink.
+/// The batch size and retry back-off of one sink connection.
 #[derive(Debug)]
 pub struct Delivery {
     batch_max: usize,
@@ -66,29 +70,30 @@ impl Delivery {
         Self { batch_max, batch: batch_max, next_pause: PAUSES.0 }
     }
 
-    /// The most messages for the next attempt.
+    /// Maximum number of messages for the next attempt.
     pub fn batch(&self) -> usize {
         self.batch
     }
 
-    /// A batch that does not get through is halved. That singles out a bad message, and finds the size
-    /// that a slow line or a limit of the receiver allows.
+    /// Decides each message's result after an attempt. The batch size is halved after a failure,
+    /// which isolates a bad message and finds the size that a slow network or the receiver's limit
+    /// allows.
     pub fn answered(&mut self, verdicts: Vec<Verdict>, random: u64) -> Decision {
         let sent = verdicts.iter().filter(|it| !matches!(it, Verdict::Unsendable(_))).count();
         let mut failure = None;
-        let fate = |verdict| match verdict {
-            Verdict::Delivered => Fate::Delivered,
-            Verdict::Unsendable(refusal) => Fate::GivenUp(refusal),
-            Verdict::Refused(refusal) if sent == 1 => Fate::GivenUp(refusal),
-            Verdict::Refused(_) => Fate::Again,
+        let result = |verdict| match verdict {
+            Verdict::Delivered => DeliveryResult::Delivered,
+            Verdict::Unsendable(refusal) => DeliveryResult::GivenUp(refusal),
+            Verdict::Refused(refusal) if sent == 1 => DeliveryResult::GivenUp(refusal),
+            Verdict::Refused(_) => DeliveryResult::Again,
             Verdict::Failed(reason, asked) => {
                 failure.get_or_insert((reason, asked));
-                Fate::Again
+                DeliveryResult::Again
             }
         };
-        let fates: Vec<_> = verdicts.into_iter().map(fate).collect();
-        match fates.iter().filter(|fate| **fate == Fate::Again).count() {
-            0 if fates.contains(&Fate::Delivered) => {
+        let results: Vec<_> = verdicts.into_iter().map(result).collect();
+        match results.iter().filter(|result| **result == DeliveryResult::Again).count() {
+            0 if results.contains(&DeliveryResult::Delivered) => {
                 self.batch = self.batch_max.min(self.batch + self.batch / 4 + 1)
             }
             0 => {}
@@ -98,12 +103,12 @@ impl Delivery {
             self.next_pause = PAUSES.0;
         }
         Decision {
-            fates,
+            results,
             failure: failure.map(|(reason, asked)| (reason, self.failed(asked, random))),
         }
     }
 
-    /// Returns the pause before the next attempt.
+    /// Records a failed attempt and returns the delay before the next one.
     pub fn failed(&mut self, asked: Option<Duration>, random: u64) -> Duration {
         let pause = jittered(self.next_pause, random);
         self.next_pause = PAUSES.1.min(self.next_pause * 2);

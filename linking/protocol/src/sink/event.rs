@@ -1,4 +1,4 @@
-//! The fields of a message or a client event, and the templates that they fill.
+//! Renders a message or a client event into a sink's templates.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -20,14 +20,14 @@ use crate::topics::{CLIENT_CONNECTED, CLIENT_DISCONNECTED};
 
 const PUBLISH: &str = "message.publish";
 
-/// A buffered message, as a node sends it.
+/// A buffered message or client event, with the name of the node that sends it.
 #[derive(Debug, Clone, Copy)]
 pub struct Event<'a> {
     pub record: &'a MessageRecord,
     pub node: &'a str,
 }
 
-/// The JSON of a message, with EMQX's names.
+/// The JSON representation of a message, with EMQX's field names.
 #[derive(Serialize)]
 struct Publish<'a> {
     event: &'static str,
@@ -62,7 +62,7 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// The same in every attempt, and from every node.
+    /// The message ID in hex. It is the same in every attempt and on every node.
     pub fn id(self) -> String {
         HEXUPPER.encode(&self.record.id)
     }
@@ -75,12 +75,12 @@ impl<'a> Event<'a> {
         self.record.publisher.address.map(|address| address.ip().to_canonical())
     }
 
-    /// Those of the publisher, without the trail of links.
+    /// The publisher's user properties, without the one that links add for loop detection.
     pub(super) fn user_properties(self) -> impl Iterator<Item = &'a (String, String)> {
         self.record.properties.user_properties.iter().filter(|(name, _)| name != VIA)
     }
 
-    /// Of a field that [`Template::line`] allows.
+    /// Returns the value of a field that [`Template::line`] allows, as text.
     fn text(self, field: Field) -> Cow<'a, str> {
         let record = self.record;
         match field {
@@ -98,7 +98,8 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// Fills a line; `escape` appends a value in the form that its place needs.
+    /// Renders a single-line template. `escape` appends each value, escaped as its context
+    /// requires.
     pub(super) fn line(self, template: &Template, escape: impl FnMut(&str, &mut String)) -> String {
         let mut out = String::new();
         self.append_line(template, escape, &mut out);
@@ -119,13 +120,13 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// Whether the body is the bytes that were published.
+    /// Whether `body` consists of just the published payload, rather than JSON.
     pub(super) fn is_raw_in(self, body: &Body) -> bool {
         body.template.is_raw() && self.name() == PUBLISH
     }
 
     /// # Errors
-    /// The payload is binary, and the template puts it into JSON as text.
+    /// The payload is not UTF-8, but the template embeds it in JSON as text.
     pub(super) fn body(self, body: &Body) -> Result<Bytes, Refusal> {
         let payload = &self.record.payload;
         if self.is_raw_in(body) {
@@ -178,7 +179,8 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// One JSON value. A payload that is JSON stays as it is, and any other becomes a string.
+    /// Writes a field as one JSON value. A JSON payload is embedded as is; any other becomes a
+    /// string.
     fn write_value(self, field: Field, body: &Body, out: &mut Vec<u8>) -> Result<(), Refusal> {
         if field == Field::All || (field == Field::Payload && self.name() != PUBLISH) {
             self.write_all(body.is_base64, out);
@@ -199,7 +201,8 @@ impl<'a> Event<'a> {
         Ok(())
     }
 
-    /// The JSON object with all fields. A payload that is not UTF-8 is in base64, and marked so.
+    /// Writes the JSON object with all fields. A payload that is not UTF-8 is base64-encoded and
+    /// marked with `payload_encoding`.
     fn write_all(self, is_base64: bool, out: &mut Vec<u8>) {
         let record = self.record;
         if self.name() != PUBLISH {
@@ -209,7 +212,7 @@ impl<'a> Event<'a> {
                 &serde_json::from_slice(&record.payload).unwrap_or(json!({})),
             );
             if record.publisher.address.is_none() {
-                // `share_client_address = false`.
+                // The link hides client addresses (`share_client_address = false`).
                 crate::config::merge(&mut all, &json!({ "peername": null }));
             }
             return write(out, &all);
@@ -262,7 +265,7 @@ impl<'a> Event<'a> {
             .collect()
     }
 
-    /// What is published when `link` gives it up.
+    /// Builds the dead-letter payload that is published when `link` abandons this message.
     pub fn dead_letter(self, link: &str, Refusal { reason, response }: &Refusal) -> Bytes {
         let mut all = Vec::new();
         self.write_all(false, &mut all);

@@ -1,4 +1,4 @@
-//! The request for a batch of messages, and the meaning of its response.
+//! Builds the HTTP request for a batch of messages, and classifies the response.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,10 +15,11 @@ use crate::reason::{Reason, ReasonWord, bounded};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const IN_HEADER: &AsciiSet = &CONTROLS.add(b'%');
-/// Of the URL, and of the value of one header. Servers commonly refuse more.
+/// Maximum length of the URL and of each header value. Servers commonly refuse longer ones.
 const LINE_BYTES_MAX: usize = 8_000;
-/// How nginx, Go and Apache begin their 400 when the TLS settings are wrong, and the words that follow.
-const TLS_COMPLAINTS: [(&str, &str, ReasonWord); 5] = [
+/// The 400 pages that nginx, Go and Apache send for wrong TLS settings: the start of the body, a
+/// phrase in it, and the reason to report.
+const TLS_ERROR_PAGES: [(&str, &str, ReasonWord); 5] = [
     (NGINX, "The plain HTTP request was sent to HTTPS port</title>", ReasonWord::NotHttp),
     (NGINX, "No required SSL certificate was sent</title>", ReasonWord::TlsClientCertificate),
     (NGINX, "The SSL certificate error</title>", ReasonWord::TlsClientCertificate),
@@ -35,7 +36,7 @@ pub struct HttpCredentials {
 
 impl HttpCredentials {
     /// # Errors
-    /// A file cannot be read, or its content is of no use.
+    /// A secret's file cannot be read, or its content is invalid.
     pub fn read(
         link: &LinkConfig,
         http: &HttpOptions,
@@ -64,14 +65,14 @@ impl HttpCredentials {
                 .ok()
                 .filter(|key| !key.is_empty())
                 .and_then(|key| Hmac::new_from_slice(&key).ok());
-            signer.ok_or_else(|| unusable("hmac_secret is empty, or no base64 after whsec_"))
+            signer.ok_or_else(|| unusable("hmac_secret is empty, or not valid base64 after whsec_"))
         };
         let signer = http.hmac_secret.as_ref().map(|secret| signer(read(secret)?)).transpose()?;
         Ok(Self { headers, signer })
     }
 }
 
-/// A request that is being put together. Not `Debug`: it holds secrets.
+/// An HTTP request under construction. It does not implement `Debug`, because it holds secrets.
 pub struct HttpRequest<'a> {
     http: &'a HttpOptions,
     pub url: String,
@@ -81,7 +82,7 @@ pub struct HttpRequest<'a> {
 }
 
 impl<'a> HttpRequest<'a> {
-    /// Without messages; its URL has `test` for each placeholder.
+    /// Creates a request without messages. Each placeholder in its URL is initially `test`.
     pub fn new(http: &'a HttpOptions, credentials: &HttpCredentials) -> Self {
         let (url, mut headers) =
             (http.origin.clone() + &http.target.filled(|_| "test"), credentials.headers.clone());
@@ -89,10 +90,10 @@ impl<'a> HttpRequest<'a> {
         Self { http, url, headers, ids: None, bodies: Vec::new() }
     }
 
-    /// Placeholders in the URL and in headers take the values of the first message.
+    /// Adds a message. Placeholders in the URL and in headers take the values of the first message.
     ///
     /// # Errors
-    /// The message does not fit the templates, and is left out.
+    /// The message cannot be rendered with the templates, and is left out.
     pub fn add(&mut self, event: Event<'_>) -> Result<(), Refusal> {
         let body = if self.http.has_body() { event.body(&self.http.body)? } else { Bytes::new() };
         match &mut self.ids {
@@ -115,7 +116,7 @@ impl<'a> HttpRequest<'a> {
             target.split('?').next().unwrap_or_default().replace("%2F", "/").replace("%5C", "/");
         let has_dots = path.split('/').any(|level| [".", ".."].contains(&level));
         if has_gap || (has_dots && !http.target.is_fixed()) {
-            let detail = "a value in the path would be empty, or make a level . or ..";
+            let detail = "a value in the path would be empty, or create a path segment . or ..";
             return Err(Refusal::new(ReasonWord::MessageUnsendable, detail));
         }
         let escape =
@@ -134,7 +135,7 @@ impl<'a> HttpRequest<'a> {
                 "the URL or a header would exceed 8,000 bytes",
             ));
         }
-        // Not the publisher's: a 415 for it would hold up everybody else.
+        // Ignore the publisher's content type: a 415 response to it would block all other messages.
         let content_type = match event.is_raw_in(&http.body) {
             false => "application/json",
             true if http.body.is_base64 => "text/plain",
@@ -180,9 +181,9 @@ fn add_missing(headers: &mut Vec<(String, String)>, name: &str, value: &str) {
     }
 }
 
-/// The parts of a response that matter.
+/// The parts of an HTTP response that decide the delivery result.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct HttpAnswer<'a> {
+pub struct HttpResponse<'a> {
     pub status: u16,
     pub retry_after: Option<&'a str>,
     pub location: Option<&'a str>,
@@ -191,13 +192,13 @@ pub struct HttpAnswer<'a> {
     pub request_body: &'a [u8],
 }
 
-impl HttpAnswer<'_> {
+impl HttpResponse<'_> {
     pub fn verdict(&self, now_s: u64) -> Verdict {
         let mut detail = format!("status {}", self.status);
         let word = match self.status {
             200..=299 => return Verdict::Delivered,
             300..=399 => {
-                // A query may hold a token.
+                // Strip the query from the redirect target, because it may contain a token.
                 let target = self.location.and_then(|location| location.split('?').next());
                 detail.extend(target.into_iter().flat_map(|target| [", to ", target]));
                 ReasonWord::HttpRedirected
@@ -205,27 +206,28 @@ impl HttpAnswer<'_> {
             401..=403 | 407 => ReasonWord::HttpDenied,
             404..=406 | 410 | 411 | 415 | 421 | 426 => ReasonWord::HttpWrongTarget,
             ..=199 | 408 | 423 | 425 | 429 | 500.. => ReasonWord::HttpUnavailable,
-            400 if let Some(word) = self.tls_complaint() => word,
+            400 if let Some(word) = self.tls_error() => word,
             _ => {
                 let reason = Reason::with_detail(ReasonWord::MessageRefused, &detail);
                 let response = bounded(&String::from_utf8_lossy(self.body));
                 return Verdict::Refused(Refusal { reason, response });
             }
         };
-        Verdict::Failed(Reason::with_detail(word, &detail), self.asked_pause(now_s))
+        Verdict::Failed(Reason::with_detail(word, &detail), self.retry_delay(now_s))
     }
 
-    /// Words that the receiver merely quotes from the request do not count.
-    fn tls_complaint(&self) -> Option<ReasonWord> {
+    /// Detects an error page caused by wrong TLS settings. A phrase that also occurs in the request
+    /// is ignored, because the receiver may merely be quoting it.
+    fn tls_error(&self) -> Option<ReasonWord> {
         let [page, request] = [self.body, self.request_body].map(String::from_utf8_lossy);
-        let is_said = |start, words| {
+        let is_in_page = |start, words| {
             page.starts_with(start) && page.contains(words) && !request.contains(words)
         };
-        let found = TLS_COMPLAINTS.iter().find(|(start, words, _)| is_said(*start, *words));
+        let found = TLS_ERROR_PAGES.iter().find(|(start, words, _)| is_in_page(*start, *words));
         found.filter(|_| self.closes_connection).map(|(.., word)| *word)
     }
 
-    fn asked_pause(&self, now_s: u64) -> Option<Duration> {
+    fn retry_delay(&self, now_s: u64) -> Option<Duration> {
         let text = self.retry_after?.trim();
         let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
         let seconds = text.parse().ok().or_else(|| Some(until()?.as_secs().saturating_sub(now_s)));

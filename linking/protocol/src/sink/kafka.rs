@@ -1,4 +1,4 @@
-//! The Kafka record of a message.
+//! Builds the Kafka record for a message.
 
 use bytes::Bytes;
 use data_encoding::HEXUPPER;
@@ -8,11 +8,12 @@ use super::event::Event;
 use crate::config::KafkaOptions;
 use crate::reason::ReasonWord;
 
-/// Begins the link's own headers. User properties with this prefix are left out, so that no publisher
-/// can forge an ID.
+/// Prefix of the headers that the link sets. User properties with this prefix are dropped, so that
+/// a publisher cannot forge a message ID.
 const OWN_HEADERS: &str = "spanmq-";
 const ID_BYTES: usize = 32;
-/// At most what Kafka's format adds to a record that is alone in its batch, and to each header.
+/// Upper bounds of Kafka's framing overhead: for a record that is alone in its batch, and per
+/// header.
 const FRAMING_BYTES: (usize, usize) = (96, 10);
 
 #[derive(Clone, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub struct KafkaRecord {
 
 impl KafkaRecord {
     /// # Errors
-    /// The message does not fit the templates, or is too large.
+    /// The message cannot be rendered with the templates, or is too large.
     pub fn of(kafka: &KafkaOptions, event: Event<'_>) -> Result<Self, Refusal> {
         let allowed = |character| match character {
             '/' => '.',
@@ -38,13 +39,13 @@ impl KafkaRecord {
             has_gap |= value.is_empty();
             out.extend(value.chars().map(allowed));
         });
-        // Kafka's own topics begin with two underscores.
+        // Kafka's internal topics begin with two underscores.
         if has_gap
             || !KafkaOptions::is_topic(&topic)
             || (topic.starts_with("__") && !kafka.topic.is_fixed())
         {
             let detail =
-                "the name of its Kafka topic would lack a value, or be reserved or too long";
+                "the name of its Kafka topic would have an empty placeholder, or be reserved or too long";
             return Err(Refusal::new(ReasonWord::MessageUnsendable, detail));
         }
         let message = event.record;
@@ -77,12 +78,12 @@ impl KafkaRecord {
         Ok(record)
     }
 
-    /// At most what it takes of a batch.
+    /// Upper bound of the record's size in a batch, including framing.
     pub fn framed_bytes(&self) -> usize {
         self.bytes() + FRAMING_BYTES.0 + FRAMING_BYTES.1 * self.headers.len()
     }
 
-    /// Of key, value and headers.
+    /// Total size of the key, value and headers.
     pub fn bytes(&self) -> usize {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter().map(|(name, value)| name.len() + length(value));

@@ -57,7 +57,7 @@ fn kafka_record(section: Value, record: &MessageRecord) -> Result<KafkaRecord, R
 }
 
 #[test]
-fn settings_are_stored_whole_and_secrets_are_hidden_and_kept() {
+fn sink_settings_round_trip_and_secrets_stay_hidden() {
     let headers = json!({ "Authorization": "Bearer planted", "X-Api-Key": "file:///key", "X-Of": "${clientid}" });
     let http = json!({ "http": { "headers": headers, "hmac_secret": "planted" }, "dead_letter_topic": "dead" });
     for settings in
@@ -82,7 +82,7 @@ fn settings_are_stored_whole_and_secrets_are_hidden_and_kept() {
 }
 
 #[test]
-fn wrong_settings_say_what_to_write() {
+fn invalid_sink_settings_are_refused_with_advice() {
     for (settings, advice) in [
         (json!({ "server": "h:80" }), "http://"),
         (json!({ "server": "https://${clientid}.example/" }), "only in the path"),
@@ -94,7 +94,7 @@ fn wrong_settings_say_what_to_write() {
         (json!({ "protocol": null, "send": null, "topics": [] }), "protocol = http"),
         (json!({ "send": [] }), "Name the topic filters"),
         (json!({ "send": ["$events/message_acked"] }), "$events/client_connected"),
-        (json!({ "topics": ["t"] }), "are in send"),
+        (json!({ "topics": ["t"] }), "belong in the send setting"),
         (json!({ "username": "me" }), "both username and password"),
         (json!({ "dead_letter_topic": "dead/#" }), "without wildcards"),
         (json!({ "kafka": {} }), "protocol = kafka"),
@@ -115,7 +115,7 @@ fn wrong_settings_say_what_to_write() {
 }
 
 #[test]
-fn a_binary_payload_is_marked_sent_raw_or_refused_but_never_altered() {
+fn binary_payload_is_base64_encoded_sent_raw_or_refused() {
     let binary = record("c", "t/1", &[0xFF, 0, 1]);
     let body = |http| request(json!({ "http": http }), &binary).map(|request| request.2);
     let all: Value = serde_json::from_slice(&body(json!({})).unwrap()).unwrap();
@@ -132,7 +132,7 @@ fn a_binary_payload_is_marked_sent_raw_or_refused_but_never_altered() {
 }
 
 #[test]
-fn a_value_cannot_leave_its_place_in_the_path() {
+fn url_placeholders_are_escaped_and_path_traversal_is_refused() {
     let settings = json!({ "server": "https://h/in/${topic}?c=${clientid}" });
     let url =
         |client_id, topic| request(settings.clone(), &record(client_id, topic, b"")).map(|it| it.0);
@@ -147,9 +147,9 @@ fn a_value_cannot_leave_its_place_in_the_path() {
 }
 
 #[test]
-fn statuses_are_retried_held_or_refused() {
+fn http_status_codes_map_to_the_expected_verdicts() {
     let verdict = |status, body: &str| {
-        let answer = HttpAnswer {
+        let answer = HttpResponse {
             status,
             body: body.as_bytes(),
             closes_connection: true,
@@ -175,7 +175,7 @@ fn statuses_are_retried_held_or_refused() {
     let complaint = "Client sent an HTTP request to an HTTPS server.";
     assert_eq!(verdict(400, complaint), "not_http");
     let (body, request_body) = (complaint.as_bytes(), complaint.as_bytes());
-    let echo = HttpAnswer {
+    let echo = HttpResponse {
         status: 400,
         body,
         request_body,
@@ -187,7 +187,7 @@ fn statuses_are_retried_held_or_refused() {
         [("7", Some(7)), ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50)), ("soon", None)]
     {
         let verdict =
-            HttpAnswer { status: 429, retry_after: Some(text), ..Default::default() }.verdict(10);
+            HttpResponse { status: 429, retry_after: Some(text), ..Default::default() }.verdict(10);
         assert!(
             matches!(verdict, Verdict::Failed(_, pause) if pause == seconds.map(Duration::from_secs))
         );
@@ -195,7 +195,7 @@ fn statuses_are_retried_held_or_refused() {
 }
 
 #[test]
-fn a_kafka_record_keeps_repeated_properties_and_no_publisher_forges_its_id() {
+fn kafka_record_keeps_repeated_properties_and_drops_a_forged_id() {
     let mut message = record("c", "plant 7/ä/temp", b"");
     let pairs = [("k", "1"), ("spanmq-id", "forged"), ("k", "2")];
     message.properties.user_properties = pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
@@ -213,7 +213,7 @@ fn a_kafka_record_keeps_repeated_properties_and_no_publisher_forges_its_id() {
 }
 
 #[test]
-fn a_client_event_has_no_address_if_its_record_has_none() {
+fn client_event_omits_peername_when_the_address_is_hidden() {
     let event =
         record("c", "$events/client_connected", br#"{"peername":"10.0.0.1:5","keepalive":9}"#);
     let body: Value = serde_json::from_slice(&request(json!({}), &event).unwrap().2).unwrap();
@@ -221,7 +221,7 @@ fn a_client_event_has_no_address_if_its_record_has_none() {
 }
 
 #[test]
-fn pauses_double_up_to_five_seconds_and_follow_retry_after_within_reason() {
+fn retry_delay_doubles_up_to_5_s_and_honours_a_capped_retry_after() {
     let mut delivery = Delivery::new(1);
     let pauses = [(); 8].map(|()| delivery.failed(None, 0).as_millis());
     assert_eq!(pauses, [90, 180, 360, 720, 1_440, 2_880, 4_500, 4_500]);
@@ -232,7 +232,7 @@ fn pauses_double_up_to_five_seconds_and_follow_retry_after_within_reason() {
 
 proptest! {
     #[test]
-    fn any_text_stays_text_in_json_and_in_headers(text in "(?s).{0,40}") {
+    fn arbitrary_text_is_escaped_in_json_and_in_headers(text in "(?s).{0,40}") {
         let http = json!({ "headers": { "x-of": "${clientid}" }, "body": r#"{"a\"":"<${clientid}>","b":${clientid},"c":"${payload}","d":${payload}}"# });
         let (_, headers, body) = request(json!({ "http": http }), &record(&text, "t", text.as_bytes())).unwrap();
         let body: Value = serde_json::from_slice(&body).unwrap();
@@ -241,9 +241,10 @@ proptest! {
         prop_assert!(headers.iter().all(|(_, value)| value.bytes().all(|byte| matches!(byte, b' '..=b'~'))));
     }
 
-    /// The receiver refuses each batch that is too large or has a bad message, and is down at times.
+    /// The simulated receiver refuses batches that are too large or contain a bad message, and has
+    /// outages.
     #[test]
-    fn exactly_the_bad_messages_are_given_up_and_the_others_arrive_in_order(
+    fn only_bad_messages_are_dropped_and_the_rest_arrive_in_order(
         is_bad in prop::collection::vec(prop::bool::weighted(0.05), 0..400),
         outages in prop::collection::vec(any::<bool>(), 0..50),
         (batch_max, receiver_max) in (1..200usize, 1..200usize),
@@ -259,11 +260,11 @@ proptest! {
                 }
                 _ => Verdict::Delivered,
             };
-            let fates = delivery.answered(vec![verdict; batch.len()], 0).fates;
-            let with = |wanted: fn(&Fate) -> bool| batch.iter().zip(&fates).filter(move |it| wanted(it.1)).map(|it| *it.0);
-            arrived.extend(with(|fate| *fate == Fate::Delivered));
-            given_up.extend(with(|fate| matches!(fate, Fate::GivenUp(_))));
-            with(|fate| *fate == Fate::Again).rev().for_each(|number| waiting.push_front(number));
+            let results = delivery.answered(vec![verdict; batch.len()], 0).results;
+            let with = |wanted: fn(&DeliveryResult) -> bool| batch.iter().zip(&results).filter(move |it| wanted(it.1)).map(|it| *it.0);
+            arrived.extend(with(|result| *result == DeliveryResult::Delivered));
+            given_up.extend(with(|result| matches!(result, DeliveryResult::GivenUp(_))));
+            with(|result| *result == DeliveryResult::Again).rev().for_each(|number| waiting.push_front(number));
         }
         prop_assert_eq!((given_up, arrived), (0..is_bad.len()).partition::<Vec<_>, _>(|it| is_bad[*it]));
     }

@@ -1,9 +1,9 @@
-//! Atoms: a closed list on the way out, plain text on the way in (W-53).
+//! Erlang atoms: outgoing ones come from a fixed list, incoming ones are kept as plain text (W-53).
 
 use std::borrow::Cow;
 
-/// An atom we may send. The remote decodes in safe mode: one unknown atom fails the whole
-/// payload, so no other text can become an atom here.
+/// An atom that may be sent. The remote decodes in Erlang's safe mode, where one unknown atom fails
+/// the whole payload, so arbitrary text must never be encoded as an atom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
 #[cfg_attr(test, derive(strum::VariantArray))]
 #[strum(serialize_all = "snake_case")]
@@ -53,7 +53,7 @@ impl From<bool> for Atom {
     }
 }
 
-/// An atom as received: any text, compared with the list but never stored in a table.
+/// A received atom. It may be any text, and is compared with known atoms but never interned.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AtomText<'a>(pub(super) Cow<'a, str>);
 

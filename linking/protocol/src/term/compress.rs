@@ -1,4 +1,5 @@
-//! The compressed form: 131, 80, size, zlib stream (W-50). The declared size is a claim (K3).
+//! Compressed terms: the bytes 131 and 80, the uncompressed size, and a zlib stream (W-50). The
+//! declared size is not trusted (K3).
 
 use super::{DecodeLimits, TermError, deflate};
 use bytes::Bytes;
@@ -9,14 +10,15 @@ const COMPRESSED_TAG: u8 = 80;
 const VERSION: u8 = 131;
 /// Version, tag and size before the zlib stream.
 const HEADER_BYTES: usize = 6;
-/// First allocation for an inflated payload; it grows with what really comes out.
+/// Initial allocation for an inflated payload. The buffer then grows with the actual output.
 const FIRST_CHUNK_BYTES: usize = 16 * 1024;
 
-/// Payloads below this size are sent as they are (W-50).
+/// Payloads below this size are sent uncompressed (W-50).
 const COMPRESS_FROM_BYTES: usize = 128;
 
 thread_local! {
-    /// Working memory of the thread: to make and clear it anew cost more than a whole message.
+    /// Per-thread zlib state, reused because creating it costs more than processing a whole
+    /// message.
     static PACKER: RefCell<Compress> = RefCell::new(Compress::new(Compression::new(6), true));
     static UNPACKER: RefCell<Decompress> = RefCell::new(Decompress::new(true));
 }
@@ -28,7 +30,7 @@ pub fn compress_when_smaller(plain: Bytes) -> Bytes {
     if plain.len() < COMPRESS_FROM_BYTES {
         return plain;
     }
-    // What does not fit is not smaller.
+    // Limit the output to the input's size: a result that does not fit would not be smaller.
     let mut out = Vec::with_capacity(plain.len());
     out.extend_from_slice(&[VERSION, COMPRESSED_TAG]);
     out.extend_from_slice(&size.to_be_bytes());
@@ -40,7 +42,7 @@ pub fn compress_when_smaller(plain: Bytes) -> Bytes {
     if out.len() < plain.len() { out.into() } else { plain }
 }
 
-/// False: `out` has no room for it.
+/// Compresses `term` with the zlib library. Returns false if it exceeds the capacity of `out`.
 fn pack_long(term: &[u8], out: &mut Vec<u8>) -> bool {
     let status = PACKER.with_borrow_mut(|zlib| {
         zlib.reset();
@@ -49,11 +51,11 @@ fn pack_long(term: &[u8], out: &mut Vec<u8>) -> bool {
     matches!(status, Ok(Status::StreamEnd))
 }
 
-/// Returns the payload in its plain form: itself, or inflated when it is compressed. Memory grows
-/// with the bytes that really come out, never with the size that the payload claims.
+/// Inflates the payload if it is compressed, and otherwise returns it unchanged. Memory use grows
+/// with the actual output, never with the size that the payload declares.
 ///
 /// # Errors
-/// [`TermError::InflatedTooLarge`] past `limits.inflated_bytes`, claimed or real;
+/// [`TermError::InflatedTooLarge`] if the declared or actual size exceeds `limits.inflated_bytes`;
 /// [`TermError::BadCompression`] for a damaged stream or a wrong size.
 pub fn unwrap_payload(payload: Bytes, limits: DecodeLimits) -> Result<Bytes, TermError> {
     let Some((&[VERSION, COMPRESSED_TAG, a, b, c, d], stream)) =
@@ -92,7 +94,7 @@ fn inflate(stream: &[u8], claimed: usize) -> Result<Bytes, TermError> {
             match status.map_err(|_| TermError::BadCompression)? {
                 Status::StreamEnd => return Ok(()),
                 _ if plain.len() == plain.capacity() => {
-                    // One byte more than claimed, so that a lie shows.
+                    // Allow one byte more than declared, to detect an understated size.
                     let left = most.saturating_add(1).saturating_sub(plain.len());
                     plain.reserve_exact(left.min(plain.len()).max(1));
                 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 const VERSION: u8 = 131;
 
-/// A term and what followed it.
+/// A decoded term, with the number of bytes that followed it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decoded<'a> {
     pub term: Term<'a>,
@@ -13,13 +13,13 @@ pub struct Decoded<'a> {
     pub trailing_bytes: usize,
 }
 
-/// Decodes one uncompressed payload (version byte, then one term). Compressed payloads pass
-/// [`super::unwrap_payload`] first.
+/// Decodes one uncompressed payload (version byte, then one term). Compressed payloads must go
+/// through [`super::unwrap_payload`] first.
 ///
 /// Cost: one pass; allocations are one vector per tuple, list and map.
 ///
 /// # Errors
-/// [`TermError`] when the bytes are no acceptable term within `limits`.
+/// [`TermError`] if the bytes are not a supported term or exceed `limits`.
 pub fn decode(payload: &[u8], limits: DecodeLimits) -> Result<Decoded<'_>, TermError> {
     let mut input = Input { rest: payload, terms_left: limits.terms };
     match payload.first() {
@@ -62,7 +62,7 @@ impl<'a> Input<'a> {
         usize::try_from(count).map_err(|_| TermError::CountBeyondInput)
     }
 
-    /// Reads one term; `depth` is how many levels of collections may still open.
+    /// Reads one term. `depth` is the remaining nesting depth allowed for collections.
     fn term(&mut self, depth: usize) -> Result<Term<'a>, TermError> {
         self.terms_left = self.terms_left.checked_sub(1).ok_or(TermError::TooManyTerms)?;
         match self.byte()? {
@@ -164,7 +164,8 @@ impl<'a> Input<'a> {
         Ok(Term::Atom(AtomText(text)))
     }
 
-    /// Refuses a count before anything is allocated for it: each element takes at least one byte.
+    /// Checks a declared element count before allocating for it. Each element needs at least one
+    /// byte.
     fn admit(&self, elements: usize) -> Result<(), TermError> {
         if elements > self.rest.len() {
             return Err(TermError::CountBeyondInput);
@@ -212,12 +213,12 @@ fn finite<'a>(value: f64) -> Result<Term<'a>, TermError> {
 }
 
 impl<'a> Term<'a> {
-    /// The value under an integer key of a map; the last of equal keys.
+    /// Looks up an integer key in a map. With duplicate keys, the last one wins.
     pub fn get_int(&self, key: i64) -> Option<&Term<'a>> {
         self.get(|k| matches!(k, Term::Int(n) if *n == key))
     }
 
-    /// The value under an atom key of a map; the last of equal keys.
+    /// Looks up an atom key in a map. With duplicate keys, the last one wins.
     pub fn get_atom(&self, key: Atom) -> Option<&Term<'a>> {
         self.get(|k| k.is_atom(key))
     }
@@ -245,7 +246,7 @@ impl<'a> Term<'a> {
         }
     }
 
-    /// A binary that is UTF-8 text.
+    /// Returns the text if the term is a binary with valid UTF-8.
     pub fn as_text(&self) -> Option<&'a str> {
         self.as_binary().and_then(|bytes| std::str::from_utf8(bytes).ok())
     }

@@ -1,10 +1,11 @@
-//! DEFLATE (RFC 1951) in a zlib stream (RFC 1950) for payloads as small as most messages are.
+//! A fast DEFLATE codec (RFC 1951, in an RFC 1950 zlib stream) for small payloads, the common case.
 //!
-//! A general library clears hundreds of kilobytes of tables and builds Huffman codes for each stream:
-//! 29 µs for a message of 330 bytes, more than all the rest of its way over a link. The codes that the
-//! format fixes and one look back per place take 0.6 µs, and the result is 2 to 14 % larger.
+//! A general-purpose library clears hundreds of kilobytes of tables and builds Huffman codes for
+//! each stream. That takes 29 µs for a 330-byte message, more than all its other processing on a
+//! link. Fixed Huffman codes and one match lookup per position take 0.6 µs, and the result is 2 to
+//! 14 % larger.
 
-/// Longer payloads gain more from codes of their own.
+/// Maximum input size for this codec. Longer payloads gain more from dynamic Huffman codes.
 pub(super) const BYTES_MAX: usize = 1_024;
 
 const HASH_BITS: u32 = 10;
@@ -12,7 +13,7 @@ const MATCH_MIN: usize = 4;
 const MATCH_MAX: usize = 258;
 const END: u32 = 256;
 
-/// A code with its extra bits, lowest bit first, and how many bits that is.
+/// A Huffman code with its extra bits, least significant bit first, and its length in bits.
 type Code = (u32, u32);
 
 /// Huffman codes are written highest bit first.
@@ -20,7 +21,7 @@ const fn huffman(code: u32, bits: u32) -> Code {
     (code.reverse_bits() >> (u32::BITS - bits), bits)
 }
 
-/// The fixed code of a literal, of a length or of the end (§3.2.6).
+/// Returns the fixed Huffman code of a literal, length or end-of-block symbol (§3.2.6).
 const fn symbol(symbol: u32) -> Code {
     match symbol {
         0..=143 => huffman(0x30 + symbol, 8),
@@ -40,13 +41,13 @@ const LITERALS: [Code; 256] = {
     all
 };
 
-/// By the length of a match (§3.2.5).
+/// The code for each match length (§3.2.5).
 const LENGTHS: [Code; MATCH_MAX + 1] = {
     let mut all = [(0, 0); MATCH_MAX + 1];
     let mut length = 3;
     while length < MATCH_MAX {
         let rest = length as u32 - 3;
-        // From 11 on, four symbols for each number of extra bits.
+        // From length 11 on, there are four symbols for each number of extra bits.
         let extra = if rest < 8 { 0 } else { rest.ilog2() - 2 };
         let (code, bits) = symbol(257 + extra * 4 + (rest >> extra));
         all[length] = (code | (rest & ((1 << extra) - 1)) << bits, bits + extra);
@@ -58,7 +59,7 @@ const LENGTHS: [Code; MATCH_MAX + 1] = {
 
 fn distance(distance: usize) -> Code {
     let rest = distance as u32 - 1;
-    // From 5 on, two symbols for each number of extra bits.
+    // From distance 5 on, there are two symbols for each number of extra bits.
     let extra = if rest < 4 { 0 } else { rest.ilog2() - 1 };
     let (code, bits) = huffman(extra * 2 + (rest >> extra), 5);
     (code | (rest & ((1 << extra) - 1)) << bits, bits + extra)
@@ -95,9 +96,9 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
 pub(super) fn pack(plain: &[u8], out: &mut Vec<u8>) {
     debug_assert!(plain.len() <= BYTES_MAX);
     out.extend_from_slice(&[0x78, 0x01]);
-    // Where each word was seen last, plus one.
+    // Hash table: the last position of each four-byte sequence plus one, or 0 if unseen.
     let mut seen = [0_u16; 1 << HASH_BITS];
-    // One block, the last, with fixed codes.
+    // Header of a single, final block with fixed Huffman codes.
     let mut bits = Bits { out, held: 0b011, count: 3 };
     let mut at = 0;
     while let Some(byte) = plain.get(at) {
@@ -124,14 +125,16 @@ pub(super) fn pack(plain: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&adler32(plain).to_be_bytes());
 }
 
-/// How much is the same at both places, of which the first word is known to be.
+/// Returns the length of the match between `before` and `at`, whose first four bytes are known to
+/// match.
 fn matching(plain: &[u8], before: usize, at: usize) -> usize {
     let pairs = plain[at + MATCH_MIN..].iter().zip(&plain[before + MATCH_MIN..]);
     let more = pairs.take(MATCH_MAX - MATCH_MIN).take_while(|(a, b)| a == b);
     MATCH_MIN + more.count()
 }
 
-/// By the next nine bits: the symbol with the fixed code that they begin with, and its length.
+/// Decoding table: maps the next nine input bits to the symbol that they begin with and its code
+/// length.
 const SYMBOLS: [(u16, u32); 512] = {
     let mut all = [(0, 0); 512];
     let mut number = 0;
@@ -147,7 +150,7 @@ const SYMBOLS: [(u16, u32); 512] = {
     all
 };
 
-/// Bits of a stream, lowest first.
+/// Reads a stream bit by bit, least significant bit first.
 struct Input<'a> {
     rest: &'a [u8],
     held: u64,
@@ -155,11 +158,11 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// At least 56 bits, as far as there are so many, and less than 64.
+    /// Refills the bit buffer to between 56 and 63 bits, or fewer at the end of the input.
     fn fill(&mut self) {
         if let Some(next) = self.rest.first_chunk() {
             self.held |= u64::from_le_bytes(*next) << self.count;
-            // What is cut off, or only in part there, comes again with the next.
+            // Consume only the bytes that fit completely; the next refill loads the rest again.
             let bytes = (u64::BITS - 1 - self.count) / 8;
             self.rest = &self.rest[bytes as usize..];
             self.count += bytes * 8;
@@ -181,11 +184,12 @@ impl Input<'_> {
         Some(value as usize)
     }
 
-    /// The literals that come next, up to seven at once, and how many. Those below 144 have eight bits
-    /// from 0x30 to 0xbf, the highest first, and no other code begins like that.
+    /// Decodes up to seven consecutive literals at once, and returns them with their count. This
+    /// works for literals below 144: their codes are the eight bits 0x30 to 0xbf, most significant
+    /// bit first, and no other code begins that way.
     fn literals(&mut self) -> ([u8; 8], usize) {
         const HIGHEST: u64 = 0x8080_8080_8080_8080;
-        // The bits of each byte turned around.
+        // Reverse the bits within each byte.
         let codes = self.held.reverse_bits().swap_bytes();
         let (b7, b6, b5, b4) = (codes, codes << 1, codes << 2, codes << 3);
         let others = (b7 & b6 | !(b7 | b6 | b5 & b4)) & HIGHEST;
@@ -201,8 +205,9 @@ impl Input<'_> {
     }
 }
 
-/// Appends what a stream of [`pack`] holds, at most `most` bytes. None: it is another stream, or a
-/// damaged one, which the general library reads or refuses; `out` is then of no use.
+/// Inflates a stream produced by [`pack`], appending at most `most` bytes to `out`. Returns `None`
+/// for any other or damaged stream, which the caller passes to the zlib library; the appended bytes
+/// are then invalid.
 pub(super) fn unpack(packed: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()> {
     let (body, sum) = packed.strip_prefix(&[0x78, 0x01])?.split_last_chunk()?;
     let mut input = Input { rest: body, held: 0, count: 0 };
@@ -213,7 +218,7 @@ pub(super) fn unpack(packed: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()
     let begin = out.len();
     out.reserve(most);
     loop {
-        // A match takes 32 at most.
+        // A match needs at most 32 bits.
         if input.count < u32::BITS {
             input.fill();
         }
@@ -273,7 +278,8 @@ fn distance_of(input: &mut Input<'_>) -> Option<usize> {
     }
 }
 
-/// The sums of so few bytes fit 32 bits before they are reduced.
+/// Computes the Adler-32 checksum. Inputs are so short that the sums fit 32 bits without
+/// intermediate reduction.
 fn adler32(bytes: &[u8]) -> u32 {
     let (mut a, mut b) = (1_u32, 0_u32);
     for byte in bytes {
@@ -297,7 +303,7 @@ mod tests {
         plain
     }
 
-    fn survives(plain: &[u8]) {
+    fn assert_round_trip(plain: &[u8]) {
         let mut packed = Vec::new();
         pack(plain, &mut packed);
         assert_eq!(unpacked(&packed), plain);
@@ -310,24 +316,25 @@ mod tests {
     }
 
     #[test]
-    fn every_length_of_a_match_and_every_distance_is_written_right() {
+    fn match_lengths_and_distances_are_encoded_correctly() {
         for length in 0..=MATCH_MAX + 5 {
-            survives(&vec![7; length]);
+            assert_round_trip(&vec![7; length]);
         }
         let noise: Vec<u8> =
             (0..1_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         for distance in (1..960).step_by(7) {
             let mut plain = noise[..distance].to_vec();
             plain.extend_from_slice(&noise[..distance.min(60)]);
-            survives(&plain);
+            assert_round_trip(&plain);
         }
-        survives(&[255; BYTES_MAX]);
+        assert_round_trip(&[255; BYTES_MAX]);
     }
 
     proptest! {
-        /// Whatever a stranger makes of a stream, it is read as the library reads it, or left to it.
+        /// A corrupted stream is either rejected, or decoded exactly as the zlib library decodes
+        /// it.
         #[test]
-        fn damage_is_never_read_as_something_else(
+        fn corrupted_stream_is_rejected_or_decoded_like_zlib(
             plain in proptest::collection::vec(0_u8..9, 1..200),
             place in any::<proptest::sample::Index>(),
             bit in 0_u32..8,
@@ -345,10 +352,10 @@ mod tests {
         }
 
         #[test]
-        fn what_was_packed_is_unpacked(
+        fn arbitrary_input_round_trips_through_pack_and_unpack(
             plain in proptest::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..BYTES_MAX),
         ) {
-            survives(&plain);
+            assert_round_trip(&plain);
         }
     }
 }

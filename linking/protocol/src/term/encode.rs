@@ -1,4 +1,5 @@
-//! The encoder: typed writes, no tree in between. Only the forms of W-51 come out.
+//! Encodes Erlang terms directly to bytes, without an intermediate tree. Emits only the tags of
+//! W-51.
 
 use super::Atom;
 use bytes::Bytes;
@@ -47,7 +48,7 @@ impl Encoder {
         self.out.extend_from_slice(text);
     }
 
-    /// Writes a binary. A binary past 4 GiB cannot come from an MQTT packet.
+    /// Writes a binary. Its length always fits 32 bits, because no MQTT packet reaches 4 GiB.
     pub fn binary(&mut self, bytes: &[u8]) {
         self.out.push(109);
         self.count32(bytes.len());
@@ -85,7 +86,7 @@ impl Encoder {
         self.out.extend_from_slice(&u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
     }
 
-    /// The payload in its plain form.
+    /// Returns the encoded, uncompressed payload.
     pub fn finish(self) -> Bytes {
         self.out.into()
     }

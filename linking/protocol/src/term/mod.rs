@@ -1,10 +1,10 @@
 //! Erlang external term format, the part that cluster links use (docs/dev/link-protocol.md#encoding).
 //!
-//! Decides what bytes of a stranger become a [`Term`], within [`DecodeLimits`], and how our own
-//! payloads are written. Leaves the meaning of terms to [`crate::message`].
+//! Decodes untrusted bytes into a [`Term`] within [`DecodeLimits`], and encodes outgoing payloads.
+//! [`crate::message`] interprets the terms.
 //!
-//! *Invariants*: no input panics, indexes out of bounds, recurses deeper than the limit, or makes
-//! us allocate more than a fixed multiple of the input; atoms are compared, never interned.
+//! *Invariants*: no input causes a panic, an out-of-bounds index, recursion beyond the depth limit,
+//! or allocation of more than a fixed multiple of its size. Atoms are compared, never interned.
 #![deny(
     clippy::indexing_slicing,
     clippy::unwrap_used,
@@ -17,8 +17,8 @@
 mod atom;
 mod compress;
 mod decode;
-// Its sums and places are bounded by the size of its input; a lookup that fails would be a slip of the
-// encoder, never of a stranger's bytes.
+// Arithmetic and indices in `deflate` are bounded by its input size, so only a bug in the encoder,
+// never untrusted input, could make an index fail.
 #[allow(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 mod deflate;
 mod encode;
@@ -30,23 +30,23 @@ pub use compress::{compress_when_smaller, unwrap_payload};
 pub use decode::{Decoded, decode};
 pub use encode::Encoder;
 
-/// Bounds of one decode (K2, K3).
+/// Resource limits for decoding one payload (K2, K3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecodeLimits {
     /// Deepest nesting of tuples, lists and maps. Default: 16.
     pub depth: usize,
-    /// Terms of all kinds in one payload. Default: 65,536, enough for 10,000 routes.
+    /// Maximum number of terms in one payload. Default: 65,536, enough for 10,000 routes.
     pub terms: usize,
     /// Bytes a compressed payload may inflate to. Default: 1 MiB + 64 KiB.
     pub inflated_bytes: usize,
 }
 
-/// Room above the link's message limit that an inflated payload may take (K3).
+/// Bytes by which an inflated payload may exceed the link's message size limit (K3).
 pub const INFLATE_HEADROOM_BYTES: usize = 64 * 1024;
 
 impl DecodeLimits {
-    /// Limits for what a remote says of its routes: EMQX bounds a batch by its number of routes only, and
-    /// some thousand long filters inflate to several MiB.
+    /// Limits for incoming route batches. EMQX limits a batch only by its number of routes, and a
+    /// few thousand long filters inflate to several MiB.
     #[must_use]
     pub fn for_routes() -> DecodeLimits {
         DecodeLimits { inflated_bytes: 16 << 20, ..DecodeLimits::default() }
@@ -82,7 +82,7 @@ pub enum Term<'a> {
     ByteList(&'a [u8]),
     Tuple(Vec<Term<'a>>),
     List(Vec<Term<'a>>),
-    /// Pairs in the order received; of equal keys the last one counts.
+    /// Key-value pairs in the order received. With duplicate keys, the last one wins.
     Map(Vec<(Term<'a>, Term<'a>)>),
 }
 

@@ -13,7 +13,7 @@ fn with_version(term: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn every_form_that_old_remotes_use_is_read() {
+fn current_and_legacy_term_tags_are_decoded() {
     let atom = |text: &'static str| Term::Atom(AtomText(text.into()));
     let cases: [(&[u8], Term<'_>); 12] = [
         (&[97, 255], Term::Int(255)),
@@ -37,7 +37,7 @@ fn every_form_that_old_remotes_use_is_read() {
 }
 
 #[test]
-fn integers_past_64_bits_are_refused_and_the_edges_are_not() {
+fn integers_beyond_64_bits_are_refused_and_boundary_values_accepted() {
     let too_large: [&[u8]; 4] = [
         &[110, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1],
         &[110, 8, 0, 0, 0, 0, 0, 0, 0, 0, 128],
@@ -62,7 +62,7 @@ fn funs_pids_references_and_ports_are_refused() {
 }
 
 #[test]
-fn six_bytes_that_claim_four_billion_elements_allocate_nothing() {
+fn huge_declared_element_count_is_refused_before_allocating() {
     for tag in [105, 108, 116, 109] {
         let claim = [131, tag, 0xff, 0xff, 0xff, 0xff];
         let error = fails(&claim);
@@ -92,12 +92,12 @@ fn the_number_of_terms_is_bounded_whatever_their_size() {
 }
 
 #[test]
-fn a_list_with_a_tail_is_refused() {
+fn improper_list_is_refused() {
     assert_eq!(fails(&[131, 108, 0, 0, 0, 1, 97, 1, 97, 2]), TermError::ImproperList);
 }
 
 #[test]
-fn of_equal_map_keys_the_last_counts() {
+fn last_duplicate_map_key_wins() {
     let bytes = [131, 116, 0, 0, 0, 2, 97, 10, 97, 1, 97, 10, 97, 2];
     let decoded = decode(&bytes, LIMITS).unwrap();
     assert_eq!(decoded.term.get_int(10), Some(&Term::Int(2)));
@@ -110,13 +110,13 @@ fn trailing_bytes_are_counted_and_do_not_fail() {
 }
 
 #[test]
-fn empty_and_foreign_payloads_have_their_own_errors() {
+fn empty_non_term_and_truncated_payloads_have_distinct_errors() {
     assert_eq!(fails(&[]), TermError::Empty);
     assert_eq!(fails(b"{}"), TermError::BadVersion);
     assert_eq!(fails(&[131]), TermError::Truncated);
 }
 
-/// A valid compressed payload of `size` zero bytes inside one binary, that claims `claimed`.
+/// Builds a compressed binary of `size` zero bytes whose header declares the size `claimed`.
 fn bomb(size: usize, claimed: u32) -> Bytes {
     let mut out = Encoder::with_capacity(size);
     out.binary(&vec![0; size]);
@@ -127,7 +127,7 @@ fn bomb(size: usize, claimed: u32) -> Bytes {
 }
 
 #[test]
-fn a_bomb_is_refused_by_its_claim_or_by_what_comes_out() {
+fn decompression_bomb_is_refused_by_declared_or_actual_size() {
     let limit = u32::try_from(LIMITS.inflated_bytes).unwrap();
     let honest = bomb(16 << 20, (16 << 20) + 5);
     assert_eq!(unwrap_payload(honest, LIMITS), Err(TermError::InflatedTooLarge));
@@ -138,7 +138,7 @@ fn a_bomb_is_refused_by_its_claim_or_by_what_comes_out() {
 }
 
 #[test]
-fn a_compressed_payload_must_hold_exactly_what_it_claims() {
+fn compressed_payload_must_inflate_to_its_declared_size() {
     let exact = bomb(1000, 1005);
     assert_eq!(unwrap_payload(exact.clone(), LIMITS).unwrap().len(), 1006);
     assert_eq!(unwrap_payload(bomb(1000, 1006), LIMITS), Err(TermError::BadCompression));
@@ -160,7 +160,7 @@ fn a_compressed_payload_inside_a_compressed_one_is_refused() {
 }
 
 #[test]
-fn payloads_are_compressed_only_when_that_pays() {
+fn short_or_incompressible_payloads_stay_uncompressed() {
     let binary = |bytes: &[u8]| {
         let mut out = Encoder::default();
         out.binary(bytes);
@@ -179,7 +179,7 @@ fn payloads_are_compressed_only_when_that_pays() {
 }
 
 #[test]
-fn atoms_have_the_texts_that_the_remote_knows() {
+fn outgoing_atoms_match_the_names_known_to_the_remote() {
     let texts: Vec<_> =
         <Atom as strum::VariantArray>::VARIANTS.iter().map(|atom| atom.as_str()).collect();
     let known = "message dup retain true false undefined ok error mqtt properties client_attrs \
@@ -191,14 +191,15 @@ fn atoms_have_the_texts_that_the_remote_knows() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_the_decoder_panic(data in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn decoder_never_panics_on_random_bytes(data in proptest::collection::vec(any::<u8>(), 0..400)) {
         crate::fuzz::etf_decode(&data);
         crate::fuzz::link_message(&data);
     }
 
-    /// Bytes that look like terms reach deeper than noise does.
+    /// Input biased towards valid tags exercises more of the decoder than uniformly random bytes
+    /// do.
     #[test]
-    fn no_likely_bytes_make_the_decoder_panic(
+    fn decoder_never_panics_on_term_like_bytes(
         data in proptest::collection::vec(
             prop_oneof![
                 Just(97_u8), Just(104), Just(106), Just(108), Just(109), Just(110), Just(116),

@@ -6,11 +6,11 @@ use crate::config::fields::Fields;
 use crate::config::{Span, ValidationError};
 use crate::template::Template;
 
-/// What is sent of a message.
+/// How a message is rendered as an HTTP body or Kafka record value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Body {
     pub template: Template,
-    /// `payload_encoding = base64`. Default: false.
+    /// Whether the payload is base64-encoded (`payload_encoding = base64`). Default: false.
     pub is_base64: bool,
 }
 
@@ -31,7 +31,8 @@ impl Body {
     }
 }
 
-/// Records the advice as a violation of the field.
+/// Unwraps `result`. An error is recorded as a violation of the field `name`, with its text as
+/// advice.
 pub(super) fn checked<T>(
     fields: &mut Fields<'_, '_>,
     name: &'static str,

@@ -1,4 +1,4 @@
-//! The section `http`, and the path of the URL in `server`.
+//! Settings of an HTTP sink: the `http` section, and the path of the URL in `server`.
 
 use serde_json::{Map, Value, json};
 
@@ -10,7 +10,8 @@ use crate::config::{Secret, Servers, Span};
 use crate::template::Template;
 
 const HEADERS_MAX: usize = 64;
-/// The link writes these itself. A fixed `host` may be set.
+/// Headers that the link sets itself and that users may not configure. A constant `host` is
+/// allowed.
 const OWN_HEADERS: [&str; 6] = [
     "content-length",
     "transfer-encoding",
@@ -28,15 +29,16 @@ pub struct HttpOptions {
     pub target: Template,
     /// Default: POST.
     pub method: &'static str,
-    /// A value may be a secret, or `file://PATH`.
+    /// Request headers. A value may be a secret or a `file://PATH` reference.
     #[debug(skip)]
     pub headers: Vec<(String, Template)>,
-    /// Default: all fields as JSON.
+    /// Default: a JSON object with all fields of the message.
     pub body: Body,
-    /// Above 1, the body is a JSON array of up to so many. Default: 1.
+    /// Maximum messages per request. If above 1, the body is a JSON array. Default: 1.
     pub batch_size: u32,
     pub hmac_secret: Option<Secret>,
-    /// For the response, after the last byte of the request has moved. Default: 15 s.
+    /// Time to wait for the response, counted from the last progress in sending the request.
+    /// Default: 15 s.
     pub timeout: Span,
 }
 
@@ -119,7 +121,7 @@ fn read_target(text: &str) -> Result<Template, String> {
     }
 }
 
-/// The errors quote no value.
+/// Parses the `headers` object. Errors never quote a header value, which may be a secret.
 fn read_headers(given: &Value) -> Result<Vec<(String, Template)>, String> {
     let given = given.as_object().filter(|all| all.len() <= HEADERS_MAX);
     let given = given.ok_or(format!("Use an object of at most {HEADERS_MAX} names and values."))?;
@@ -135,10 +137,10 @@ fn read_headers(given: &Value) -> Result<Vec<(String, Template)>, String> {
         let text = match value {
             Value::String(text) if !text.contains(char::is_control) => text.clone(),
             Value::Number(_) | Value::Bool(_) => value.to_string(),
-            _ => return Err(format!("Give the header {shown} one line of text.")),
+            _ => return Err(format!("The value of the header {shown} must be one line of text.")),
         };
         let value = Template::line(&text).map_err(|advice| match is_secret_header(name) {
-            true => format!("The header {shown} has a ${{ that begins no placeholder; put its value into a file."),
+            true => format!("The header {shown} contains a ${{ that is not a valid placeholder; put its value into a file."),
             false => advice,
         })?;
         match () {

@@ -1,4 +1,4 @@
-//! The section `kafka`.
+//! Settings of a Kafka sink: the `kafka` section.
 
 use serde_json::{Value, json};
 
@@ -23,19 +23,19 @@ const MECHANISMS: [(&str, Sasl); 3] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaOptions {
     pub topic: Template,
-    /// Empty: records have no key. Default: the client ID.
+    /// Template of the record key. If empty, records have no key. Default: the client ID.
     pub key: Template,
-    /// Default: the payload.
+    /// Template of the record value. Default: the payload.
     pub value: Body,
-    /// `acks = all`, with an idempotent producer. Default: true.
+    /// Whether to use `acks = all` and an idempotent producer. Default: true.
     pub waits_for_replicas: bool,
     /// Default: none.
     pub compression: KafkaCompression,
-    /// How `username` and `password` are used. Default: PLAIN.
+    /// The SASL mechanism used with `username` and `password`. Default: PLAIN.
     pub sasl: Sasl,
-    /// Of one record, and of the batch for one partition. Default: 1 MiB.
+    /// Maximum size of one record, and of the batch for one partition. Default: 1 MiB.
     pub max_record_bytes: ByteSize,
-    /// For the acknowledgement of a record. Default: 15 s.
+    /// Time to wait for the acknowledgement of a record. Default: 15 s.
     pub timeout: Span,
 }
 

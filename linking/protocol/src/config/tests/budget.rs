@@ -8,7 +8,7 @@ fn classes() -> Value {
 }
 
 #[test]
-fn classes_and_cap_read_back_as_they_were_given() {
+fn classes_and_cap_round_trip_through_json() {
     let cap = json!({ "rate": "50KB/s", "volume": "2GB/month", "reset_day": 15 });
     let link = created(json!({ "classes": classes(), "cap": cap }));
     let stored = link.to_json(Reveal::Stored);
@@ -19,14 +19,14 @@ fn classes_and_cap_read_back_as_they_were_given() {
 }
 
 #[test]
-fn the_first_class_that_matches_the_topic_without_its_prefix_counts() {
+fn first_class_matching_the_unprefixed_topic_wins() {
     let link = created(json!({ "classes": classes(), "local_prefix": "eu/" }));
     let class = |topic| link.class_of(topic).map(|class| &*class.name);
     assert_eq!(["eu/a/1/alarm", "eu/a/1", "a/1"].map(class), [Some("alarms"), Some("rest"), None]);
 }
 
 #[test]
-fn a_wrong_class_or_cap_is_named_by_its_path() {
+fn invalid_class_or_cap_is_reported_with_its_path() {
     let second = |field: &str, value: Value| {
         let mut all = classes();
         all[1][field] = value;
@@ -53,7 +53,7 @@ fn a_wrong_class_or_cap_is_named_by_its_path() {
 }
 
 #[test]
-fn a_class_that_gets_no_message_is_a_warning() {
+fn class_that_never_matches_produces_a_warning() {
     let mut reversed = classes();
     reversed.as_array_mut().unwrap().reverse();
     for fields in [
@@ -66,7 +66,7 @@ fn a_class_that_gets_no_message_is_a_warning() {
 }
 
 #[test]
-fn a_member_of_an_older_release_keeps_a_budget_from_being_set() {
+fn cap_is_refused_while_a_member_runs_an_older_release() {
     let at_level_7 = |level| (level > 7).then(|| "n2".into());
     assert_eq!(created(json!({ "transit": true })).too_new(at_level_7), None);
     let refusal = created(json!({ "cap": { "rate": "1kB/s" } })).too_new(at_level_7);

@@ -1,10 +1,11 @@
-//! Changes that name some settings and keep the others.
+//! Tests of partial updates, which change some settings and keep the others.
 
 use super::*;
 
 const SHOWN_CA: &str = "certs/cluster/links/eu-west/cacert.pem";
 
-/// What an update stores when `change` is made in what was read.
+/// Reads `stored` as the API shows it, applies the patch `change`, and parses the result as an
+/// update.
 fn edited(stored: &LinkConfig, change: Value) -> LinkConfig {
     let mut link = stored.to_json(Reveal::Redacted);
     edit(&mut link, &change);
@@ -25,7 +26,7 @@ fn with_tls() -> LinkConfig {
 }
 
 #[test]
-fn new_certificates_leave_tls_on_and_every_secret_in_place() {
+fn patching_certificates_keeps_tls_enabled_and_other_secrets() {
     let stored = with_tls();
     let ssl = json!({ "certfile": "new.pem", "keyfile": "new.key" });
     let link = edited(&stored, json!({ "ssl": ssl }));
@@ -49,7 +50,7 @@ fn null_removes_one_setting_or_a_whole_section() {
 }
 
 #[test]
-fn a_setting_with_several_names_is_changed_and_removed_under_each_of_them() {
+fn aliased_setting_can_be_changed_or_removed_by_any_alias() {
     let stored = created(json!({ "buffer": { "max_age": "1h", "overflow": "reject_qos1" } }));
     let hour = DurationOrInfinity::parse("1h");
     assert_eq!(Some(stored.buffer.max_age.clone()), hour);
@@ -75,7 +76,7 @@ fn a_setting_with_several_names_is_changed_and_removed_under_each_of_them() {
 
 // RFC 7396, appendix A.
 #[test]
-fn a_merge_patch_does_what_its_specification_shows() {
+fn merge_patch_matches_the_rfc_7396_examples() {
     for (mut target, change, result) in [
         (json!({ "a": "b" }), json!({ "a": "c" }), json!({ "a": "c" })),
         (json!({ "a": "b" }), json!({ "b": "c" }), json!({ "a": "b", "b": "c" })),

@@ -1,4 +1,4 @@
-//! What a change does (C-15), and what is warned about.
+//! Tests of the restarts that a configuration change causes (C-15), and of configuration warnings.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn effect(fields: Value) -> Restarts {
 }
 
 #[test]
-fn each_row_of_the_table_of_changes() {
+fn each_changed_setting_restarts_the_expected_parts() {
     for (fields, replication, pool) in [
         (json!({ "server": "other" }), true, true),
         (json!({ "clientid": "x" }), true, true),
@@ -32,21 +32,21 @@ fn each_row_of_the_table_of_changes() {
 }
 
 #[test]
-fn no_difference_is_no_effect_however_it_is_written() {
+fn same_values_in_another_notation_restart_nothing() {
     let effect = effect(json!({ "retry_interval": 15000, "pool_size": "8", "enable": "true" }));
     assert_eq!(effect, NONE);
 }
 
-// C-12
+// C-12: the change counter `ps_actor_incarnation` is not a setting.
 #[test]
-fn the_hidden_counter_is_no_change_by_itself() {
+fn changing_only_ps_actor_incarnation_restarts_nothing() {
     let old = created(json!({}));
     let counted = LinkConfig { ps_actor_incarnation: 7, ..old.clone() };
     assert_eq!(Restarts::between(&old, &counted), NONE);
 }
 
 #[test]
-fn enabling_and_disabling_are_no_restart() {
+fn enabling_or_disabling_does_not_count_as_a_restart() {
     let on = created(json!({}));
     let off = created(json!({ "enable": false, "pool_size": 1 }));
     assert_eq!(Restarts::between(&on, &off), NONE);
@@ -54,7 +54,7 @@ fn enabling_and_disabling_are_no_restart() {
 }
 
 #[test]
-fn a_change_of_a_disabled_link_starts_nothing() {
+fn changing_a_disabled_link_restarts_nothing() {
     let off = |size: u32| created(json!({ "enable": false, "pool_size": size }));
     assert_eq!(Restarts::between(&off(1), &off(2)), NONE);
 }
@@ -64,7 +64,7 @@ fn codes(link: &LinkConfig) -> Vec<&'static str> {
 }
 
 #[test]
-fn what_is_allowed_but_not_meant_is_warned_about() {
+fn valid_but_suspicious_settings_produce_warnings() {
     assert_eq!(codes(&created(json!({}))), [] as [&str; 0]);
     let short = created(json!({ "resource_opts": { "request_ttl": "15s" } }));
     assert_eq!(codes(&short), ["request_ttl_too_short"]);
@@ -74,7 +74,7 @@ fn what_is_allowed_but_not_meant_is_warned_about() {
         created(json!({ "ssl": { "enable": true, "ciphers": ["X"], "reuse_sessions": false } }));
     assert_eq!(codes(&odd), ["ssl_fields_ignored"]);
     assert!(warnings(&odd)[0].message.contains("ciphers"));
-    assert!(!warnings(&odd)[0].message.contains("reuse_sessions"), "that is the default");
+    assert!(!warnings(&odd)[0].message.contains("reuse_sessions"), "default values are not reported");
     let idle = created(json!({ "tcp_opts": { "active_n": 10, "delay_send": true } }));
     assert_eq!(codes(&idle), ["tcp_opts_ignored"]);
     assert_eq!(codes(&created(json!({ "topics": ["a/b, c/d"] }))), ["topic_has_comma"]);

@@ -1,4 +1,4 @@
-//! The table of R-1, and the rules C-1…C-8.
+//! Tests of the validation error format and the configuration rules C-1 to C-8.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn only(fields: Value, expected: Value) {
 }
 
 #[test]
-fn missing_fields_are_named() {
+fn missing_required_fields_are_all_reported() {
     let errors = parse_create(&json!({}), CONTEXT).unwrap_err();
     let shown: Vec<Value> = errors.iter().map(|e| e.to_json(PathBase::Create)).collect();
     let missing = |path: &str| json!({ "kind": "validation_error", "path": path, "reason": "required_field" });
@@ -19,7 +19,7 @@ fn missing_fields_are_named() {
 }
 
 #[test]
-fn unknown_fields_name_themselves_and_what_else_could_have_been_given() {
+fn unknown_fields_error_lists_unknown_and_unused_valid_fields() {
     let shown = &violations(json!({ "foo": 1, "enable": true, "bar": 2 }))[0];
     assert_eq!(shown["path"], "root");
     assert_eq!(shown["reason"], "unknown_fields");
@@ -36,7 +36,7 @@ fn unknown_fields_name_themselves_and_what_else_could_have_been_given() {
 }
 
 #[test]
-fn topics_are_refused_with_all_their_causes() {
+fn invalid_topics_are_refused_with_a_cause_for_each() {
     let path = "root.topics";
     let bad = json!(["a/#/b", "x+", "$LINK/cluster/x", "$LINK/#", "$share/g/t", ""]);
     only(
@@ -48,7 +48,7 @@ fn topics_are_refused_with_all_their_causes() {
             "$LINK/#": "topic_not_allowed",
             "$share/g/t": "share_not_allowed",
             "": "empty_topic",
-        } }, "advice": "Give the filter without $share/GROUP/ or $queue/. Shared subscribers here still get what the link brings." }),
+        } }, "advice": "Give the filter without $share/GROUP/ or $queue/. Local shared subscriptions still receive the link's messages." }),
     );
     only(
         json!({ "topics": ["t", "t"] }),
@@ -68,7 +68,7 @@ fn topics_are_refused_with_all_their_causes() {
 }
 
 #[test]
-fn servers_are_refused_with_the_words_of_the_reference() {
+fn invalid_servers_are_refused_with_emqx_reason_codes() {
     for (server, word) in [
         ("h:99999", "port_number_too_large"),
         ("h:99999999999999", "port_number_too_large"),
@@ -94,7 +94,7 @@ fn servers_are_refused_with_the_words_of_the_reference() {
 }
 
 #[test]
-fn values_of_the_wrong_kind_are_refused_with_the_texts_of_the_reference() {
+fn invalid_values_are_refused_with_emqx_error_texts() {
     let pos = json!({ "expected": "pos_integer()" });
     for (field, value, reason) in [
         ("pool_size", json!(0), pos.clone()),
@@ -128,7 +128,7 @@ fn values_of_the_wrong_kind_are_refused_with_the_texts_of_the_reference() {
 }
 
 #[test]
-fn names_are_checked_by_the_rules_of_create_and_shown_without_a_path() {
+fn create_reports_an_invalid_name_without_an_error_path() {
     for (name, start) in [
         ("", "Name cannot be empty string"),
         (&*"x".repeat(255), "Name length must be less than 255"),
@@ -146,7 +146,7 @@ fn names_are_checked_by_the_rules_of_create_and_shown_without_a_path() {
 }
 
 #[test]
-fn a_link_to_ourselves_is_refused() {
+fn link_named_after_the_local_cluster_is_refused() {
     only(
         json!({ "name": "us-east" }),
         json!({ "path": "root.name", "reason": "cluster_link_to_self" }),
@@ -154,7 +154,7 @@ fn a_link_to_ourselves_is_refused() {
 }
 
 #[test]
-fn a_file_may_use_names_that_create_refuses_but_none_that_breaks_a_topic() {
+fn config_file_accepts_any_name_that_is_a_valid_topic_level() {
     let parsed = |name: &str| parse_file(&body(json!({ "name": name })), CONTEXT);
     assert_eq!(parsed("cl.a").unwrap().name, "cl.a");
     for name in ["", "a/b", "a+", "#", "a\tb", &"x".repeat(255)] {
@@ -165,7 +165,7 @@ fn a_file_may_use_names_that_create_refuses_but_none_that_breaks_a_topic() {
 }
 
 #[test]
-fn a_body_that_is_no_object_is_refused_as_a_whole() {
+fn non_object_body_is_refused_at_the_root_path() {
     let errors = parse_create(&json!([]), CONTEXT).unwrap_err();
     let text = all_errors_text(&errors, PathBase::Create);
     let shown: Value = serde_json::from_str(&text).unwrap();
@@ -191,7 +191,7 @@ fn post_reports_all_violations_and_put_the_first() {
 
     let errors = parse_update(&body(json!({ "foo": 1 })), &stored, CONTEXT).unwrap_err();
     let first: Value = serde_json::from_str(&first_error_text(&errors, base)).unwrap();
-    assert_eq!(first["path"], "cluster.links.3", "found when saving");
+    assert_eq!(first["path"], "cluster.links.3", "unknown fields use the path of the saved list");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn an_update_without_required_fields_is_refused() {
 }
 
 #[test]
-fn lists_with_a_name_twice_or_one_connection_twice_are_refused() {
+fn duplicate_link_name_or_server_and_clientid_is_refused() {
     let link = |name: &str, server: &str, clientid: &str| {
         created(json!({ "name": name, "server": server, "clientid": clientid }))
     };

@@ -1,4 +1,4 @@
-//! Secrets go in and never come out (C-9, R-6).
+//! Tests that configured secrets are stored but never revealed (C-9, R-6).
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn with_secrets() -> Value {
 }
 
 #[test]
-fn no_secret_appears_in_debug_output_or_in_an_answer() {
+fn no_secret_appears_in_debug_output_or_api_responses() {
     let link = parse_create(&with_secrets(), CONTEXT).unwrap();
     let shown = link.to_json(Reveal::Redacted);
     for text in [format!("{link:?}"), shown.to_string(), redact(&with_secrets()).to_string()] {
@@ -27,7 +27,7 @@ fn no_secret_appears_in_debug_output_or_in_an_answer() {
 }
 
 #[test]
-fn what_was_read_can_be_written_back_without_losing_a_secret() {
+fn writing_back_redacted_json_keeps_the_stored_secrets() {
     let stored = parse_create(&with_secrets(), CONTEXT).unwrap();
     let shown = stored.to_json(Reveal::Redacted);
     let again = parse_update(&shown, &stored, CONTEXT).unwrap();
@@ -44,9 +44,9 @@ fn an_omitted_secret_is_removed_and_a_new_one_replaces_the_old() {
     assert_eq!(changed.password, Some(Secret::new("other")));
 }
 
-// C-10
+// C-10: each node saves inline PEM text to a file.
 #[test]
-fn a_certificate_given_as_text_is_shown_as_its_file_and_kept_when_that_comes_back() {
+fn inline_certificate_is_shown_as_a_path_and_survives_write_back() {
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
     let ssl = |ca: &str| json!({ "ssl": { "enable": true, "cacertfile": ca, "certfile": "own" } });
     let stored = created(ssl(text));
@@ -57,30 +57,30 @@ fn a_certificate_given_as_text_is_shown_as_its_file_and_kept_when_that_comes_bac
         (&json!(path), &json!("own"))
     );
     assert_eq!(parse_update(&shown, &stored, CONTEXT).unwrap(), stored);
-    // A renewed one can be told from the old one.
+    // The digest distinguishes a renewed certificate from the old one.
     let renewed = created(ssl(&text.replace('A', "B"))).to_json(Reveal::Redacted);
     assert_ne!(renewed["certificates"], shown["certificates"]);
-    // Another file is another file, and without a stored text a path is a path.
+    // A different path replaces the stored text. Without a stored text, a path is taken literally.
     let other = parse_update(&body(ssl("certs/ca.pem")), &stored, CONTEXT).unwrap();
     assert_eq!(other.ssl.cacertfile.as_deref(), Some("certs/ca.pem"));
     assert_eq!(created(ssl(&path)).ssl.cacertfile, Some(path));
 }
 
 #[test]
-fn a_create_with_the_mark_drops_the_field() {
+fn create_drops_secrets_set_to_the_redaction_placeholder() {
     let link = created(json!({ "password": REDACTED, "ssl": { "password": REDACTED } }));
     assert_eq!((link.password, link.ssl.password), (None, None));
 }
 
 #[test]
-fn the_mark_means_nothing_where_no_secret_can_be() {
+fn redaction_placeholder_is_literal_in_non_secret_fields() {
     let link = created(json!({ "username": REDACTED, "topics": [REDACTED] }));
     assert_eq!(link.username.as_deref(), Some(REDACTED));
     assert!(link.topics.matches(REDACTED));
 }
 
 #[test]
-fn references_to_files_are_shown_and_numbers_are_taken_as_text() {
+fn password_file_reference_is_shown_and_numeric_password_is_text() {
     let link = created(json!({ "password": "file:///run/secrets/clink" }));
     assert_eq!(link.to_json(Reveal::Redacted)["password"], "file:///run/secrets/clink");
     let password = link.password.unwrap();
@@ -89,14 +89,14 @@ fn references_to_files_are_shown_and_numbers_are_taken_as_text() {
 }
 
 #[test]
-fn a_login_inside_server_is_refused_and_not_quoted() {
+fn credentials_in_the_server_address_are_refused_and_masked() {
     let shown = violations(json!({ "server": "mqtt://user:planted-secret@h:1883" }));
     assert_eq!(shown[0]["value"], "******@h:1883");
     assert!(!json!(shown).to_string().contains("planted"));
 }
 
 #[test]
-fn redaction_reaches_every_depth_and_every_kind_of_value() {
+fn redaction_covers_nested_and_non_string_secrets() {
     let audit = json!([{ "a": { "password": 5 } }, { "password": null, "keyfile": "etc/key.pem" }]);
     let expected =
         json!([{ "a": { "password": REDACTED } }, { "password": null, "keyfile": "etc/key.pem" }]);

@@ -1,11 +1,11 @@
-//! What a valid link looks like: defaults, units, forms, rendering.
+//! Tests of valid link configurations: defaults, units, accepted notations and rendering.
 
 use super::*;
 use proptest::prelude::*;
 use std::time::Duration;
 
 #[test]
-fn the_smallest_body_gives_every_default() {
+fn minimal_link_gets_all_default_values() {
     let link = created(json!({}));
     let shown = link.to_json(Reveal::Redacted);
     assert_eq!(
@@ -33,7 +33,7 @@ fn the_smallest_body_gives_every_default() {
 }
 
 #[test]
-fn everything_that_can_be_set_is_stored_and_read_back() {
+fn all_settings_round_trip_through_the_stored_form() {
     let link = created(json!({
         "enable": "false", "server": "mqtts://a:8883, [::1]:1884", "clientid": 7,
         "username": "u", "password": "p", "topics": [], "pool_size": "4",
@@ -68,7 +68,7 @@ fn everything_that_can_be_set_is_stored_and_read_back() {
 }
 
 #[test]
-fn durations_are_read_as_the_reference_reads_them() {
+fn durations_are_parsed_as_in_emqx() {
     for (text, ms) in [
         ("15s", 15_000),
         ("1m30s", 90_000),
@@ -90,7 +90,7 @@ fn durations_are_read_as_the_reference_reads_them() {
 }
 
 #[test]
-fn sizes_are_read_as_the_reference_reads_them() {
+fn sizes_are_parsed_as_in_emqx() {
     for (text, bytes) in
         [("0", 0), ("100", 100), ("100B", 100), ("4KB", 4096), ("4kb", 4096), ("1GB", 1 << 30)]
     {
@@ -102,7 +102,7 @@ fn sizes_are_read_as_the_reference_reads_them() {
 }
 
 #[test]
-fn addresses_have_a_default_port_whatever_the_scheme() {
+fn address_without_a_port_defaults_to_1883() {
     for (text, host, port) in [
         ("h", "h", 1883),
         ("h:11883", "h", 11883),
@@ -118,13 +118,13 @@ fn addresses_have_a_default_port_whatever_the_scheme() {
 }
 
 #[test]
-fn a_round_of_attempts_visits_every_address_once_from_any_start() {
+fn connection_round_tries_each_address_exactly_once() {
     let servers = Servers::parse("a,b,c").unwrap();
     for (home, random, order) in [
         (None, 0, "abc"),
         (None, 1, "bca"),
         (None, 5, "cab"),
-        // Where the last connection was comes first (W-44).
+        // The address of the last connection comes first (W-44).
         (Some(1), 0, "bac"),
         (Some(1), 2, "bca"),
         (Some(3), 0, "abc"),
@@ -136,7 +136,7 @@ fn a_round_of_attempts_visits_every_address_once_from_any_start() {
 }
 
 #[test]
-fn read_only_fields_of_an_answer_may_be_sent_back() {
+fn read_only_response_fields_are_accepted_in_a_request() {
     let mut shown = created(json!({})).to_json(Reveal::Redacted);
     let states = ["status", "node_status", "replication_status", "reason", "since"];
     for field in states.into_iter().chain(["warnings", "routes"]) {
@@ -146,7 +146,7 @@ fn read_only_fields_of_an_answer_may_be_sent_back() {
 }
 
 #[test]
-fn an_update_keeps_the_name_and_the_hidden_counter() {
+fn update_keeps_the_name_and_ps_actor_incarnation() {
     let stored = LinkConfig { ps_actor_incarnation: 41, ..created(json!({})) };
     let sent = body(json!({ "name": "other", "ps_actor_incarnation": 0 }));
     let updated = parse_update(&sent, &stored, CONTEXT).unwrap();
@@ -154,14 +154,14 @@ fn an_update_keeps_the_name_and_the_hidden_counter() {
 }
 
 #[test]
-fn an_update_replaces_the_entry_so_omitted_options_return_to_their_defaults() {
+fn update_resets_omitted_options_to_their_defaults() {
     let stored = created(json!({ "pool_size": 2, "buffer": { "mode": "memory" } }));
     let updated = parse_update(&body(json!({})), &stored, CONTEXT).unwrap();
     assert_eq!((updated.pool_size, updated.buffer.mode), (8, BufferMode::Disk));
 }
 
 #[test]
-fn of_two_names_for_one_limit_the_one_that_was_changed_counts() {
+fn changed_alias_of_a_buffer_limit_overrides_the_unchanged_one() {
     let stored = created(json!({}));
     let shown = stored.to_json(Reveal::Redacted);
     let mut old_name = shown.clone();
@@ -179,7 +179,7 @@ fn of_two_names_for_one_limit_the_one_that_was_changed_counts() {
 }
 
 #[test]
-fn state_of_a_newer_version_is_read_without_its_new_fields() {
+fn unknown_fields_are_ignored_in_stored_state_but_not_in_files() {
     let mut stored = created(json!({})).to_json(Reveal::Stored);
     stored["from_the_future"] = json!(1);
     assert!(parse_stored(&stored, CONTEXT).is_ok());
@@ -187,14 +187,14 @@ fn state_of_a_newer_version_is_read_without_its_new_fields() {
 }
 
 #[test]
-fn certificates_given_as_text_are_named_for_the_shell() {
+fn inline_pems_lists_only_certificates_given_as_text() {
     let pem = "-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----";
     let link = created(json!({ "ssl": { "cacertfile": pem, "certfile": "etc/c.pem" } }));
     assert_eq!(link.ssl.inline_pems(), [("cacertfile", pem)]);
 }
 
 #[test]
-fn empty_credentials_are_none() {
+fn empty_credentials_count_as_unset() {
     let link = created(json!({ "username": "", "password": "", "clientid": "" }));
     assert_eq!((link.username, link.password), (None, None));
     assert_eq!(link.clientid, "us-east");
@@ -251,9 +251,10 @@ fn field() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Whatever is accepted is stored and read back; nothing panics; every error has a text.
+    /// Accepted configurations survive a storage round trip, nothing panics, and errors render as
+    /// JSON.
     #[test]
-    fn no_json_makes_the_checks_panic(
+    fn validation_never_panics_on_arbitrary_json(
         fields in proptest::collection::vec((field(), any_json()), 0..6),
         whole in any_json(),
     ) {

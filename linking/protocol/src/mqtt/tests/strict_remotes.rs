@@ -1,4 +1,4 @@
-//! One message or filter that the remote does not take never stops the others.
+//! Tests that a message or filter which the remote refuses never blocks the others.
 
 use super::*;
 
@@ -10,8 +10,9 @@ fn warns(commands: &[Command], word: ReasonWord) -> bool {
     commands.iter().any(|it| matches!(it, Command::Warn(reason) if reason.word == word))
 }
 
-/// Offers `records` again after each loss, to a remote that reads all and acknowledges those that it
-/// `answers`. Returns the results after ten minutes, and whether the link has warned.
+/// Offers `records`, again after each disconnect, to a remote that reads them all but acknowledges
+/// only those selected by `answers`. Returns the results after at most ten minutes, and whether the
+/// link has warned.
 fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<SendResult>>, bool) {
     let mut rig = Rig::new(|_| {});
     let (mut results, mut has_warned) = (vec![None; records.len()], false);
@@ -39,7 +40,7 @@ fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<S
 }
 
 #[test]
-fn a_message_that_is_never_acknowledged_is_given_up_and_the_next_ones_cross() {
+fn never_acknowledged_message_is_dropped_and_later_ones_are_delivered() {
     let records: Vec<_> = (0..=100).map(record).collect();
     let (results, has_warned) = send_all(&records, |number| number > 0);
     assert_eq!(results[0], Some(SendResult::Ignored));
@@ -54,13 +55,13 @@ fn a_window_full_of_unacknowledged_messages_does_not_block_other_topics() {
 }
 
 #[test]
-fn nothing_is_given_up_while_the_remote_acknowledges_nothing() {
+fn no_message_is_dropped_while_the_remote_acknowledges_none() {
     let records: Vec<_> = (0..50).map(|it| on(&format!("up/{it}"), it)).collect();
     assert_eq!(send_all(&records, |_| false), (vec![None; 50], true));
 }
 
 #[test]
-fn filters_that_end_the_connection_cost_few_logins_and_the_link_keeps_sending() {
+fn link_stays_mostly_online_despite_filters_that_cause_disconnects() {
     let explicit: fn(&str) -> _ =
         |filter| if filter.contains("ok") { Ok(1) } else { Err(ReasonWord::AclDenied) };
     let silent: fn(&str) -> _ =
@@ -88,7 +89,7 @@ fn a_refused_filter_falls_back_to_the_configured_one() {
     rig.want(["t/valve"]);
     assert_eq!(rig.subscribed, Filters::from(["t/#".to_owned()]));
     let asks = |it: &Command| matches!(it, Command::Subscribe { .. });
-    assert!(!(0..100).any(|_| rig.wait(1).iter().any(asks)), "that would double messages");
+    assert!(!(0..100).any(|_| rig.wait(1).iter().any(asks)), "retrying the refused filter would duplicate messages");
     rig.want([""; 0]);
     assert_eq!(rig.subscribed, Filters::new());
 }
