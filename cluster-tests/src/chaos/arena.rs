@@ -1,4 +1,4 @@
-//! What all threads of a run share.
+//! State shared by all threads of a chaos run.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,66 +8,67 @@ use super::grid::Grid;
 use super::plan::{Mode, Plan};
 use super::recorder::Recorder;
 
-/// After a fault, queues between nodes are empty again within this time.
+/// Time that the queues between nodes need to empty after a fault ends.
 const FLUSHED: Duration = Duration::from_millis(700);
 
-/// Faults under way, and when the last one ended.
+/// The number of active faults, and when the last one ended.
 #[derive(Default)]
-struct Weather {
+struct FaultActivity {
     faults: u32,
     cleared: Option<Instant>,
 }
 
-/// Nodes, history, and how far the run is.
+/// The plan, nodes, history recorder and current phase of a run.
 pub struct Arena {
     pub plan: Plan,
     pub grid: Grid,
     pub recorder: Recorder,
-    /// Sessions stay where they are and subscriptions as they are: after the heal.
-    calm: AtomicBool,
-    weather: Mutex<Weather>,
-    /// No new publishes.
+    /// Set once all faults have ended: sessions stop moving and subscriptions stop changing.
+    healed: AtomicBool,
+    activity: Mutex<FaultActivity>,
+    /// Set when publishers must stop sending new messages.
     drain: AtomicBool,
-    /// Everybody ends.
+    /// Set when all threads must exit.
     done: AtomicBool,
 }
 
 impl Arena {
     #[must_use]
     pub fn new(plan: Plan, grid: Grid) -> Self {
-        let (calm, weather, drain, done) = Default::default();
-        Self { plan, grid, recorder: Recorder::default(), calm, weather, drain, done }
+        let (healed, activity, drain, done) = Default::default();
+        Self { plan, grid, recorder: Recorder::default(), healed, activity, drain, done }
     }
 
-    /// A fault begins or has ended.
+    /// Records the start (`begins`) or the end of a fault.
     ///
     /// # Panics
-    /// When another thread panicked meanwhile.
+    /// If another thread panicked while holding the lock.
     pub fn fault(&self, begins: bool) {
-        let mut weather = self.weather.lock().expect("nobody panics while he counts faults");
+        let mut activity = self.activity.lock().expect("the fault lock is not poisoned");
         if begins {
-            weather.faults += 1;
+            activity.faults += 1;
         } else {
-            weather.faults = weather.faults.saturating_sub(1);
-            weather.cleared = Some(Instant::now());
+            activity.faults = activity.faults.saturating_sub(1);
+            activity.cleared = Some(Instant::now());
         }
     }
 
-    /// Whether sessions may change nodes now. What other nodes hold for the node that a session
-    /// leaves is lost (docs/guarantees.md, known gaps), so in short plans they move between faults.
+    /// Whether sessions may change nodes now. Messages that other nodes have queued for a session's
+    /// old node are lost (docs/guarantees.md, known gaps), so short plans move sessions only
+    /// between faults.
     ///
     /// # Panics
-    /// As [`Arena::fault`].
+    /// See [`Arena::fault`].
     #[must_use]
     pub fn may_move(&self) -> bool {
-        let weather = self.weather.lock().expect("nobody panics while he counts faults");
-        let flushed = weather.cleared.is_none_or(|at| at.elapsed() > FLUSHED);
-        !self.calm() && (self.plan.mode == Mode::Long || weather.faults == 0 && flushed)
+        let activity = self.activity.lock().expect("the fault lock is not poisoned");
+        let flushed = activity.cleared.is_none_or(|at| at.elapsed() > FLUSHED);
+        !self.healed() && (self.plan.mode == Mode::Long || activity.faults == 0 && flushed)
     }
 
     #[must_use]
-    pub fn calm(&self) -> bool {
-        self.calm.load(Ordering::Relaxed)
+    pub fn healed(&self) -> bool {
+        self.healed.load(Ordering::Relaxed)
     }
 
     #[must_use]
@@ -80,8 +81,8 @@ impl Arena {
         self.done.load(Ordering::Relaxed)
     }
 
-    pub fn set_calm(&self) {
-        self.calm.store(true, Ordering::Relaxed);
+    pub fn set_healed(&self) {
+        self.healed.store(true, Ordering::Relaxed);
     }
 
     pub fn set_drain(&self) {
@@ -92,7 +93,7 @@ impl Arena {
         self.done.store(true, Ordering::Relaxed);
     }
 
-    /// Name of a place in the history.
+    /// The name that the history uses for the node with index `place`, such as `a/n1`.
     #[must_use]
     pub fn name(&self, place: usize) -> &str {
         &self.grid.places[place].name

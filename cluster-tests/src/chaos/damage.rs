@@ -1,5 +1,5 @@
-//! Damage to the files of a node that is down: a torn tail (N8), what a power loss takes (N12), a
-//! flipped byte in the middle (N13).
+//! Damages the files of a stopped node: a torn final write (N8), loss of unsynced data as in a
+//! power failure (N12), or a flipped byte in the middle of a file (N13).
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// What a write that was cut off leaves behind the last whole record.
+/// The partial record that an interrupted write leaves after the last complete record.
 const TORN: &[u8] = &[0x53, 0x00, 0xff, 0x17, 0x2a];
 
-/// Appends the beginning of a record to the newest session journal, as a kill in the middle of a
-/// write leaves it. Nothing that was written whole is touched, so nothing may be lost.
+/// Appends a partial record to the newest session journal, as a kill during a write would. Complete
+/// records are untouched, so no message may be lost.
 ///
 /// # Errors
-/// When there is no journal, or it cannot be written.
+/// If there is no journal, or it cannot be written.
 pub(crate) fn torn_tail(data: &Path) -> anyhow::Result<String> {
     let mut files = Vec::new();
     segments(data, &mut files)?;
@@ -26,20 +26,20 @@ pub(crate) fn torn_tail(data: &Path) -> anyhow::Result<String> {
     Ok(path.display().to_string())
 }
 
-/// Cuts each file behind what was synced last, as the node has told beside it
-/// (`disk::synced`). A file without such a word was never synced behind its header.
+/// Truncates each segment file to its last synced length, which the node records in a `.synced`
+/// file next to it (fail point `disk::synced`). A segment without that file keeps only its header.
 ///
 /// # Errors
-/// When there is no file, or one cannot be cut.
+/// If there is no segment file, or one cannot be truncated.
 pub(crate) fn power_loss(data: &Path) -> anyhow::Result<()> {
-    /// Header of a segment file, which is synced before the file gets its name.
+    /// Length of a segment file's header, which is synced before the file gets its final name.
     const HEADER: u64 = 32;
     let mut files = Vec::new();
     segments(data, &mut files)?;
     anyhow::ensure!(!files.is_empty(), "no file in {}", data.display());
     for path in files {
-        let told = fs::read_to_string(path.with_extension("synced"));
-        let end = told.ok().and_then(|text| text.parse().ok()).unwrap_or(HEADER);
+        let synced = fs::read_to_string(path.with_extension("synced"));
+        let end = synced.ok().and_then(|text| text.parse().ok()).unwrap_or(HEADER);
         let file = OpenOptions::new().write(true).open(&path)?;
         if file.metadata()?.len() > end {
             file.set_len(end)?;
@@ -48,43 +48,43 @@ pub(crate) fn power_loss(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A file with one byte changed.
+/// A file with one corrupted byte, together with its original content.
 pub(crate) struct Damaged {
     pub(crate) path: PathBuf,
-    whole: Vec<u8>,
+    original: Vec<u8>,
 }
 
 impl Damaged {
-    /// Puts the file back as it was, as from a backup.
+    /// Restores the original content of the file, as from a backup.
     ///
     /// # Errors
-    /// When it was changed meanwhile, or cannot be written.
+    /// If the file has changed since it was corrupted, or cannot be written.
     pub(crate) fn repair(self) -> anyhow::Result<()> {
         let found = fs::read(&self.path)?;
-        let changed = found.iter().zip(&self.whole).filter(|(a, b)| a != b).count();
+        let changed = found.iter().zip(&self.original).filter(|(a, b)| a != b).count();
         anyhow::ensure!(
-            changed == 1 && found.len() == self.whole.len(),
+            changed == 1 && found.len() == self.original.len(),
             "{} was changed by the node that refused it",
             self.path.display()
         );
-        Ok(fs::write(&self.path, self.whole)?)
+        Ok(fs::write(&self.path, self.original)?)
     }
 }
 
-/// Flips a byte of the first record of the oldest file that has more behind it.
+/// Flips a byte in the first record of the oldest Raft log file, so the damage is not at the tail.
 ///
 /// # Errors
-/// When there is no log.
+/// If the Raft log has no file or no records.
 pub(crate) fn in_the_raft_log(data: &Path) -> anyhow::Result<Damaged> {
-    const PLACE: usize = 60;
+    const OFFSET: usize = 60;
     let mut files = Vec::new();
     segments(&data.join("raft/raft/log"), &mut files)?;
     let path = files.into_iter().min().context("the Raft log has no file")?;
-    let whole = fs::read(&path)?;
-    let mut damaged = whole.clone();
-    *damaged.get_mut(PLACE).context("the Raft log has no records")? ^= 0xff;
+    let original = fs::read(&path)?;
+    let mut damaged = original.clone();
+    *damaged.get_mut(OFFSET).context("the Raft log has no records")? ^= 0xff;
     fs::write(&path, damaged)?;
-    Ok(Damaged { path, whole })
+    Ok(Damaged { path, original })
 }
 
 fn segments(dir: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {

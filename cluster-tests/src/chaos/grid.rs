@@ -1,7 +1,8 @@
-//! The clusters of a run: real nodes, each socket of theirs through a fault proxy.
+//! The clusters of a run: real nodes whose connections all pass through fault proxies.
 //!
-//! Per directed pair of nodes one proxy (`--dial-map` by node name), per node one for its MQTT
-//! clients, one for REST, and one for the links that lead to it.
+//! There is one proxy per directed pair of nodes (`--dial-map` by node name). Each node also has
+//! one for its MQTT clients, one for REST, and one for incoming links. A `place` is the index of a
+//! node.
 
 mod link;
 
@@ -20,18 +21,18 @@ use super::plan::{Fault as Planned, Plan};
 use crate::harness::links::ACL;
 use crate::harness::{Fault, FaultProxy, Node, NodeOptions, Rest, free_port, within};
 
-/// How long a cluster may take to stand.
-const STAND_LIMIT: Duration = Duration::from_secs(60);
-/// Answers of a node that is well come sooner.
+/// Timeout for a cluster to elect a leader and make all its nodes voters.
+const FORMATION_LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for a state request. A healthy node responds sooner.
 const ASK_LIMIT: Duration = Duration::from_millis(1_500);
 
-/// Free ports that a node may find taken before the suite gives up.
+/// Maximum number of attempts to start a node whose chosen port turns out to be in use.
 const PORTS_TRIED: u32 = 5;
 
-/// Said when a plan plants a bug into a binary without any.
+/// The error for a plan that enables a planted bug in a binary built without them.
 pub const NO_PLANTED_BUGS: &str = "the spanmq binary has no planted bugs; build it with `cargo build -p spanmq --features mutants`";
 
-/// Which bytes a proxy carries; places are indexes into [`Grid::places`].
+/// The traffic that a proxy carries. `from` and `to` are indexes into [`Grid::places`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Peer {
@@ -44,36 +45,36 @@ pub enum Way {
     Rest {
         to: usize,
     },
-    /// Links into the cluster of this node.
+    /// Incoming link connections from the other cluster to node `to`.
     Link {
         to: usize,
     },
 }
 
 struct Proxied {
-    way: Way,
+    hop: Way,
     proxy: FaultProxy,
-    /// Faults in force, each with the number of its step.
+    /// The active faults, each with the number of its plan step.
     faults: Mutex<Vec<(usize, Fault)>>,
 }
 
-/// One node with its name in the history.
-pub struct Place {
-    /// `a/n1`.
+/// A node of the run.
+pub struct GridNode {
+    /// The node's name in the history, such as `a/n1`.
     pub name: String,
     pub cluster: String,
-    /// None for a node of somebody else's cluster.
-    ours: Option<Ours>,
+    /// The node's process, or `None` for a node of an external cluster.
+    managed: Option<ManagedNode>,
 }
 
 /// A node that the suite has started.
-struct Ours {
-    /// REST past the proxies; a node keeps its ports over restarts.
+struct ManagedNode {
+    /// The direct REST address, bypassing the proxies. A node keeps its ports across restarts.
     api: SocketAddr,
     node: Mutex<Node>,
 }
 
-/// What the proxies did so far.
+/// Cumulative proxy counters, which show whether a fault affected any traffic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effect {
     pub connections: u64,
@@ -85,11 +86,11 @@ pub struct Effect {
 
 /// All nodes and proxies.
 pub struct Grid {
-    pub places: Vec<Place>,
+    pub places: Vec<GridNode>,
     proxies: Vec<Proxied>,
-    /// None unless the suite has linked two clusters.
+    /// The link between the two clusters, if the suite has created one.
     pub(super) link: Option<Link>,
-    /// Name and password of all clients, where the cluster wants them.
+    /// The username and password for all clients, if the cluster requires a login.
     pub login: Option<(String, String)>,
 }
 
@@ -97,7 +98,7 @@ impl Grid {
     /// Starts the clusters of a plan in `dir`, linked both ways when there are two.
     ///
     /// # Errors
-    /// When a node does not start or join; the error carries its log.
+    /// If a node does not start or join. The error refers to its log.
     pub fn start(plan: &Plan, dir: &Path) -> anyhow::Result<Self> {
         let mut names = Vec::new();
         for (cluster, size) in [("a", plan.nodes), ("b", plan.remote_nodes)] {
@@ -106,38 +107,38 @@ impl Grid {
         let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (index, (cluster, _)) in names.iter().enumerate() {
             let peers = (0..names.len()).filter(|to| *to != index && names[*to].0 == *cluster);
-            let ways = peers.map(|to| Way::Peer { from: index, to });
+            let hops = peers.map(|to| Way::Peer { from: index, to });
             let own = [Way::Mqtt { to: index }, Way::Rest { to: index }];
-            for way in ways.chain(own) {
+            for hop in hops.chain(own) {
                 let proxy = FaultProxy::unaimed()?;
-                grid.proxies.push(Proxied { way, proxy, faults: Mutex::default() });
+                grid.proxies.push(Proxied { hop, proxy, faults: Mutex::default() });
             }
         }
         for (cluster, number) in names {
             grid.add(plan, dir, cluster, number)?;
-            // Said at once when the binary has no `/debug`.
+            // Fail early if the binary has no `/debug` endpoints.
             let state = grid.state(grid.places.len() - 1)?;
             anyhow::ensure!(plan.planted.is_none() || state["mutants"] == true, NO_PLANTED_BUGS);
         }
-        grid.stands()?;
+        grid.wait_until_formed()?;
         if plan.remote_nodes > 0 {
             grid.link = Some(Link::start(&grid, plan.link)?);
         }
         Ok(grid)
     }
 
-    /// The nodes of clusters that run already, by cluster and address for clients.
+    /// Builds a grid of running external nodes, each given by its cluster name and MQTT address.
     ///
     /// # Errors
-    /// When no port is free for a proxy.
-    pub fn of_others(nodes: &[(&str, SocketAddr)]) -> anyhow::Result<Self> {
+    /// If no port is free for a proxy.
+    pub fn external(nodes: &[(&str, SocketAddr)]) -> anyhow::Result<Self> {
         let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (place, (cluster, address)) in nodes.iter().enumerate() {
-            let way = Way::Mqtt { to: place };
+            let hop = Way::Mqtt { to: place };
             let proxy = FaultProxy::start(*address)?;
-            grid.proxies.push(Proxied { way, proxy, faults: Mutex::default() });
+            grid.proxies.push(Proxied { hop, proxy, faults: Mutex::default() });
             let (name, cluster) = (format!("{cluster}/{address}"), (*cluster).to_owned());
-            grid.places.push(Place { name, cluster, ours: None });
+            grid.places.push(GridNode { name, cluster, managed: None });
         }
         Ok(grid)
     }
@@ -181,7 +182,7 @@ impl Grid {
         let addresses = node.addresses().clone();
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;
         for proxied in &self.proxies {
-            match proxied.way {
+            match proxied.hop {
                 Way::Mqtt { to } if to == me => proxied.proxy.aim(mqtt),
                 Way::Rest { to } if to == me => proxied.proxy.aim(addresses.api),
                 _ => {}
@@ -190,20 +191,21 @@ impl Grid {
         // Large socket buffers would hide a bandwidth limit from the sender.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
-        self.proxies.push(Proxied { way: Way::Link { to: me }, proxy, faults: Mutex::default() });
+        self.proxies.push(Proxied { hop: Way::Link { to: me }, proxy, faults: Mutex::default() });
         let name = format!("{cluster}/n{number}");
-        let ours = Some(Ours { api: addresses.api, node: Mutex::new(node) });
-        self.places.push(Place { name, cluster: cluster.to_owned(), ours });
+        let managed = Some(ManagedNode { api: addresses.api, node: Mutex::new(node) });
+        self.places.push(GridNode { name, cluster: cluster.to_owned(), managed });
         Ok(())
     }
 
-    /// Somebody may have taken the free port meanwhile; then another one is tried.
+    /// Starts a new node. Retries with another port if another process takes the chosen one first.
     fn first_start(&self, me: usize, dir: &Path, options: &NodeOptions) -> anyhow::Result<Node> {
         let mut tried = 0;
         loop {
             let port = free_port()?;
-            // The leader dials a node that joins before that one is ready.
-            let to_me = |p: &&Proxied| matches!(p.way, Way::Peer { to, .. } if to == me);
+            // Point the proxies at the port first: the leader dials a joining node before it is
+            // ready.
+            let to_me = |p: &&Proxied| matches!(p.hop, Way::Peer { to, .. } if to == me);
             self.proxies.iter().filter(to_me).for_each(|proxied| proxied.proxy.aim(port));
             let options = NodeOptions { listen_cluster: Some(port), ..options.clone() };
             let mut node = Node::new(dir, options)?;
@@ -215,16 +217,17 @@ impl Grid {
             tried += 1;
             let log = node.log();
             if tried == PORTS_TRIED || !log.contains("Address already in use") {
-                let last = log.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no word");
+                let last = log.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("empty log");
                 let (name, path) = (&node.options.name, node.log_path());
                 anyhow::bail!("{name} does not start: {last} (its log: {})", path.display());
             }
         }
     }
 
-    /// By name, so that it holds for whatever address a member announces.
+    /// Builds the `--dial-map` of node `from`. It is keyed by name, so it applies whichever address
+    /// a member announces.
     fn dial_map(&self, from: usize, first: usize) -> String {
-        let lines = self.proxies.iter().filter_map(|proxied| match proxied.way {
+        let lines = self.proxies.iter().filter_map(|proxied| match proxied.hop {
             Way::Peer { from: f, to } if f == from => {
                 let number = to + 1 - first;
                 Some(format!("n{number}@127.0.0.1 = {}\n", proxied.proxy.address()))
@@ -234,9 +237,9 @@ impl Grid {
         lines.collect()
     }
 
-    /// Waits until every cluster has a leader and all of its nodes vote.
-    fn stands(&self) -> anyhow::Result<()> {
-        within(STAND_LIMIT, || {
+    /// Waits until every cluster has a leader and all of its nodes are voters.
+    fn wait_until_formed(&self) -> anyhow::Result<()> {
+        within(FORMATION_LIMIT, || {
             for place in 0..self.places.len() {
                 let state = self.state(place)?;
                 let wanted = self.in_cluster(&self.places[place].cluster).len();
@@ -249,66 +252,66 @@ impl Grid {
         })
     }
 
-    /// Nodes of a cluster.
+    /// The indexes of the nodes in `cluster`.
     #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Vec<usize> {
         (0..self.places.len()).filter(|at| self.places[*at].cluster == cluster).collect()
     }
 
-    /// Address by which the way is gone; none when there is no such proxy.
+    /// The listen address of the proxy for `hop`, or `None` if there is no such proxy.
     #[must_use]
-    pub fn address(&self, way: Way) -> Option<SocketAddr> {
-        self.proxies.iter().find(|p| p.way == way).map(|p| p.proxy.address())
+    pub fn address(&self, hop: Way) -> Option<SocketAddr> {
+        self.proxies.iter().find(|p| p.hop == hop).map(|p| p.proxy.address())
     }
 
-    /// Port for MQTT clients of a node.
+    /// The proxy port through which MQTT clients reach node `to`.
     ///
     /// # Panics
-    /// For a place that does not exist: a mistake of the suite.
+    /// If there is no node `to`, which is a bug in the suite.
     #[must_use]
     pub fn mqtt_port(&self, to: usize) -> u16 {
-        self.address(Way::Mqtt { to }).expect("each place has a proxy for clients").port()
+        self.address(Way::Mqtt { to }).expect("each node has an MQTT proxy").port()
     }
 
-    /// REST as users reach it, through the proxy.
+    /// A REST client that goes through the node's fault proxy, as workloads do.
     ///
     /// # Panics
-    /// For a place that does not exist: a mistake of the suite.
+    /// If there is no node `to`, which is a bug in the suite.
     #[must_use]
     pub fn rest(&self, to: usize, limit: Duration) -> Rest {
-        Node::rest_at(self.address(Way::Rest { to }).expect("each place has one for REST"), limit)
+        Node::rest_at(self.address(Way::Rest { to }).expect("each node has a REST proxy"), limit)
     }
 
-    /// REST past the proxies: what the suite itself wants to know.
+    /// A REST client that bypasses the fault proxies, for the suite's own requests.
     #[must_use]
     pub fn direct(&self, place: usize, limit: Duration) -> Rest {
-        Node::rest_at(self.ours(place).api, limit)
+        Node::rest_at(self.managed(place).api, limit)
     }
 
-    /// The process of a place.
+    /// Locks and returns the process handle of the node with index `place`.
     ///
     /// # Panics
-    /// When another thread panicked while it held it.
+    /// If the node is external, or another thread panicked while holding the lock.
     pub fn node(&self, place: usize) -> MutexGuard<'_, Node> {
-        self.ours(place).node.lock().expect("nobody panics while he holds a node")
+        self.managed(place).node.lock().expect("the node lock is not poisoned")
     }
 
-    fn ours(&self, place: usize) -> &Ours {
-        self.places[place].ours.as_ref().expect("nobody asks for the processes of others")
+    fn managed(&self, place: usize) -> &ManagedNode {
+        self.places[place].managed.as_ref().expect("the node is not external")
     }
 
-    /// Raft as the node sees it.
+    /// Fetches the node's view of the Raft state.
     ///
     /// # Errors
-    /// When it does not answer in time, or was built without the feature `testing`.
+    /// If the node does not respond in time, or was built without the feature `testing`.
     pub fn state(&self, place: usize) -> anyhow::Result<Value> {
         self.state_within(place, ASK_LIMIT)
     }
 
-    /// As [`Grid::state`], with a limit.
+    /// Like [`Grid::state`], with `limit` as the timeout.
     ///
     /// # Errors
-    /// As [`Grid::state`].
+    /// See [`Grid::state`].
     pub fn state_within(&self, place: usize, limit: Duration) -> anyhow::Result<Value> {
         let answer = self.direct(place, limit).get("/debug/state")?;
         anyhow::ensure!(
@@ -318,7 +321,7 @@ impl Grid {
         answer.expect(200)
     }
 
-    /// Who leads cluster `a`, as most of its nodes say.
+    /// The leader of cluster `a`: of the nodes that claim to lead, the one with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         let places = self.in_cluster("a");
@@ -331,32 +334,32 @@ impl Grid {
         places.iter().filter_map(leads).max().map(|(_, place)| place)
     }
 
-    /// Ports behind which the ways lie that `chosen` picks.
+    /// The listen ports of the proxies that `chosen` selects.
     #[must_use]
     pub fn ports(&self, chosen: impl Fn(Way) -> bool) -> Vec<u16> {
-        let chosen = self.proxies.iter().filter(|proxied| chosen(proxied.way));
+        let chosen = self.proxies.iter().filter(|proxied| chosen(proxied.hop));
         chosen.map(|proxied| proxied.proxy.address().port()).collect()
     }
 
-    /// Puts a fault on all ways that `chosen` picks; gives how many.
+    /// Applies `fault` to all proxies that `chosen` selects, and returns their number.
     pub fn apply(&self, step: usize, fault: Fault, chosen: impl Fn(Way) -> bool) -> usize {
         let mut count = 0;
-        for proxied in self.proxies.iter().filter(|p| chosen(p.way)) {
+        for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
             count += 1;
             proxied.change(|faults| faults.push((step, fault)));
         }
         count
     }
 
-    /// Ends the faults of a step, and no others.
+    /// Removes the faults of plan step `step`, and leaves the others active.
     pub fn lift(&self, step: usize) {
         self.proxies.iter().for_each(|p| p.change(|faults| faults.retain(|(s, _)| *s != step)));
     }
 
-    /// Sum over the ways that `chosen` picks.
+    /// Sums the counters of the proxies that `chosen` selects.
     pub fn effect(&self, chosen: impl Fn(Way) -> bool) -> Effect {
         let mut sum = Effect::default();
-        for proxied in self.proxies.iter().filter(|p| chosen(p.way)) {
+        for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
             let effects = &proxied.proxy.effects;
             sum.connections += effects.connections.load(Ordering::Relaxed);
             sum.held += effects.held_pieces.load(Ordering::Relaxed);
@@ -367,7 +370,7 @@ impl Grid {
         sum
     }
 
-    /// Folder of a node's data.
+    /// The node's data folder.
     #[must_use]
     pub fn data_dir(&self, place: usize) -> PathBuf {
         self.node(place).data_dir()
@@ -376,14 +379,15 @@ impl Grid {
 
 impl Proxied {
     fn change(&self, change: impl FnOnce(&mut Vec<(usize, Fault)>)) {
-        let mut faults = self.faults.lock().expect("nobody panics while he changes faults");
+        let mut faults = self.faults.lock().expect("the fault lock is not poisoned");
         change(&mut faults);
         let merged = faults.iter().fold(Fault::default(), |sum, (_, fault)| merge(sum, *fault));
         self.proxy.set(merged);
     }
 }
 
-/// No queue of the load's size is ever full, so nothing may be dropped.
+/// Builds a node's configuration. By default its queues can hold the whole load, so no message may
+/// be dropped.
 fn config(plan: &Plan, dir: &Path) -> String {
     format!(
         "durability = \"{}\"\nmqtt.max_mqueue_len = {queue}\n\
@@ -395,7 +399,7 @@ fn config(plan: &Plan, dir: &Path) -> String {
     )
 }
 
-/// What the faults of a plan need from the start of a node on.
+/// The environment variables that a node needs at startup for the plan's faults and planted bug.
 fn environment(plan: &Plan, dir: &Path, me: usize) -> anyhow::Result<Vec<(String, String)>> {
     let (mut env, mut points) = (Vec::new(), Vec::new());
     if let Some(planted) = &plan.planted
@@ -412,13 +416,13 @@ fn environment(plan: &Plan, dir: &Path, me: usize) -> anyhow::Result<Vec<(String
     if plan.without_copies {
         env.extend(NodeOptions::without_copies().env);
     }
-    if plan.turns_clocks() {
+    if plan.sets_clocks() {
         env.extend(clock::environment(dir)?);
     }
     Ok(env)
 }
 
-/// Two faults on one way at a time: what is held by either is held.
+/// Combines two simultaneous faults on one proxy, taking the more severe value of each setting.
 fn merge(a: Fault, b: Fault) -> Fault {
     Fault {
         hold_requests: a.hold_requests || b.hold_requests,
@@ -441,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_either_of_two_faults_holds_is_held() {
+    fn merged_fault_has_the_effects_of_both() {
         let slow = Fault { delay: Duration::from_millis(5), slice_bytes: 9, ..Fault::default() };
         let both = merge(slow, Fault { hold_replies: true, slice_bytes: 4, ..Fault::default() });
         assert!(both.hold_replies && !both.hold_requests && !both.reset);

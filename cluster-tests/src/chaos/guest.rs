@@ -1,4 +1,4 @@
-//! A member of cluster `a` that joins while a run goes on, and is removed again (N14).
+//! A temporary member of cluster `a`, which joins during a run and is removed again (N14).
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::harness::{Answer, Node, NodeOptions, within};
 const LIMIT: Duration = Duration::from_secs(30);
 const REST_LIMIT: Duration = Duration::from_secs(10);
 
-/// The process ends with this value.
+/// A temporary cluster member. Dropping it stops its process.
 pub(super) struct Guest {
     name: String,
-    // Dropped before its folder.
+    // Declared before `_dir`, so that the process stops before its folder is deleted.
     node: Node,
     _dir: tempfile::TempDir,
 }
@@ -25,7 +25,7 @@ impl Guest {
         Self::join_through(grid, leader, number)
     }
 
-    /// The same, with another one to ask than the leader.
+    /// Starts a node that joins through the node `seed`, and waits until it is a member.
     pub(super) fn join_through(grid: &Grid, seed: usize, number: usize) -> anyhow::Result<Self> {
         let seed = grid.node(seed).addresses().cluster.to_string();
         let name = format!("guest{number}@127.0.0.1");
@@ -41,13 +41,13 @@ impl Guest {
         Ok(Self { name, node, _dir: dir })
     }
 
-    /// Asks the leader to remove it.
+    /// Asks the leader to remove this node from the cluster.
     pub(super) fn ask_to_remove(&self, grid: &Grid) -> anyhow::Result<Answer> {
         let leader = grid.leader().context("no leader")?;
         grid.direct(leader, REST_LIMIT).delete(&format!("/cluster/{}/force_leave", self.name))
     }
 
-    /// Has the others remove it, and ends it.
+    /// Removes this node from the cluster, then kills its process.
     pub(super) fn leave(mut self, grid: &Grid) -> anyhow::Result<()> {
         within(LIMIT, || {
             let answer = self.ask_to_remove(grid)?;
@@ -55,7 +55,8 @@ impl Guest {
             anyhow::ensure!([204, 404].contains(&answer.status), "{}", answer.text);
             let state = grid.state(leader)?;
             let members = state["members"].as_array().map_or(0, Vec::len);
-            // Until then it is missing as a voter.
+            // Until the voter change completes, killing the node would leave the cluster a voter
+            // short.
             anyhow::ensure!(state["changing"] == false, "the voters are still changing");
             anyhow::ensure!(
                 members == grid.in_cluster("a").len(),

@@ -1,7 +1,7 @@
-//! What happened in a run, one event a line, in the order of the suite's own monotonic clock.
+//! The history of a run: one event per line, ordered by the suite's monotonic clock.
 //!
-//! The history is all that the checkers see: whoever doubts a verdict reads it, or runs
-//! `cluster-tests check DIR` on it again.
+//! The checkers see nothing but the history. To verify a verdict, read the history or run
+//! `cluster-tests check DIR` on it.
 
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
@@ -9,27 +9,27 @@ use std::io::{BufRead, Write};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// How far an operation is, or what else the event tells.
+/// The type of an event: the start or result of an operation, or an observation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// An operation begins.
     Invoke,
-    /// It had effect.
+    /// The operation succeeded.
     Ok,
-    /// It was refused: it had none.
+    /// The operation was refused and had no effect.
     Fail,
-    /// Its outcome is unknown: time-out, connection lost.
+    /// The outcome of the operation is unknown, after a timeout or a lost connection.
     Info,
     /// A message arrived.
     Recv,
     /// A fault began or ended.
     Nemesis,
-    /// What a node said of itself.
+    /// A sample of a node's state, or a marker of the run's progress.
     State,
 }
 
-/// What the event is about.
+/// The operation or observation that an event records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Op {
@@ -45,21 +45,21 @@ pub enum Op {
     LinkRead,
     /// A link opened a connection to `node`, at most `value.within_us` ago.
     LinkDialed,
-    /// A fault begins; `value` is the step of the plan, `key` its number.
+    /// A fault begins. `key` is its step number, and `value` names it and the affected nodes.
     Fault,
-    /// A fault ended; `value.effect` tells what it really did.
+    /// A fault ended. `value.effective` and `value.details` record its actual effect.
     Healed,
-    /// `key` is `load`, `faults`, `heal`, `drain` or `done`.
+    /// A phase of the run begins. `key` is `load`, `faults`, `heal`, `drain` or `done`.
     Phase,
-    /// Raft as a node sees it.
+    /// A sample of a node's Raft state.
     Raft,
     /// The whole route table of a node.
     Routes,
-    /// All retained values as a late subscriber of a node gets them.
+    /// All retained values that a new subscriber receives from a node.
     Retained,
-    /// Something of P12 works again; `key` says what.
+    /// The wait for a component to recover has ended (P12). `key` names the component.
     Recovered,
-    /// Threads, descriptors, memory, log lines.
+    /// A node's thread count, file descriptors, memory use and logged errors.
     Health,
 }
 
@@ -69,7 +69,7 @@ pub struct Event {
     /// Microseconds since the run began.
     pub t_us: u64,
     pub kind: Kind,
-    /// Who did it: a client id, a REST client, `nemesis`, `observer`.
+    /// The actor: an MQTT client ID, a REST client, `nemesis` (the fault injector) or `observer`.
     pub proc: String,
     pub op: Op,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -85,19 +85,19 @@ pub struct Event {
 }
 
 impl Event {
-    /// The cluster whose node this is.
+    /// The cluster part of the event's node name.
     #[must_use]
     pub fn cluster(&self) -> &str {
         self.node.split('/').next().unwrap_or_default()
     }
 
-    /// A number of the value; 0 when it is missing.
+    /// A numeric field of `value`, or 0 if it is missing.
     #[must_use]
     pub fn number(&self, field: &str) -> u64 {
         self.value[field].as_u64().unwrap_or(0)
     }
 
-    /// A flag of the value; false when it is missing.
+    /// A boolean field of `value`, or false if it is missing.
     #[must_use]
     pub fn flag(&self, field: &str) -> bool {
         self.value[field].as_bool().unwrap_or(false)
@@ -107,13 +107,13 @@ impl Event {
 /// Reads a history.
 ///
 /// # Errors
-/// The number of the line that is none.
+/// If the input cannot be read, or a line is not an event. The error gives the line number.
 pub fn read(input: impl BufRead) -> anyhow::Result<Vec<Event>> {
     use anyhow::Context as _;
     let parsed = input.lines().enumerate().map(|(number, line)| {
         let line = line.context("the history cannot be read")?;
         serde_json::from_str(&line)
-            .with_context(|| format!("line {} of the history is no event", number + 1))
+            .with_context(|| format!("line {} of the history is not an event", number + 1))
     });
     parsed.collect()
 }
@@ -142,7 +142,7 @@ pub enum Outcome {
 #[derive(Debug, Clone)]
 pub struct Operation<'a> {
     pub invoke: &'a Event,
-    /// None when the run ended before it did.
+    /// The completion event, or `None` if the run ended first.
     pub end: Option<&'a Event>,
     pub outcome: Outcome,
 }
@@ -153,7 +153,7 @@ impl Operation<'_> {
         self.invoke.t_us
     }
 
-    /// When it certainly was over; never for an unknown outcome.
+    /// The time at which the operation completed, or `u64::MAX` if its outcome is unknown.
     #[must_use]
     pub fn end_us(&self) -> u64 {
         match (self.outcome, self.end) {
@@ -163,7 +163,7 @@ impl Operation<'_> {
     }
 }
 
-/// Ties each beginning to its end: same process, operation, key and number `s`.
+/// Pairs each invocation with its completion, by process, operation, key and sequence number `s`.
 #[must_use]
 pub fn operations(history: &[Event]) -> Vec<Operation<'_>> {
     let mut open: HashMap<(&str, Op, &str, u64), usize> = HashMap::new();
@@ -189,7 +189,7 @@ pub fn operations(history: &[Event]) -> Vec<Operation<'_>> {
     all
 }
 
-/// Times between the beginning and the end of each fault.
+/// The start time, end time and start event of each fault. An unfinished fault ends at `u64::MAX`.
 #[must_use]
 pub fn faults(history: &[Event]) -> Vec<(u64, u64, &Event)> {
     let ended = |begun: &Event| {
@@ -200,7 +200,8 @@ pub fn faults(history: &[Event]) -> Vec<(u64, u64, &Event)> {
     begun.map(|event| (event.t_us, ended(event), event)).collect()
 }
 
-/// The connections that links opened between two times, as far as the observer can tell.
+/// The link connections that may have been opened in the interval, given the observer's sampling
+/// delay.
 pub fn dials(history: &[Event], from_us: u64, until_us: u64) -> impl Iterator<Item = &Event> {
     history.iter().filter(move |event| {
         event.op == Op::LinkDialed
@@ -209,7 +210,7 @@ pub fn dials(history: &[Event], from_us: u64, until_us: u64) -> impl Iterator<It
     })
 }
 
-/// When a phase began.
+/// The start time of the phase `name`.
 #[must_use]
 pub fn phase(history: &[Event], name: &str) -> Option<u64> {
     history.iter().find(|event| event.op == Op::Phase && event.key == name).map(|event| event.t_us)
@@ -217,11 +218,11 @@ pub fn phase(history: &[Event], name: &str) -> Option<u64> {
 
 #[cfg(test)]
 pub(crate) mod build {
-    //! Hand-written histories for the checkers' tests.
+    //! Builders of synthetic histories for the checkers' tests.
 
     use super::*;
 
-    /// `at` in milliseconds.
+    /// Builds an event on node `a/n1` at `at` milliseconds.
     pub(crate) fn event(at: u64, kind: Kind, proc: &str, op: Op, key: &str, value: Value) -> Event {
         let (proc, key) = (proc.to_owned(), key.to_owned());
         let node = "a/n1".to_owned();
@@ -248,7 +249,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_history_reads_back_as_it_was_written() {
+    fn history_round_trips_through_json_lines() {
         let history = vec![
             event(1, Kind::Invoke, "p", Op::Publish, "t", json!({"s": 1})),
             event(2, Kind::State, "observer", Op::Raft, "", json!({"term": 3})).rev(9),
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_without_end_has_an_unknown_outcome() {
+    fn operation_without_completion_has_an_unknown_outcome() {
         let history = vec![
             event(1, Kind::Invoke, "p", Op::Publish, "t", json!({"s": 1})),
             event(2, Kind::Invoke, "p", Op::Publish, "t", json!({"s": 2})),

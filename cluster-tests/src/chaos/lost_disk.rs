@@ -1,5 +1,6 @@
-//! N18: a node is killed under load, and its data folder is deleted. 1,000 messages a second at QoS 1 and
-//! 2 go to 100 sessions, half of them absent. Nothing acknowledged may be lost, late or, at QoS 2, doubled.
+//! N18: a node is killed under load, and its data folder is deleted. 1,000 messages a second at QoS
+//! 1 and 2 go to 100 sessions, half of them offline. No acknowledged message may be lost, out of
+//! order or, at QoS 2, duplicated.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::streams::{self, Load, Publisher, Subscriber};
 const PUBLISHERS: usize = 50;
 const EVERY: Duration = Duration::from_millis(50);
 
-/// Publishers of both versions and both QoS, each with one subscriber that is there and one that is not.
+/// Builds publishers that cover both MQTT versions and QoS 1 and 2. Each has one online and one
+/// offline subscriber.
 #[must_use]
 pub fn clients(publishers: usize) -> (Vec<Publisher>, Vec<Subscriber>) {
     let mut all = (Vec::new(), Vec::new());
@@ -28,10 +30,11 @@ pub fn clients(publishers: usize) -> (Vec<Publisher>, Vec<Subscriber>) {
     all
 }
 
-/// One run; the seed picks the node and the moment. Yields a line about it.
+/// Performs one run and returns a one-line summary. The seed picks the node and the time of the
+/// kill.
 ///
 /// # Errors
-/// The promise that was broken.
+/// If a guarantee is violated.
 pub fn run(seed: u64) -> anyhow::Result<String> {
     let mut cluster = Cluster::start("lost-disk", 3)?;
     let load = Load::new(cluster.nodes.iter().map(|node| node.mqtt_port()).collect());
@@ -45,12 +48,12 @@ pub fn run(seed: u64) -> anyhow::Result<String> {
         load.pause(Duration::from_millis(1_500))
     })?;
     outcome.check()?;
-    let (who, waited) = (
+    let (role, waited) = (
         if behind_leader == 0 { "leader" } else { "follower" },
         load.longest_wait_ms.load(Ordering::Relaxed),
     );
     Ok(format!(
-        "{who} lost, {} messages, the slowest acknowledged after {waited} ms",
+        "{role} lost, {} messages, the slowest acknowledged after {waited} ms",
         outcome.messages()
     ))
 }

@@ -1,7 +1,7 @@
-//! The chaos suite: a plan from a seed, real nodes behind fault proxies, a history of all that
-//! happened, and checkers that judge it.
+//! The chaos suite. It derives a fault plan from a seed, runs real nodes behind fault proxies,
+//! records a history of events, and checks that history.
 //!
-//! `history`, `check` and `plan` are pure; the rest performs.
+//! `history`, `check` and `plan` are pure. The other modules do the I/O.
 
 pub mod arena;
 pub mod check;

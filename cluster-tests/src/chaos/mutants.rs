@@ -1,39 +1,39 @@
-//! Bugs that are planted into the node on purpose, each with the plan that must find it and the
-//! promises of which one must be told as broken (docs/dev/chaos.md). A checker that never caught anything
-//! proves nothing.
+//! Mutants: bugs planted in the node on purpose, to prove that the checkers detect them. Each comes
+//! with the plan that must expose it, and the guarantees of which at least one must be reported as
+//! violated (docs/dev/chaos.md).
 //!
-//! The code of a mutant stands behind the feature `mutants` and acts only when its fail point
-//! `mutant::NAME` is on. The same plan without it must pass: only then the checker has seen the bug
-//! and not the weather.
+//! A mutant's code is compiled only with the feature `mutants`, and runs only while its fail point
+//! `mutant::NAME` is on. The same plan must pass without the mutant, which shows that the violation
+//! comes from the bug and not from the faults.
 
 use super::check::Promise;
 use super::plan::{DiskFault, Fault, LinkFault, Plan, Planted, Step, Target, Workload};
 
-/// Seeds within which a mutant must be caught.
+/// Maximum number of seeds tried before a mutant counts as undetected.
 pub const SEEDS_MAX: u64 = 20;
 
 /// A planted bug.
 pub struct Mutant {
     pub name: &'static str,
-    /// What is wrong in it.
+    /// A description of the bug.
     pub bug: &'static str,
-    /// On one node of cluster `a` only, or on all.
+    /// The index of the only node of cluster `a` that has the bug, or `None` for all nodes.
     on: Option<usize>,
-    /// In the grammar of the crate `fail`.
+    /// The fail point's actions, in the syntax of the `fail` crate.
     actions: &'static str,
     pub(super) found_by: FoundBy,
 }
 
-/// What must notice the bug.
+/// The test that must detect a mutant.
 pub(super) enum FoundBy {
-    /// One of these promises is told as broken in a plan of this shape.
+    /// A plan, adjusted by the function, must violate one of these guarantees.
     Plan(&'static [Promise], fn(&mut Plan)),
-    /// The fixed scenario fails.
+    /// The fixed scenario of this name must fail.
     Scenario(&'static str),
 }
 
 impl Mutant {
-    /// The bug as nodes take it.
+    /// The fail point setting that enables this bug in the nodes.
     pub(super) fn planted(&self) -> Planted {
         Planted {
             point: format!("mutant::{}", self.name),
@@ -42,7 +42,7 @@ impl Mutant {
         }
     }
 
-    /// The plan of a seed in this shape, with the bug or without.
+    /// Builds the plan for `seed`, adjusted by `shape`. The bug is enabled if `planted` is set.
     pub(super) fn plan(&self, shape: fn(&mut Plan), seed: u64, planted: bool) -> Plan {
         let mut plan = Plan {
             seed,
@@ -56,15 +56,15 @@ impl Mutant {
             ..Plan::default()
         };
         shape(&mut plan);
-        plan.claim_for_copies();
-        // Another moment for each seed: it is the interleaving that differs.
+        plan.adjust_exemptions();
+        // Shift the faults by a seed-dependent offset, to vary the interleaving.
         plan.steps.iter_mut().for_each(|step| step.at_ms += seed * 137 % 700);
         plan.planted = planted.then(|| self.planted());
         plan
     }
 }
 
-/// One step, soon after the beginning.
+/// Adds a step that injects `fault` 300 ms into the fault phase.
 fn fault(plan: &mut Plan, for_ms: u64, fault: Fault) {
     plan.steps.push(Step { at_ms: 300, for_ms, fault });
 }
@@ -84,18 +84,18 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "vote-not-stored",
-        bug: "a node answers for its vote before that is on disk",
+        bug: "a node confirms its vote before the vote is on disk",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P9], |plan| fault(plan, 500, Fault::KillAll)),
     },
     Mutant {
         name: "stale-reads",
-        bug: "a follower answers linearizable reads by itself",
+        bug: "a follower answers linearizable reads from its local state",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P6], |plan| {
-            // A node that is cut off says itself that it is; one that lags does not know.
+            // Use lag, because a partitioned node detects its isolation and a lagging one does not.
             plan.workloads.push(Workload::Config);
             plan.faults_ms = 9_000;
             for (at_ms, follower) in [(0, 0), (4_500, 1)] {
@@ -106,7 +106,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "qos2-forgotten",
-        bug: "a session that is resumed has forgotten its QoS 2 packet ids",
+        bug: "a resumed session has lost its QoS 2 packet IDs",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P2], |plan| {
@@ -115,7 +115,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "resync-keeps-routes",
-        bug: "what a node does not want any more stays when it announces all its routes anew",
+        bug: "a node's full route resync keeps its obsolete routes",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P5], |plan| {
@@ -125,7 +125,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "link-resends",
-        bug: "a link begins each connection with messages that were acknowledged",
+        bug: "a link resends acknowledged messages on each new connection",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P7], |plan| {
@@ -136,7 +136,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "reconnect-given-up",
-        bug: "a link that has lost its connection does not come back",
+        bug: "a link does not reconnect after it loses its connection",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P12], |plan| {
@@ -147,7 +147,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "forwarded-again",
-        bug: "a message that came over a link goes on over the next one",
+        bug: "a message received over a link is forwarded over the next link",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P8], |plan| {
@@ -157,14 +157,14 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "expiry-by-wall-clock",
-        bug: "sessions end by a wall clock that somebody has set",
+        bug: "sessions expire early after the wall clock is changed",
         on: None,
         actions: "return",
         found_by: FoundBy::Scenario("R17"),
     },
     Mutant {
         name: "init-anew",
-        bug: "`--init` makes a new cluster in a data directory that has one",
+        bug: "`--init` creates a new cluster in a data directory that already has one",
         on: Some(0),
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P10], |plan| fault(plan, 500, Fault::KillAll)),
@@ -178,7 +178,7 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "full-disk-ignored",
-        bug: "what found no room on the disk is acknowledged all the same",
+        bug: "a message is acknowledged although the disk is full",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P11], |plan| {
@@ -189,24 +189,24 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "refused-without-need",
-        bug: "one publish in twenty is refused for a quota that is not used up",
+        bug: "one publish in twenty is refused although its quota is not exceeded",
         on: None,
         actions: "5%return",
         found_by: FoundBy::Plan(&[Promise::P13], |plan| plan.faults_ms = 6_000),
     },
     Mutant {
         name: "reordered",
-        bug: "messages that come from another node in one piece are taken last first",
+        bug: "the messages of a frame from another node are delivered in reverse order",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P3], |plan| {
-            // What was not sent while the connection was down comes in one piece.
+            // Messages queued while the connection is down are then sent in a single frame.
             fault(plan, 2_500, Fault::Reset { target: Target::Follower(0) })
         }),
     },
     Mutant {
         name: "descriptors-leak",
-        bug: "each connection that ends leaves a file descriptor open",
+        bug: "each closed connection leaks a file descriptor",
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::Health], |plan| {
@@ -222,21 +222,21 @@ pub static MUTANTS: [Mutant; 19] = [
     },
     Mutant {
         name: "old-server-answers",
-        bug: "a deposed server acknowledges what was waiting for its mirrors",
+        bug: "a deposed primary acknowledges messages that its mirrors have not confirmed",
         on: None,
         actions: "return",
         found_by: FoundBy::Scenario("H1"),
     },
     Mutant {
         name: "purged-early",
-        bug: "old records go before those that replace them are confirmed",
+        bug: "old journal records are purged before their replacements are confirmed",
         on: None,
         actions: "return",
         found_by: FoundBy::Scenario("H2"),
     },
     Mutant {
         name: "lost-tail-counts",
-        bug: "a copy that was opened again counts as complete",
+        bug: "a reopened journal copy counts as complete",
         on: None,
         actions: "return",
         found_by: FoundBy::Scenario("H3"),

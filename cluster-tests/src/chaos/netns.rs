@@ -1,5 +1,5 @@
-//! `--netns`: the whole run in a network namespace of its own, where the kernel may lose packets and
-//! no port is ever in use.
+//! `--netns`: runs the whole suite in a private network namespace, where packet loss can be
+//! injected and no other process uses a port.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
@@ -7,21 +7,21 @@ use std::process::Command;
 
 use anyhow::Context as _;
 
-/// Set for the suite that runs inside.
+/// The environment variable that marks the process as running inside the namespace.
 const INSIDE: &str = "SPANMQ_CHAOS_NETNS";
 const NEEDED: [&str; 3] = ["unshare", "ip", "nft"];
 
-/// Whether this process has a network of its own.
+/// Whether this process runs in the suite's private network namespace.
 #[must_use]
 pub fn inside() -> bool {
     env::var_os(INSIDE).is_some()
 }
 
-/// Starts this program again in a network of its own; does not return when that works. Ordinary
-/// users get there through a user namespace, where the system allows it.
+/// Re-executes this program in a new network namespace, and does not return if that succeeds.
+/// Non-root users go through a user namespace, if the system allows it.
 ///
 /// # Errors
-/// What is missing: a tool, or the right.
+/// If a required tool or permission is missing.
 pub fn enter() -> anyhow::Result<()> {
     if inside() {
         return Ok(());

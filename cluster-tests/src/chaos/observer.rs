@@ -1,4 +1,4 @@
-//! Asks the nodes what they think, past the proxies, and writes it down.
+//! Samples the nodes' state, bypassing the fault proxies, and records it in the history.
 
 use std::fs;
 use std::thread;
@@ -14,7 +14,7 @@ use super::workload::ping;
 use crate::client::Client;
 use crate::client::Packet;
 
-/// Samples of Raft's state per node: ten a second would cost more than they show on two cores.
+/// Interval between Raft state samples of a node. Ten per second would cost too much on two cores.
 const SAMPLE: Duration = Duration::from_millis(200);
 const ASK: Duration = Duration::from_millis(700);
 /// How often the connection counts of the link proxies are read.
@@ -45,7 +45,7 @@ fn dials(arena: &Arena) {
     while !arena.done() {
         let begun = Instant::now();
         for (to, known) in counts.iter_mut().enumerate() {
-            let count = arena.grid.effect(|way| way == Way::Link { to }).connections;
+            let count = arena.grid.effect(|hop| hop == Way::Link { to }).connections;
             if count > *known {
                 let within_us = u64::try_from(previous.elapsed().as_micros()).unwrap_or(u64::MAX);
                 let value = json!({"count": count - *known, "within_us": within_us});
@@ -66,14 +66,15 @@ fn recovered(arena: &Arena, what: &str, done: bool) {
     arena.recorder.add(Kind::State, "observer", Op::Recovered, what, json!({"done": done}), "");
 }
 
-/// Waits for everything of P12, all at the same time, and writes down when it came.
+/// Waits concurrently for leader, clients, routes and link to recover (P12), and records when each
+/// does.
 pub(crate) fn recovery(arena: &Arena, limit: Duration) {
-    let wait = |what: &'static str, well: &dyn Fn() -> bool| {
+    let wait = |what: &'static str, is_recovered: &dyn Fn() -> bool| {
         let begun = Instant::now();
-        let mut done = well();
+        let mut done = is_recovered();
         while !done && begun.elapsed() < limit {
             thread::sleep(Duration::from_millis(150));
-            done = well();
+            done = is_recovered();
         }
         recovered(arena, what, done);
     };
@@ -101,7 +102,7 @@ fn clients_served(arena: &Arena) -> bool {
         .all(|place| ping(arena.grid.mqtt_port(place), &format!("observer-{place}")))
 }
 
-/// Whether every node of every dialing cluster says that its link runs.
+/// Whether every node of every dialing cluster reports its link as running.
 pub(crate) fn links_run(arena: &Arena) -> bool {
     arena.plan.link.halves().iter().all(|(cluster, link)| {
         let Some(place) = arena.grid.in_cluster(cluster).first().copied() else { return false };
@@ -113,7 +114,7 @@ pub(crate) fn links_run(arena: &Arena) -> bool {
     })
 }
 
-/// Writes down all tables; whether they equal what lives.
+/// Records the route tables of all nodes, and returns whether they match the live subscriptions.
 fn routes_equal(arena: &Arena) -> bool {
     let mut all = true;
     for place in 0..arena.grid.places.len() {
@@ -125,7 +126,8 @@ fn routes_equal(arena: &Arena) -> bool {
     all && check::routes_hold(&arena.recorder.history(), &arena.plan)
 }
 
-/// Node names as the history has them: `n1@127.0.0.1` of cluster a is `a/n1`.
+/// Converts the node names in a route table to those of the history: `n1@127.0.0.1` in cluster `a`
+/// becomes `a/n1`.
 fn named(arena: &Arena, place: usize, table: &Value) -> Value {
     let cluster = &arena.grid.places[place].cluster;
     let name = |node: &Value| {
@@ -143,8 +145,8 @@ fn named(arena: &Arena, place: usize, table: &Value) -> Value {
         .into()
 }
 
-/// Writes down route tables and retained values as they are at the end.
-pub(crate) fn last_look(arena: &Arena) {
+/// Records the final route tables and retained values of all nodes.
+pub(crate) fn record_final_state(arena: &Arena) {
     routes_equal(arena);
     for place in 0..arena.grid.places.len() {
         match retained(arena.grid.mqtt_port(place)) {
@@ -154,7 +156,7 @@ pub(crate) fn last_look(arena: &Arena) {
     }
 }
 
-/// What a subscriber that comes late gets.
+/// The retained values that a new subscriber receives.
 fn retained(port: u16) -> anyhow::Result<Value> {
     let mut client = Client::simple(port, "observer-late")?;
     client.subscribe("r/#", 0)?;
@@ -170,7 +172,7 @@ fn retained(port: u16) -> anyhow::Result<Value> {
     Ok(values.into())
 }
 
-/// Writes down what each process holds.
+/// Records the resource usage and logged errors of each node process.
 pub(crate) fn health(arena: &Arena) {
     for place in 0..arena.grid.places.len() {
         let node = arena.grid.node(place);

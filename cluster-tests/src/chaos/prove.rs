@@ -1,5 +1,5 @@
-//! Runs the mutants: is each planted bug told by the checker that is there for it, and by none when
-//! it is not planted?
+//! Runs the mutants. The intended checker must detect each planted bug, and the same run must pass
+//! without the bug.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -13,16 +13,16 @@ use super::plan::Plan;
 use super::run::run;
 use super::scenarios;
 
-/// What came of one mutant.
+/// The result of testing one mutant.
 pub struct Proof {
     pub mutant: &'static Mutant,
-    /// What caught it: a promise, or a scenario.
+    /// The name of the guarantee or scenario that detected the bug, if any did.
     pub caught_by: Option<String>,
-    /// Seeds that were tried.
+    /// Number of seeds tried.
     pub tried: u64,
-    /// Other promises that were told as broken on the way.
+    /// Guarantees other than the expected ones that were also violated.
     pub others: Vec<Promise>,
-    /// The same without the bug.
+    /// The verdict of the control run without the bug.
     pub control: Verdict,
 }
 
@@ -36,7 +36,8 @@ impl Proof {
         if self.caught_by.is_some() { self.control } else { Verdict::Fail }
     }
 
-    /// Gives what the named checker told.
+    /// Records the violations of one run. Returns the text of the first violation of a guarantee in
+    /// `breaks`.
     fn take(&mut self, breaks: &[Promise], findings: &Findings) -> Option<String> {
         let (wanted, others): (Vec<_>, Vec<_>) =
             findings.violations.iter().partition(|v| breaks.contains(&v.promise));
@@ -49,10 +50,10 @@ impl Proof {
     }
 }
 
-/// Whether the nodes have the planted bugs: one is started and asked.
+/// Starts one node to find out whether the binary was built with the planted bugs.
 ///
 /// # Errors
-/// When it does not start.
+/// If the node does not start.
 pub fn possible(out: &Path) -> anyhow::Result<bool> {
     let planted = MUTANTS.first().map(Mutant::planted);
     let plan = Plan { nodes: 1, remote_nodes: 0, planted, ..Plan::default() };
@@ -63,24 +64,24 @@ pub fn possible(out: &Path) -> anyhow::Result<bool> {
     }
 }
 
-/// Tries a mutant until it is caught, with seeds up to `seeds`.
+/// Runs a mutant with the seeds from 1 to `seeds`, until it is detected.
 ///
 /// # Errors
-/// When the clusters without the bug do not come up.
+/// If the clusters of the control run do not start.
 pub fn prove(
     mutant: &'static Mutant,
     seeds: u64,
     out: &Path,
-    tell: &(dyn Fn(&str) + Sync),
+    progress: &(dyn Fn(&str) + Sync),
 ) -> anyhow::Result<Proof> {
     let dir = out.join("mutants").join(mutant.name);
-    let tell = |text: &str| tell(&format!("{}: {text}", mutant.name));
+    let progress = |text: &str| progress(&format!("{}: {text}", mutant.name));
     match &mutant.found_by {
         FoundBy::Plan(breaks, shape) => {
             let plan = |seed, planted| mutant.plan(*shape, seed, planted);
-            by_plans(mutant, breaks, seeds, &plan, &dir, &tell)
+            by_plans(mutant, breaks, seeds, &plan, &dir, &progress)
         }
-        FoundBy::Scenario(name) => by_scenario(mutant, name, &dir, &tell),
+        FoundBy::Scenario(name) => by_scenario(mutant, name, &dir, &progress),
     }
 }
 
@@ -90,25 +91,25 @@ fn by_plans(
     seeds: u64,
     plan: &dyn Fn(u64, bool) -> Plan,
     dir: &Path,
-    tell: &dyn Fn(&str),
+    progress: &dyn Fn(&str),
 ) -> anyhow::Result<Proof> {
-    tell("the plan without the bug");
+    progress("control run without the bug");
     let control = run(plan(1, false), &dir.join("control"), &|_| ())?.findings;
     let broken = control.violations.iter().map(|violation| &violation.text);
     if let Some(first) = broken.chain(control.gaps.iter().map(|gap| &gap.text)).next() {
-        tell(&format!("without the bug, too: {first}"));
+        progress(&format!("the control run did not pass: {first}"));
     }
     let mut proof = Proof::new(mutant, control.verdict);
     while proof.caught_by.is_none() && proof.tried < seeds {
         proof.tried += 1;
         let seed = proof.tried;
-        // A bug may keep the clusters from getting so far that there is something to judge.
+        // The bug may abort the run before there is anything to check. Try the next seed then.
         match run(plan(seed, true), &dir.join(seed.to_string()), &|_| ()) {
             Ok(done) => match proof.take(breaks, &done.findings) {
-                Some(text) => tell(&format!("caught by seed {seed}: {text}")),
-                None => tell(&format!("not caught by seed {seed}")),
+                Some(text) => progress(&format!("caught by seed {seed}: {text}")),
+                None => progress(&format!("not caught by seed {seed}")),
             },
-            Err(error) => tell(&format!("seed {seed}: {error:#}")),
+            Err(error) => progress(&format!("seed {seed}: {error:#}")),
         }
     }
     Ok(proof)
@@ -118,32 +119,32 @@ fn by_scenario(
     mutant: &'static Mutant,
     name: &str,
     dir: &Path,
-    tell: &dyn Fn(&str),
+    progress: &dyn Fn(&str),
 ) -> anyhow::Result<Proof> {
     let played = |planted, dir: &Path| {
         let mut played = scenarios::play(|of| of.name == name, planted, dir, &|_| ())?;
         played.pop().with_context(|| format!("there is no scenario {name}"))
     };
-    tell(&format!("{name} without the bug"));
+    progress(&format!("{name} without the bug"));
     let mut proof = Proof::new(mutant, played(None, &dir.join("control"))?.verdict());
     proof.tried = 1;
     match played(Some(mutant.planted()), &dir.join("1"))?.result {
         Err((Verdict::Fail, text)) => {
-            tell(&format!("caught by {name}: {text}"));
+            progress(&format!("caught by {name}: {text}"));
             proof.caught_by = Some(name.to_owned());
         }
-        Err((_, text)) => tell(&text),
-        Ok(()) => tell(&format!("not caught by {name}")),
+        Err((_, text)) => progress(&text),
+        Ok(()) => progress(&format!("not caught by {name}")),
     }
     Ok(proof)
 }
 
-/// One row for each mutant.
+/// Formats the results as a table with one row per mutant.
 #[must_use]
 pub fn table(proofs: &[Proof]) -> String {
     let mut text = format!(
         "{:<24} {:<10} {:>5}  {:<12} {:<8} planted bug\n",
-        "mutant", "caught by", "seeds", "also told", "without"
+        "mutant", "caught by", "seeds", "also broken", "without"
     );
     for proof in proofs {
         let others: Vec<String> = proof.others.iter().map(|p| format!("{p:?}")).collect();
@@ -166,18 +167,18 @@ mod tests {
     use super::*;
     use crate::chaos::check::{Counts, Violation};
 
-    fn told(promise: Promise) -> Findings {
+    fn violated(promise: Promise) -> Findings {
         let violations = vec![Violation { promise, at_us: 0, text: "so".into() }];
         let (not_claimed, gaps, counts) = (Vec::new(), Vec::new(), Counts::default());
         Findings { verdict: Verdict::Fail, violations, not_claimed, gaps, counts }
     }
 
     #[test]
-    fn only_the_named_checker_catches_a_mutant() {
+    fn mutant_counts_as_caught_only_by_its_expected_checker() {
         let mut proof = Proof { tried: 3, ..Proof::new(&MUTANTS[0], Verdict::Pass) };
-        assert_eq!(proof.take(&[Promise::P1], &told(Promise::P13)), None);
+        assert_eq!(proof.take(&[Promise::P1], &violated(Promise::P13)), None);
         assert_eq!((proof.verdict(), &proof.others[..]), (Verdict::Fail, &[Promise::P13][..]));
-        assert_eq!(proof.take(&[Promise::P1], &told(Promise::P1)).as_deref(), Some("so"));
+        assert_eq!(proof.take(&[Promise::P1], &violated(Promise::P1)).as_deref(), Some("so"));
         assert_eq!(proof.verdict(), Verdict::Pass);
         let row = table(&[proof]);
         let words: Vec<&str> = row.lines().nth(1).unwrap_or_default().split_whitespace().collect();
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_mutants_differ_and_what_finds_them_exists() {
+    fn mutants_have_unique_names_and_a_valid_plan_or_scenario() {
         let mut names: Vec<_> = MUTANTS.iter().map(|mutant| mutant.name).collect();
         names.sort_unstable();
         names.dedup();

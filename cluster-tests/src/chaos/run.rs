@@ -1,4 +1,5 @@
-//! One run: clusters up, load, faults, heal, drain, last look, verdict.
+//! One chaos run: start the clusters and the load, inject the faults, wait for recovery, drain the
+//! queues, and check the history.
 
 use std::fs;
 use std::io::BufWriter;
@@ -17,15 +18,15 @@ use super::plan::{Plan, Workload};
 use super::workload::{Worker, workers};
 use super::{nemesis, observer, report};
 
-/// P12 waits no longer than this for anything; its limits are shorter.
+/// Timeout for each recovery wait. The limits that P12 checks are shorter.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
-/// Subscriptions of all workloads stand within this time, or the run says what is missing.
+/// Timeout for all workloads to subscribe, and for the first messages to cross the link.
 const SUBSCRIBED_LIMIT: Duration = Duration::from_secs(30);
-/// Without a delivery for so long nothing more will come.
+/// The queues count as drained after this long without a delivery.
 const QUIET: Duration = Duration::from_millis(2_500);
 const DRAIN_LIMIT: Duration = Duration::from_secs(25);
 
-/// What came of a run, and where it lies.
+/// The result of a run, and the folder that holds its files.
 pub struct Done {
     pub plan: Plan,
     pub findings: Findings,
@@ -33,27 +34,27 @@ pub struct Done {
     pub took: Duration,
 }
 
-/// Runs a plan; everything it leaves behind lies in `dir`, which is emptied first.
+/// Runs a plan and writes all output to `dir`, which is emptied first.
 ///
 /// # Errors
-/// When the clusters do not come up or files cannot be written; a broken promise is no error.
-pub fn run(mut plan: Plan, dir: &Path, tell: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Done> {
+/// If the clusters do not start or files cannot be written. A violated guarantee is not an error.
+pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Done> {
     let begun = Instant::now();
     if dir.exists() {
-        fs::remove_dir_all(dir).with_context(|| format!("{} is in the way", dir.display()))?;
+        fs::remove_dir_all(dir).with_context(|| format!("cannot delete {}", dir.display()))?;
     }
     fs::create_dir_all(dir)?;
     plan.slowness = plan.slowness.max(slowness());
-    if plan.turns_clocks() && clock::library().is_none() {
-        plan.leave_clocks_alone("libfaketime is not installed (`apt-get install libfaketime`)");
-        plan.left_out.iter().for_each(|text| tell(&format!("left out: {text}")));
+    if plan.sets_clocks() && clock::library().is_none() {
+        plan.skip_clock_faults("libfaketime is not installed (`apt-get install libfaketime`)");
+        plan.left_out.iter().for_each(|text| progress(&format!("left out: {text}")));
     }
     fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
-    tell(&format!("clusters start; this machine counts as {:.1} times slower", plan.slowness));
+    progress(&format!("starting the clusters; time limits are scaled by {:.1}", plan.slowness));
     let grid = Grid::start(&plan, &dir.join("nodes"))?;
     let arena = Arena::new(plan, grid);
-    let performed = perform(&arena, tell);
-    // The nodes end before their logs are read for the last time.
+    let performed = perform(&arena, progress);
+    // Write the history even if the run failed.
     let history = arena.recorder.history();
     history::write(&history, BufWriter::new(fs::File::create(dir.join("history.jsonl"))?))?;
     performed?;
@@ -65,14 +66,14 @@ pub fn run(mut plan: Plan, dir: &Path, tell: &(dyn Fn(&str) + Sync)) -> anyhow::
     Ok(done)
 }
 
-fn perform(arena: &Arena, tell: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
+fn perform(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
     thread::scope(|scope| {
         scope.spawn(|| observer::sample(arena));
-        under_load(arena, || phases(arena, tell))
+        under_load(arena, || phases(arena, progress))
     })
 }
 
-/// Does something while all clients work; they begin before it and end after it.
+/// Starts all workload clients, runs `phases`, and then stops the clients.
 pub(super) fn under_load(
     arena: &Arena,
     phases: impl FnOnce() -> anyhow::Result<()>,
@@ -93,28 +94,28 @@ pub(super) fn under_load(
             phases()
         };
         let result = load();
-        arena.set_calm();
+        arena.set_healed();
         arena.set_drain();
         arena.set_done();
         result
     })
 }
 
-fn phases(arena: &Arena, tell: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
+fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
     if arena.plan.workloads.contains(&Workload::Link) && arena.plan.remote_nodes > 0 {
         crossed(arena, 0, || observer::links_run(arena))?;
     }
-    tell("load");
+    progress("load");
     arena.recorder.phase("load");
     observer::health(arena);
     thread::sleep(Duration::from_millis(arena.plan.warm_ms));
     arena.recorder.phase("faults");
     let faults = Instant::now();
-    nemesis::run(arena, tell);
+    nemesis::run(arena, progress);
     let least = Duration::from_millis(arena.plan.faults_ms);
     thread::sleep(least.saturating_sub(faults.elapsed()));
-    tell("healed; waiting until all is well");
-    arena.set_calm();
+    progress("faults ended; waiting for recovery");
+    arena.set_healed();
     arena.recorder.phase("heal");
     let heal = Instant::now();
     observer::recovery(arena, RECOVERY_LIMIT);
@@ -122,15 +123,15 @@ fn phases(arena: &Arena, tell: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
     thread::sleep(after.saturating_sub(heal.elapsed()));
     arena.recorder.phase("drain");
     arena.set_drain();
-    tell("draining");
+    progress("draining");
     drained(arena);
-    observer::last_look(arena);
+    observer::record_final_state(arena);
     observer::health(arena);
     arena.recorder.phase("done");
     Ok(())
 }
 
-/// All subscribers of the plan have their SUBACK.
+/// Waits until all subscribers of the plan have received a SUBACK.
 fn subscribed(arena: &Arena, subscribers: usize) -> anyhow::Result<()> {
     let begun = Instant::now();
     loop {
@@ -155,8 +156,8 @@ fn subscribed(arena: &Arena, subscribers: usize) -> anyhow::Result<()> {
     }
 }
 
-/// Messages have crossed the link both ways, after the first `skip` events: from now on what crosses
-/// is claimed.
+/// Waits until messages have crossed the link in both directions, ignoring the first `skip` events.
+/// From then on, delivery over the link is checked.
 pub(super) fn crossed(
     arena: &Arena,
     skip: usize,
@@ -165,25 +166,25 @@ pub(super) fn crossed(
     let begun = Instant::now();
     loop {
         let history = arena.recorder.history();
-        let came = |to: &str, from: &str| {
+        let delivered = |to: &str, from: &str| {
             history.iter().skip(skip).any(|e| {
                 e.op == Op::Deliver
                     && e.proc == to
                     && e.value["p"].as_str().is_some_and(|p| p.starts_with(from))
             })
         };
-        if came("link-a-s0", "link-b-") && came("link-b-s0", "link-a-") && links_run() {
+        if delivered("link-a-s0", "link-b-") && delivered("link-b-s0", "link-a-") && links_run() {
             return Ok(());
         }
         anyhow::ensure!(
             begun.elapsed() < SUBSCRIBED_LIMIT,
-            "nothing crossed the link within {SUBSCRIBED_LIMIT:?}"
+            "no messages crossed the link both ways within {SUBSCRIBED_LIMIT:?}"
         );
         thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Waits until no message has come for a while.
+/// Waits until no message has been delivered for `QUIET`, or `DRAIN_LIMIT` has passed.
 pub(super) fn drained(arena: &Arena) {
     let begun = Instant::now();
     let (mut seen, mut quiet_since) = (0, Instant::now());
@@ -197,8 +198,8 @@ pub(super) fn drained(arena: &Arena) {
     }
 }
 
-/// How much slower this machine is, now, than one that has nothing else to do: a fixed piece of
-/// work against the time it takes where the limits of P12 were set.
+/// Measures the machine's slowness factor, from 1 to 6: the time that a fixed computation takes
+/// now, relative to the idle machine on which the limits of P12 were set.
 pub(super) fn slowness() -> f64 {
     const USUAL: Duration = Duration::from_millis(60);
     let begun = Instant::now();

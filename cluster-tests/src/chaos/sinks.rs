@@ -1,8 +1,9 @@
 //! Links to HTTP and Kafka under faults. Three nodes send the same messages to both receivers.
 //!
-//! Each node has a publisher. The receivers fail for a moment, and then for a whole outage, during which
-//! one node is lost for good. Every acknowledged message must arrive at both, first in its publisher's
-//! order, and each repeat with the same ID.
+//! Each node has a publisher. The receivers first fail briefly, then go down for a long outage,
+//! during which one node is lost permanently. Every acknowledged message must arrive at both
+//! receivers. First deliveries must be in each publisher's order, and duplicates must have the same
+//! ID.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,10 +25,11 @@ const MOMENT: Duration = Duration::from_secs(1);
 /// The ID and the payload of a message that has arrived.
 type Arrival = (String, String);
 
-/// One run. The seed picks the node that is lost, how the HTTP receiver fails, and the size of batches.
+/// Performs one run. The seed picks the lost node, the way the HTTP receiver fails, and the batch
+/// size.
 ///
 /// # Errors
-/// The promise that was broken.
+/// If a guarantee is violated.
 pub fn run(seed: u64, outage: Duration) -> Result<String> {
     let mut kafka = Kafka::start(&[])?.context("this needs kcat and confluent-kafka")?;
     kafka.command("topic out 6")?;
@@ -65,7 +67,7 @@ pub fn run(seed: u64, outage: Duration) -> Result<String> {
         acknowledged.len()
     );
     let alive = &cluster.nodes[(lost + 1) % 3];
-    let repeats = eventually(SETTLE, || {
+    let duplicates = eventually(SETTLE, || {
         for link in ["hook", "kafka"] {
             metrics_become(alive, link, |it| it["buffer"]["messages"] == 0)?;
         }
@@ -73,7 +75,7 @@ pub fn run(seed: u64, outage: Duration) -> Result<String> {
         Ok([http, check(&acknowledged, &at_kafka(&kafka)?).context("Kafka")?])
     })?;
     Ok(format!(
-        "{} acknowledged, none lost; repeats at HTTP and Kafka: {repeats:?}",
+        "{} acknowledged, none lost; duplicates at HTTP and Kafka: {duplicates:?}",
         acknowledged.len()
     ))
 }
@@ -91,7 +93,7 @@ fn faults(
         count += 1;
         [response("200 OK"), None, response("500 Failed"), response("429 Later")][count % 4].clone()
     });
-    // NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT and NOT_ENOUGH_REPLICAS.
+    // Kafka's error codes NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT and NOT_ENOUGH_REPLICAS.
     kafka.command("produce-errors 6 7 19")?;
     (0..6).try_for_each(|partition| {
         kafka.command(&format!("leader out {partition} {}", (seed + partition) % 3 + 1))
@@ -112,7 +114,8 @@ fn faults(
     Ok(())
 }
 
-/// Returns the payloads that were acknowledged, each `PUBLISHER NUMBER`. It ends with its node.
+/// Publishes until the run ends or the node stays down. Returns the acknowledged payloads, each of
+/// the form `PUBLISHER NUMBER`.
 fn publish(publisher: usize, port: u16, is_over: &AtomicBool) -> Vec<String> {
     let (mut acknowledged, mut numbers) = (Vec::new(), 0..);
     while !is_over.load(Ordering::Relaxed)
@@ -147,7 +150,7 @@ fn at_kafka(kafka: &Kafka) -> Result<Vec<Arrival>> {
         .collect())
 }
 
-/// Returns the number of repeats.
+/// Checks the arrivals for loss, reordering and inconsistent IDs. Returns the number of duplicates.
 fn check(acknowledged: &[String], arrivals: &[Arrival]) -> Result<usize> {
     let (mut ids, mut payloads, mut last) = (HashMap::new(), HashMap::new(), HashMap::new());
     for (id, payload) in arrivals {
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeats_are_allowed_but_no_loss_disorder_or_changed_id() {
+    fn duplicates_pass_but_loss_reordering_and_changed_ids_fail() {
         let judge = |arrivals: &[(&str, &str)]| {
             let arrivals = Vec::from_iter(
                 arrivals.iter().map(|(id, payload)| (id.to_string(), payload.to_string())),

@@ -1,5 +1,5 @@
-//! `--target FILE`: clients of ours on a cluster that runs already, whatever it is and whoever plays
-//! its faults. Judged is what clients see: nothing lost, nothing twice, in order.
+//! `--target FILE`: runs the suite's clients against an external MQTT cluster, whose faults the
+//! user injects. Only the clients' view is checked: no loss, no duplicates and no reordering.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,23 +21,23 @@ use super::run::{Done, crossed, drained, under_load};
 use super::{check, history, report};
 use crate::client::{Client, Connect};
 
-/// The file, in TOML.
+/// The TOML file given to `--target`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Target {
     /// Plain MQTT listeners, `HOST:PORT`, one for each node.
     mqtt: Vec<String>,
-    /// Those of a linked cluster, if what crosses is to be judged. Both links must carry
-    /// `BELOW/x/#`.
+    /// The listeners of a linked cluster, to check delivery over the link too. Both links must
+    /// carry `BELOW/x/#`.
     #[serde(default)]
     remote: Vec<String>,
-    /// All topics lie below this one; nobody else may publish there. Default: `chaos`.
+    /// The prefix of all topics. No other client may publish under it. Default: `chaos`.
     #[serde(default = "below")]
     below: String,
     username: Option<String>,
     #[serde(default)]
     password: String,
-    /// How long there is load. Default: 60.
+    /// Duration of the load, in seconds. Default: 60.
     #[serde(default = "seconds")]
     seconds: u64,
 }
@@ -51,10 +51,10 @@ fn seconds() -> u64 {
 }
 
 impl Target {
-    /// Reads the file.
+    /// Reads and validates a target file.
     ///
     /// # Errors
-    /// What is wrong in it.
+    /// If the file cannot be read, is invalid, or lists no node.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = fs::read_to_string(path)
             .with_context(|| format!("cannot read the target {}", path.display()))?;
@@ -89,27 +89,27 @@ impl Target {
                 nodes.push((cluster, address(name)?));
             }
         }
-        let mut grid = Grid::of_others(&nodes)?;
+        let mut grid = Grid::external(&nodes)?;
         grid.login = self.username.clone().map(|name| (name, self.password.clone()));
         Ok(grid)
     }
 }
 
 fn address(name: &str) -> anyhow::Result<SocketAddr> {
-    let found = name.to_socket_addrs().with_context(|| format!("{name:?} is no HOST:PORT"))?;
+    let found = name.to_socket_addrs().with_context(|| format!("{name:?} is not HOST:PORT"))?;
     found.into_iter().next().with_context(|| format!("{name:?} has no address"))
 }
 
-/// Runs the load and judges it; everything it leaves behind lies in `dir`, which is emptied first.
+/// Runs the load and checks its history. All output goes to `dir`, which is emptied first.
 ///
 /// # Errors
 /// When a node cannot be reached at the beginning, or files cannot be written.
-pub fn run(target: &Target, dir: &Path, tell: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Done> {
+pub fn run(target: &Target, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Done> {
     let begun = Instant::now();
     let plan = target.plan();
     let grid = target.grid()?;
     for (place, of) in grid.places.iter().enumerate() {
-        greeted(&grid, place).with_context(|| format!("{} does not let us in", of.name))?;
+        probe(&grid, place).with_context(|| format!("cannot connect to {}", of.name))?;
     }
     if dir.exists() {
         fs::remove_dir_all(dir)?;
@@ -121,13 +121,13 @@ pub fn run(target: &Target, dir: &Path, tell: &(dyn Fn(&str) + Sync)) -> anyhow:
         if !target.remote.is_empty() {
             crossed(&arena, 0, || true)?;
         }
-        tell(&format!("load for {} s", target.seconds));
+        progress(&format!("load for {} s", target.seconds));
         arena.recorder.phase("load");
         thread::sleep(Duration::from_secs(target.seconds));
-        arena.set_calm();
+        arena.set_healed();
         arena.recorder.phase("drain");
         arena.set_drain();
-        tell("draining");
+        progress("draining");
         drained(&arena);
         arena.recorder.phase("done");
         Ok(())
@@ -135,15 +135,16 @@ pub fn run(target: &Target, dir: &Path, tell: &(dyn Fn(&str) + Sync)) -> anyhow:
     let history = with_outages(arena.recorder.history());
     history::write(&history, BufWriter::new(fs::File::create(dir.join("history.jsonl"))?))?;
     performed?;
-    leave_nothing(&arena);
+    delete_sessions(&arena);
     let findings = check::all(&history, &plan);
     let done = Done { plan, findings, dir: dir.to_owned(), took: begun.elapsed() };
     report::write(&done, &history)?;
     Ok(done)
 }
 
-/// Whoever plays the faults does not tell us: a node is away from the first client that finds nobody
-/// there until one gets in again. What is not promised around the death of a node is not claimed then.
+/// Adds inferred faults to the history, because the user's faults are unknown. A node counts as
+/// down from the first unanswered connect to the next successful one. The exemptions for a killed
+/// node apply in that interval.
 fn with_outages(mut history: Vec<Event>) -> Vec<Event> {
     let mut away: BTreeMap<String, Event> = BTreeMap::new();
     let mut found = Vec::new();
@@ -158,33 +159,33 @@ fn with_outages(mut history: Vec<Event>) -> Vec<Event> {
         let value =
             json!({"fault": "N8 nobody there", "affected": [event.node], "effective": true});
         let (proc, node) = ("outside".to_owned(), String::new());
-        let told = Event { kind: Kind::Nemesis, proc, op, key, value, node, ..event.clone() };
+        let inferred = Event { kind: Kind::Nemesis, proc, op, key, value, node, ..event.clone() };
         if op == Op::Fault {
-            away.insert(event.node.clone(), told.clone());
+            away.insert(event.node.clone(), inferred.clone());
         } else {
             away.remove(&event.node);
         }
-        found.push(told);
+        found.push(inferred);
     }
     history.extend(found);
     history.sort_by_key(|event| event.t_us);
     history
 }
 
-fn signed(grid: &Grid, connect: Connect) -> Connect {
+fn with_login(grid: &Grid, connect: Connect) -> Connect {
     match &grid.login {
         Some((username, password)) => connect.login(username, password),
         None => connect,
     }
 }
 
-fn greeted(grid: &Grid, place: usize) -> anyhow::Result<()> {
-    let connect = signed(grid, Connect::new("chaos-probe"));
+fn probe(grid: &Grid, place: usize) -> anyhow::Result<()> {
+    let connect = with_login(grid, Connect::new("chaos-probe"));
     Client::connect(grid.mqtt_port(place), &connect)?.0.disconnect()
 }
 
-/// Ends the sessions that our clients have left: a clean start does.
-fn leave_nothing(arena: &Arena) {
+/// Deletes the persistent sessions of the suite's clients, by connecting with a clean start.
+fn delete_sessions(arena: &Arena) {
     let history = arena.recorder.history();
     let mut names: Vec<(&str, &str)> = history
         .iter()
@@ -195,9 +196,9 @@ fn leave_nothing(arena: &Arena) {
     names.dedup();
     for (name, cluster) in names {
         let place = arena.grid.in_cluster(cluster).first().copied().unwrap_or(0);
-        let connect = signed(&arena.grid, Connect::new(name));
+        let connect = with_login(&arena.grid, Connect::new(name));
         let ended = Client::connect(arena.grid.mqtt_port(place), &connect);
-        // Sessions that cannot be ended now expire within the hour.
+        // Ignore failure: a session that cannot be deleted now expires within an hour.
         let _ = ended.and_then(|(client, _)| client.disconnect());
     }
 }
@@ -208,21 +209,21 @@ mod tests {
     use crate::chaos::history::build::event;
 
     #[test]
-    fn a_file_names_nodes_and_says_what_is_wrong() -> anyhow::Result<()> {
+    fn target_file_is_parsed_and_errors_name_the_problem() -> anyhow::Result<()> {
         let file = tempfile::NamedTempFile::new()?;
         fs::write(file.path(), "mqtt = [\"127.0.0.1:1\"]\nseconds = 5\n")?;
         let plan = Target::read(file.path())?.plan();
         assert_eq!((plan.nodes, plan.warm_ms, &*plan.below), (1, 5_000, "chaos/"));
-        for (text, told) in [("mqtt = []", "names no node"), ("host = 1", "unknown field")] {
+        for (text, expected) in [("mqtt = []", "names no node"), ("host = 1", "unknown field")] {
             fs::write(file.path(), text)?;
             let error = Target::read(file.path()).expect_err(text).to_string();
-            assert!(error.contains(told), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         Ok(())
     }
 
     #[test]
-    fn a_node_is_away_until_somebody_gets_in_again() {
+    fn inferred_outage_lasts_until_the_next_successful_connect() {
         let connect = |at, kind, node| event(at, kind, "c", Op::Connect, "", json!({})).on(node);
         let history = with_outages(vec![
             connect(1, Kind::Ok, "a/1"),

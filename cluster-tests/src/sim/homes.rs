@@ -1,8 +1,10 @@
-//! One home on three to five nodes: `spanmq-replica` under crashes, cuts, pauses and damaged disks.
+//! Simulates one home on three to five nodes: `spanmq-replica` under crashes, partitions, pauses
+//! and damaged disks.
 //!
-//! Raft is a register whose proposals take effect at any later time or never, and that each node reads
-//! late. Nodes suspect their server at any moment. No subscriber ever comes, so every acknowledged message
-//! must be in the journal of whoever serves, through all cleaning: once, and in its publisher's order.
+//! Raft is modelled as a register. Proposals take effect at any later time or never, and nodes read
+//! it with a delay. A node may suspect the primary at any time. No subscriber consumes messages, so
+//! the primary's journal must keep every acknowledged message through all cleaning, exactly once
+//! and in its publisher's order.
 
 mod publishers;
 
@@ -20,7 +22,7 @@ use super::Trace;
 
 const STEPS: usize = 1_500;
 
-/// A rule that is left out, to show that the schedules notice.
+/// A planted bug that omits one safety rule, to show that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     AcknowledgedEarly,
@@ -57,7 +59,8 @@ impl Disk {
 struct Serving {
     server: Server,
     inbox: Inbox,
-    /// The oldest record was written again, and the journal then ended here.
+    /// The journal's end after the oldest record was rewritten. That record is purged once this
+    /// position is confirmed.
     purging: Option<u64>,
 }
 
@@ -67,9 +70,10 @@ struct Node {
     backup: Disk,
     known: Home,
     serving: Option<Serving>,
-    /// The register as it was read, who is still to be asked, and the answers.
+    /// A failover poll in progress: the register as read, the nodes still to ask, and their
+    /// replies.
     poll: Option<(Home, Vec<NodeId>, Vec<Standing>)>,
-    /// The stream that may append.
+    /// The number of the replication stream from which this node accepts appends.
     follows: Option<u64>,
     paused_until: usize,
     publisher: Publisher,
@@ -84,7 +88,7 @@ struct Stream {
     number: u64,
     from: usize,
     to: usize,
-    /// The server still has its end; frames under way arrive either way.
+    /// Whether the primary's end is still open. Frames in flight arrive even after it closes.
     is_open: bool,
     sent: Option<u64>,
     frames: VecDeque<Frame>,
@@ -104,7 +108,7 @@ struct World {
     /// The one node that has lost records and has not caught up since.
     damaged: Option<usize>,
     numbers: u64,
-    is_calm: bool,
+    is_healed: bool,
 }
 
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
@@ -116,9 +120,9 @@ fn play(seed: u64, bug: Option<Bug>) -> Result<Trace, String> {
     let mut before = 0;
     for step in 0..STEPS * 20 {
         let at = world.random.random_range(0..world.nodes.len());
-        world.is_calm = step >= STEPS;
+        world.is_healed = step >= STEPS;
         world.now += Duration::from_millis(5);
-        if !world.is_calm {
+        if !world.is_healed {
             before = world.acknowledged.len();
             if world.random.random_ratio(1, 25) {
                 world.fault(at, step);
@@ -168,7 +172,7 @@ impl World {
             acknowledged: BTreeSet::new(),
             damaged: None,
             numbers: 0,
-            is_calm: false,
+            is_healed: false,
         }
     }
 
@@ -177,7 +181,7 @@ impl World {
         self.numbers
     }
 
-    /// Every copy that could take over without asking has these messages.
+    /// Checks that every in-sync copy, which could take over without a poll, has these messages.
     fn check<'a>(&self, mut messages: impl Iterator<Item = &'a u64>) -> Result<(), String> {
         let trusted = self.nodes.iter().filter(|node| self.register.in_sync.contains(&node.copy));
         match messages.find(|message| trusted.clone().any(|node| !node.disk.has(**message))) {
@@ -206,7 +210,7 @@ impl World {
         }
     }
 
-    /// The node starts again, perhaps without its last records, from a backup, or with nothing.
+    /// Restarts the node, possibly with a truncated journal, a restored backup or an empty disk.
     fn crash(&mut self, at: usize) {
         self.stop_serving(at);
         self.streams
@@ -275,7 +279,8 @@ impl World {
         if next.version != self.register.version + 1 {
             return Ok(());
         }
-        // Leaving the register is not enough: a late answer of its former run may bring it back.
+        // A damaged node counts as repaired only when its current run is in sync. Leaving the
+        // register is not enough, because a late reply from its previous run may add it back.
         self.damaged.take_if(|at| next.in_sync.contains(&self.nodes[*at].copy));
         self.register = next;
         self.check(self.acknowledged.iter())
@@ -313,7 +318,7 @@ impl World {
         }
     }
 
-    fn standing(&self, at: usize) -> Standing {
+    fn copy_status(&self, at: usize) -> Standing {
         let Node { copy, disk, serving, .. } = &self.nodes[at];
         let active_in = if serving.is_some() { disk.history.epoch() } else { 0 };
         Standing { copy: *copy, position: disk.history.position(disk.range().end), active_in }
@@ -322,18 +327,19 @@ impl World {
     fn poll(&mut self, at: usize) {
         let Some((home, mut others, mut answers)) = self.nodes[at].poll.take() else { return };
         if let Some(other) = others.pop() {
-            if self.is_calm || self.random.random() {
-                answers.push(self.standing(other as usize));
+            if self.is_healed || self.random.random() {
+                answers.push(self.copy_status(other as usize));
             }
             self.nodes[at].poll = Some((home, others, answers));
         } else {
-            // The promise holds while a damaged copy hears from one that is not.
+            // The guarantee assumes that a damaged copy hears from an intact one, so it waits for a
+            // reply.
             let waits = answers.is_empty() && self.damaged == Some(at);
-            self.proposals.extend(take_over(&home, &self.standing(at), &answers, waits));
+            self.proposals.extend(take_over(&home, &self.copy_status(at), &answers, waits));
         }
     }
 
-    /// Appends the oldest record again.
+    /// Starts journal cleaning by rewriting the oldest record at the end.
     fn clean(&mut self, at: usize) {
         let Node { serving: Some(serving), disk, .. } = &mut self.nodes[at] else { return };
         if let Some(oldest) = disk.messages.front().copied().filter(|_| serving.purging.is_none()) {
@@ -378,7 +384,7 @@ impl World {
         self.proposals.extend(planned);
     }
 
-    /// The server's end of a stream.
+    /// Runs the primary's end of a replication stream: handles acknowledgements and sends records.
     fn send(&mut self, at: usize, index: usize) {
         let stream = &mut self.streams[index];
         let is_followed = self.nodes[stream.to].follows == Some(stream.number);
@@ -408,7 +414,7 @@ impl World {
         }
     }
 
-    /// The mirror's end.
+    /// Runs the mirror's end of a replication stream: applies frames and acknowledges them.
     fn receive(&mut self, at: usize, index: usize) {
         let (stream, node) = (&mut self.streams[index], &mut self.nodes[at]);
         while stream.to == at
@@ -444,7 +450,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_that_is_left_out_loses_a_message() {
+    fn each_omitted_safety_rule_loses_a_message() {
         for bug in [
             Bug::AcknowledgedEarly,
             Bug::OldServerAnswers,
@@ -458,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_does_not_recognise_repeats_is_noticed() {
+    fn primary_without_deduplication_is_detected() {
         assert!((0..200).any(|seed| {
             play(seed, Some(Bug::RepeatTakenAgain)).is_err_and(|why| why.contains("twice"))
         }));

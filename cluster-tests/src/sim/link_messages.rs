@@ -1,9 +1,12 @@
-//! The messages of a link: a buffer, one forwarding connection, and the nodes of the remote behind
-//! it, with wires that break, remotes that refuse or forget, and our own restarts.
+//! Simulates message forwarding over a link: a buffer, one connection, and the nodes of the remote
+//! cluster. Connections break, remote nodes refuse messages or restart, and the sender restarts.
 //!
-//! Claimed: what is in the buffer arrives, unless the remote refused it or it was too old; first
-//! deliveries are in order; nothing comes twice to a node that lives; each item is settled once by a
-//! sender that lives; the remote's window is kept.
+//! Checked properties:
+//! - Every buffered message arrives, unless the remote refused it or it expired.
+//! - First deliveries are in order.
+//! - No remote node accepts a message twice, unless it restarted in between.
+//! - Each run of the sender settles an item only once.
+//! - The sender respects the remote's receive window.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -24,13 +27,13 @@ use spanmq_link_protocol::term::DecodeLimits;
 use super::Trace;
 
 const STEPS: usize = 400;
-/// Events after the last fault that empty a buffer of a schedule's size.
+/// Maximum number of steps after the last fault, enough to empty the buffer of any schedule.
 const DRAIN_STEPS: usize = 6_000;
 const REMOTES: usize = 3;
 const IN_FLIGHT_MAX: u16 = 5;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// What may happen next; each with a delay.
+/// A scheduled event, which is delivered after a random delay.
 #[derive(Debug)]
 enum Due {
     Connected,
@@ -52,39 +55,39 @@ struct World {
     now_ms: u64,
     due: BTreeMap<(u64, u64), Due>,
     order: u64,
-    calm: bool,
+    healed: bool,
     topics: TopicList,
     forwarder: Forwarder,
     run: u64,
-    /// On disk: survives our restarts.
+    /// The link's on-disk buffer, which survives restarts of the sender.
     buffer: BTreeMap<u64, Item>,
-    /// The last one that this run has fetched.
+    /// The last sequence number that the sender's current run has fetched from the buffer.
     fetched: u64,
     appended: u64,
     wire: Option<Wire>,
     wires: u64,
     seen: Vec<DedupWindow>,
-    /// Sent and not answered on this wire.
+    /// Sequence numbers sent on the current connection and not yet acknowledged.
     open: BTreeSet<u64>,
     settled: BTreeSet<u64>,
-    /// Refused by the remote, or too old: may be missing.
+    /// Messages that may be missing at the end, because the remote refused them or they expired.
     excused: BTreeSet<u64>,
     delivered: Vec<u64>,
-    /// What each node of the remote has taken since it started.
+    /// For each remote node, the messages that it has accepted since it last started.
     taken: Vec<BTreeSet<u64>>,
     trace: Trace,
 }
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut world = World::new(seed);
     for _ in 0..STEPS {
         world.step()?;
     }
-    world.calm = true;
+    world.healed = true;
     world.event(Event::Resume)?;
     for _ in 0..DRAIN_STEPS {
         if world.buffer.is_empty() && world.due.is_empty() {
@@ -95,7 +98,7 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
         }
         world.advance()?;
     }
-    world.judge()?;
+    world.verify()?;
     Ok(world.trace)
 }
 
@@ -120,7 +123,7 @@ impl World {
             now_ms: 0,
             due: BTreeMap::new(),
             order: 0,
-            calm: false,
+            healed: false,
             topics: TopicList::new(&["t/#".to_owned()]).expect("a topic filter"),
             run: 0,
             buffer: BTreeMap::new(),
@@ -143,7 +146,7 @@ impl World {
     }
 
     fn one_in(&mut self, of: u32) -> bool {
-        !self.calm && self.random.random_ratio(1, of)
+        !self.healed && self.random.random_ratio(1, of)
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -156,7 +159,7 @@ impl World {
             92..96 => self.cut(),
             96 => self.restart(),
             97 => {
-                // A node of the remote dies: with it goes what it has seen.
+                // A remote node restarts and loses its deduplication window.
                 let remote = self.random.random_range(0..REMOTES);
                 self.seen[remote] = DedupWindow::default();
                 self.taken[remote].clear();
@@ -170,7 +173,7 @@ impl World {
         }
     }
 
-    /// A publisher's message is in the buffer before its publisher hears of it.
+    /// Appends a new message to the buffer, and notifies the forwarder.
     fn publish(&mut self) -> Result<(), String> {
         self.appended += 1;
         let seq = self.appended;
@@ -194,7 +197,8 @@ impl World {
         self.event(Event::Available)
     }
 
-    /// Nothing on a wire overtakes, and what the disk reads comes in order.
+    /// Schedules an event after all pending ones, because the connection and disk reads are both
+    /// FIFO.
     fn later(&mut self, due: Due) {
         let last = self.due.last_key_value().map_or(0, |((at, _), _)| *at);
         self.order += 1;
@@ -238,7 +242,7 @@ impl World {
         self.event(Event::Connected { receive_maximum, maximum_packet_size: None })
     }
 
-    /// The wire breaks: what was on it is lost, or only the answers are.
+    /// Breaks the connection. Either all in-flight traffic is lost, or only the acknowledgements.
     fn cut(&mut self) -> Result<(), String> {
         let Some(wire) = self.wire.take() else { return Ok(()) };
         self.open.clear();
@@ -255,7 +259,7 @@ impl World {
         self.event(Event::Lost(ReasonWord::ConnectionLost.into()))
     }
 
-    /// Our node dies; the buffer is on its disk.
+    /// Restarts the sending node. Only its on-disk buffer survives.
     fn restart(&mut self) -> Result<(), String> {
         (self.run, self.fetched, self.wire) = (self.run + 1, 0, None);
         self.open.clear();
@@ -272,7 +276,7 @@ impl World {
         Ok(())
     }
 
-    /// A node of the remote gets a message; gives the code of its answer.
+    /// Delivers a message to a remote node, and returns the reason code of its acknowledgement.
     fn take_in(&mut self, remote: usize, item: &Item) -> Result<u8, String> {
         if self.one_in(30) {
             self.excused.insert(item.seq);
@@ -291,7 +295,7 @@ impl World {
             Ok(record) => {
                 self.seen[remote].record(record.id);
                 if !self.taken[remote].insert(item.seq) {
-                    return Err(format!("message {} came twice to one node", item.seq));
+                    return Err(format!("message {} was delivered twice to one node", item.seq));
                 }
                 self.delivered.push(item.seq);
                 Ok(delivered_code(true))
@@ -326,7 +330,7 @@ impl World {
                 self.later(Due::Fetched { run: self.run, items });
             }
             Command::Publish { item, .. } => {
-                let Some(wire) = self.wire else { return Err("sent without a wire".into()) };
+                let Some(wire) = self.wire else { return Err("sent without a connection".into()) };
                 self.open.insert(item.seq);
                 if self.open.len() > wire.window {
                     return Err(format!("{} in flight, {} allowed", self.open.len(), wire.window));
@@ -355,22 +359,22 @@ impl World {
         Ok(())
     }
 
-    fn judge(&self) -> Result<(), String> {
+    fn verify(&self) -> Result<(), String> {
         let (mut first, mut last) = (BTreeSet::new(), 0);
         for seq in &self.delivered {
             if !first.insert(*seq) {
                 continue;
             }
-            // What was refused may be sent again by a run that does not know it, behind later ones.
+            // After a restart, the sender may resend a refused message behind later ones.
             if *seq < last && !self.excused.contains(seq) {
-                return Err(format!("message {seq} came after {last}"));
+                return Err(format!("message {seq} arrived after {last}"));
             }
             last = last.max(*seq);
         }
         let missing = (1..=self.appended).find(|s| !first.contains(s) && !self.excused.contains(s));
         match missing {
-            Some(seq) => Err(format!("message {seq} of {} never came", self.appended)),
-            None if !self.buffer.is_empty() => Err(format!("{} items stay", self.buffer.len())),
+            Some(seq) => Err(format!("message {seq} of {} never arrived", self.appended)),
+            None if !self.buffer.is_empty() => Err(format!("{} items remain buffered", self.buffer.len())),
             None => Ok(()),
         }
     }

@@ -1,7 +1,8 @@
-//! The routes of a link: a replication actor and an upstream over a bad network.
+//! Simulates route replication over a link: a replication actor and its upstream on a faulty
+//! network.
 //!
-//! Claimed: whatever happened before, once the network is good the upstream holds exactly the
-//! intersections of the live subscriptions with the link's topics.
+//! Checked property: once the network has recovered, the upstream holds exactly the intersections
+//! of the live subscriptions with the link's topics, regardless of earlier faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -25,10 +26,10 @@ use spanmq_link_protocol::upstream::{
 use super::Trace;
 
 const BAD_STEPS: usize = 300;
-/// Once the network is good, all is well after this time.
+/// The routes must converge within this time after the network recovers.
 const HEALED: Duration = Duration::from_secs(20);
 
-/// What an upstream stores, by the rules of W-13 and W-15.
+/// The upstream's route store, which follows the rules W-13 and W-15.
 #[derive(Default)]
 struct Store {
     actors: BTreeMap<String, (u64, BTreeSet<RouteKey>)>,
@@ -65,19 +66,19 @@ impl Store {
     }
 }
 
-/// Something on its way to the actor.
+/// An event in flight to the replication actor.
 enum ToActor {
     Connected,
     SubAck(u8),
     PubAck(PacketToken, u8),
 }
 
-/// The two sides, the network between them, and the clock.
+/// The simulated system: the replication actor, the upstream, the network and the clock.
 struct World {
     random: StdRng,
     now: Instant,
     bad: bool,
-    /// EMQX up to 6.0.1 always answers that no bootstrap is needed.
+    /// Models EMQX up to 6.0.1, which always replies that no bootstrap is needed.
     always_false: bool,
     incarnation: u64,
     resync: Duration,
@@ -89,26 +90,27 @@ struct World {
     connection: Option<UpstreamConnection>,
     to_upstream: VecDeque<replication::Packet>,
     to_actor: VecDeque<ToActor>,
-    /// Answers travel through another node: in any order, or not at all.
+    /// Pending responses. They travel through another node, so they may be reordered or lost.
     answers: Vec<(Bytes, Bytes)>,
     tokens: u64,
     pending: BTreeMap<PublishToken, PacketToken>,
     trace: Trace,
 }
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut world = World::new(seed);
     for _ in 0..BAD_STEPS {
         world.step();
     }
-    // Remotes that never ask for a bootstrap are made up for by the resync.
+    // A remote that never asks for a bootstrap converges only at the periodic resync, so wait for
+    // it.
     let resync = if world.always_false { RESYNC_INTERVAL } else { Duration::ZERO };
     world.heal(resync + HEALED);
-    world.judge()?;
+    world.verify()?;
     Ok(world.trace)
 }
 
@@ -134,7 +136,8 @@ impl World {
     fn new(seed: u64) -> World {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Instant::now();
-        // Half of the schedules meet a resync while the network is bad.
+        // Half of the schedules use a short interval, so that a resync happens during the network
+        // faults.
         let resync = if seed.is_multiple_of(2) { Duration::from_secs(4) } else { RESYNC_INTERVAL };
         let actor = start_actor(1, resync, random.random(), now);
         World {
@@ -335,7 +338,7 @@ impl World {
             0 => self.cut(),
             1 if self.random.random_ratio(1, 3) => self.restart_actor(),
             2 if self.random.random_ratio(1, 4) => {
-                // The upstream forgets everything, as a cluster does that was stopped.
+                // The upstream loses all its routes, like a cluster that was stopped.
                 self.store = Store::default();
                 self.cut();
             }
@@ -353,7 +356,8 @@ impl World {
         }
     }
 
-    /// Lets everything arrive, then the time pass to the next deadline, for `time`.
+    /// Runs without faults for `time`: delivers all packets, advances to the next deadline, and
+    /// repeats.
     fn heal(&mut self, time: Duration) {
         self.bad = false;
         self.link_enabled = true;
@@ -373,16 +377,16 @@ impl World {
         }
     }
 
-    fn judge(&self) -> Result<(), String> {
+    fn verify(&self) -> Result<(), String> {
         let (phase, _) = self.actor.phase();
         if phase != Phase::Online {
-            return Err(format!("the actor is {phase:?} long after the network is good"));
+            return Err(format!("the actor is {phase:?} long after the network recovered"));
         }
         let (learnt, wanted) = (self.learnt(), self.wanted());
         if learnt == wanted {
             return Ok(());
         }
-        Err(format!("the upstream has {learnt:?}, wanted is {wanted:?}"))
+        Err(format!("the upstream has {learnt:?}, expected {wanted:?}"))
     }
 
     fn learnt(&self) -> BTreeSet<RouteKey> {
@@ -409,7 +413,7 @@ fn start_actor(incarnation: u64, resync: Duration, seed: u64, now: Instant) -> R
         actor: "n1@h".into(),
         resync_interval: Some(resync),
         heartbeat_interval: replication::HEARTBEAT_INTERVAL,
-        // Small, so that some schedules overflow.
+        // A small limit, so that the pending route changes overflow in some schedules.
         pending_keys_max: 12,
     };
     let mut random = StdRng::seed_from_u64(seed);
@@ -421,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schedules_restart_actors_and_announce_everything_anew() {
+    fn schedules_exercise_actor_restarts_and_route_bootstraps() {
         const SEEDS: u64 = 100;
         let (mut restarted, mut bootstraps) = (0, 0);
         for seed in 0..SEEDS {

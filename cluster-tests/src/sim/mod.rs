@@ -1,7 +1,8 @@
-//! T0: the broker's pure machines over a simulated network, disk and clock, on one thread.
+//! T0: runs the broker's pure state machines on one thread, with a simulated network, disk and
+//! clock.
 //!
-//! A seed fixes every choice, so a schedule replays exactly; its trace is folded into one number.
-//! Raft itself is outside.
+//! A seed fixes every random choice, so a schedule replays exactly. Its trace is hashed into one
+//! number. Raft itself is not simulated.
 
 mod homes;
 mod link_messages;
@@ -16,21 +17,21 @@ use std::fmt::Write as _;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What a schedule did.
+/// A summary of the events and states of one simulated schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Trace {
-    /// All events, folded; equal schedules have equal ones.
+    /// A hash of all events. Identical schedules have the same hash.
     pub fold: u64,
     pub events: u64,
-    /// Abstract states that were reached.
+    /// The distinct abstract states that the schedule reached, as a measure of coverage.
     pub states: BTreeSet<u64>,
 }
 
 impl Trace {
-    /// One event of the schedule.
+    /// Counts one event and mixes it into the hash.
     pub(crate) fn event(&mut self, parts: &[u64]) {
         self.events += 1;
-        // FNV-1a, as everywhere where only equality matters.
+        // FNV-1a is enough, because the hash is only compared for equality.
         for part in parts {
             self.fold = (self.fold ^ part).wrapping_mul(0x0100_0000_01b3);
         }
@@ -41,13 +42,13 @@ impl Trace {
     }
 }
 
-/// A machine with its world: runs the schedule of a seed, or tells which promise broke.
+/// One simulation. `schedule` runs it for a seed, and returns the trace or the violated property.
 pub struct Machine {
     pub name: &'static str,
     pub schedule: fn(u64) -> Result<Trace, String>,
 }
 
-/// Everything that is simulated.
+/// All simulations.
 pub static MACHINES: [Machine; 7] = [
     Machine { name: "copies of a journal", schedule: homes::schedule },
     Machine { name: "session", schedule: sessions::schedule },
@@ -58,21 +59,22 @@ pub static MACHINES: [Machine; 7] = [
     Machine { name: "messages of a link", schedule: link_messages::schedule },
 ];
 
-/// Broken schedules after which a core stops.
+/// Number of failed schedules after which a simulation thread stops.
 const BROKEN_MAX: usize = 5;
 
-/// What all schedules of one machine did.
+/// The totals over all schedules of one simulation.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
     pub name: &'static str,
     pub schedules: u64,
     pub events: u64,
     pub states: BTreeSet<u64>,
-    /// Seed and what broke.
+    /// The seed and the violated property of each failed schedule.
     pub broken: Vec<(u64, String)>,
 }
 
-/// Runs seeds from `first` on until the time is over, each on all machines; every core takes its share.
+/// Runs all simulations with the seeds from `first` on until `time` has passed. The seeds are
+/// divided among the cores.
 #[must_use]
 pub fn run(first: u64, time: Duration) -> Vec<Summary> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -120,7 +122,7 @@ impl Summary {
     }
 }
 
-/// One row for each machine, and what broke.
+/// Formats a table with one row per simulation, followed by the failed schedules.
 #[must_use]
 pub fn table(all: &[Summary]) -> String {
     let mut text =
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_trace_and_another_one_another() {
+    fn same_seed_gives_same_trace_and_different_seeds_differ() {
         for Machine { name, schedule } in &MACHINES {
             let first = schedule(7).expect(name);
             assert_eq!(first, schedule(7).expect(name), "{name}");
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn three_hundred_schedules_keep_their_promises() {
+    fn three_hundred_seeds_pass_in_every_simulation() {
         for seed in 0..300 {
             for Machine { name, schedule } in &MACHINES {
                 if let Err(broken) = schedule(seed) {

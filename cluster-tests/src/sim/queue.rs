@@ -1,8 +1,11 @@
-//! The queue from one node to another: wires that break, a spool that fails, nodes that die.
+//! Simulates the message queue between two nodes, with broken connections, spool failures and
+//! crashes.
 //!
-//! Claimed: what was answered as held is delivered in the end, unless it was delivered before; each
-//! item once, unless its receiver died in between or its sender lost its memory; first deliveries
-//! in order per lane; every item of a sender that lives is answered once.
+//! Checked properties:
+//! - Every message acknowledged as held is eventually delivered.
+//! - No message is delivered twice, unless the sender or the receiver restarted in between.
+//! - First deliveries are in order within each lane.
+//! - The sender reports the outcome of each message once, unless it crashes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,10 +21,10 @@ use super::Trace;
 
 const LANES: u64 = 3;
 const STEPS: usize = 400;
-/// Events after the last fault that empty a queue of a schedule's size.
+/// Maximum number of steps after the last fault, enough to empty the queue of any schedule.
 const DRAIN_STEPS: usize = 4_000;
 
-/// What may happen next; each with a delay.
+/// A scheduled event, which is delivered after a random delay.
 #[derive(Debug, Clone)]
 enum Due {
     Frame { wire: u64, stream: u64, items: Vec<Item> },
@@ -42,29 +45,30 @@ struct World {
     spool: Vec<Item>,
     receiver: Receiver,
     receiver_run: u64,
-    /// Number of the present wire; none while it is down.
+    /// The number of the current connection, or `None` while it is down.
     wire: Option<u64>,
     wires: u64,
-    calm: bool,
+    healed: bool,
     next_message: u64,
-    /// Told to its publisher as held.
+    /// Messages that were acknowledged to their publisher as held.
     held: BTreeSet<u64>,
     answered: BTreeSet<u64>,
-    /// Messages in the order in which the store got them, with the run of sender and receiver.
+    /// The messages in the order in which they were stored, each with the number of sender and
+    /// receiver restarts so far.
     stored: Vec<(u64, u64)>,
     trace: Trace,
 }
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut world = World::new(seed);
     for _ in 0..STEPS {
         world.step()?;
     }
-    world.calm = true;
+    world.healed = true;
     for _ in 0..DRAIN_STEPS {
         if world.wire.is_none() {
             world.connect()?;
@@ -75,7 +79,7 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
         world.advance()?;
         world.tick()?;
     }
-    world.judge()?;
+    world.verify()?;
     Ok(world.trace)
 }
 
@@ -95,7 +99,7 @@ impl World {
             receiver_run: 0,
             wire: None,
             wires: 0,
-            calm: false,
+            healed: false,
             next_message: 0,
             held: BTreeSet::new(),
             answered: BTreeSet::new(),
@@ -108,7 +112,8 @@ impl World {
         self.base + Duration::from_millis(self.now_ms)
     }
 
-    /// A wire is FIFO: nothing on it overtakes.
+    /// Schedules a frame or reply after the earlier ones in its direction, because a connection is
+    /// FIFO.
     fn on_wire(&mut self, due: Due) {
         let last = self.due.iter().rev().find(|(_, d)| same_direction(d, &due)).map(|(at, _)| at.0);
         let at = (self.now_ms + self.random.random_range(1..=80)).max(last.unwrap_or(0));
@@ -175,7 +180,7 @@ impl World {
         self.event(Event::Down)
     }
 
-    /// What the spool holds on disk is all that is left.
+    /// Restarts the sender. Only the messages in its on-disk spool survive.
     fn kill_sender(&mut self) -> Result<(), String> {
         self.sender_run += 1;
         self.trace.event(&[6, self.sender_run]);
@@ -186,12 +191,12 @@ impl World {
         }
         self.sender = Sender::new(Limits::default(), first_sequence(self.sender_run));
         self.sender.restore(self.now(), held);
-        // Nobody waits any more.
+        // The publishers died with the node, so no earlier message may get an outcome any more.
         self.answered.extend(0..self.next_message);
         Ok(())
     }
 
-    /// The next thing that is due.
+    /// Advances the clock to the next scheduled event and processes it.
     fn advance(&mut self) -> Result<(), String> {
         let Some(((at, order), due)) = self.due.pop_first() else { return Ok(()) };
         self.now_ms = self.now_ms.max(at);
@@ -231,7 +236,7 @@ impl World {
         }
     }
 
-    /// A store is FIFO, too.
+    /// Schedules the completion of a store write after the earlier ones, because the store is FIFO.
     fn stored_later(&mut self, due: Due) {
         let last = self.due.iter().rev().find(|(_, d)| matches!(d, Due::Stored { .. }));
         let at = last.map_or(0, |(at, _)| at.0).max(self.now_ms + self.random.random_range(1..=40));
@@ -254,12 +259,12 @@ impl World {
                 }
                 Command::Spool(items) => {
                     let upto = items.last().map_or(0, |item| item.sequence);
-                    let fails = !self.calm && self.random.random_ratio(1, 12);
+                    let fails = !self.healed && self.random.random_ratio(1, 12);
                     let run = self.sender_run;
                     self.spooled_later(Due::Spooled { run, upto, items, fails });
                 }
                 Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
-                    return Err(format!("{items:?} are few, and for no group"));
+                    return Err(format!("unexpected eviction or group redelivery of {items:?}"));
                 }
                 Command::Forget(upto) => self.spool.retain(|item| item.sequence > upto),
                 Command::Done(token, outcome) => {
@@ -291,7 +296,7 @@ impl World {
         self.due.insert((at, self.order), due);
     }
 
-    fn judge(&self) -> Result<(), String> {
+    fn verify(&self) -> Result<(), String> {
         let mut first: BTreeMap<u64, u64> = BTreeMap::new();
         let mut last_of_lane: BTreeMap<u64, u64> = BTreeMap::new();
         for (message, runs) in &self.stored {
@@ -299,7 +304,7 @@ impl World {
             if let Some(before) = first.get(&number) {
                 if before == runs {
                     return Err(format!(
-                        "message {number} was delivered twice, though nobody died"
+                        "message {number} was delivered twice without a restart"
                     ));
                 }
                 continue;
@@ -307,7 +312,7 @@ impl World {
             first.insert(number, *runs);
             let before = last_of_lane.insert(lane, number).unwrap_or(0);
             if before > number {
-                return Err(format!("lane {lane}: {number} came after {before}"));
+                return Err(format!("lane {lane}: {number} arrived after {before}"));
             }
         }
         if let Some(lost) = self.held.iter().find(|message| !first.contains_key(message)) {
@@ -315,7 +320,7 @@ impl World {
         }
         match self.sender.stats().waiting {
             0 => Ok(()),
-            waiting => Err(format!("{waiting} items wait for ever")),
+            waiting => Err(format!("{waiting} items remain queued")),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The replicated route table: nodes that lose their lease and come back, proposals that are made
-//! twice, replicas that lag or start from a snapshot.
+//! Simulates the replicated route table. Nodes lose their lease and return, proposals are
+//! duplicated, and replicas lag or start from a snapshot.
 //!
-//! Claimed: equal index means equal digest, whichever way a replica came there; in the end the table
-//! is exactly what the nodes want (P5, P9).
+//! Checked properties: replicas at the same log index have the same digest, however they got there,
+//! and the final table matches the nodes' subscriptions exactly (P5, P9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ const FILTERS: u32 = 12;
 const STEPS: usize = 150;
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 20;
 
-/// What one node wants, and what it has told.
+/// The filters that one node subscribes to, and the state of their replication.
 #[derive(Default)]
-struct Wants {
+struct NodeRoutes {
     filters: BTreeSet<u32>,
     incarnation: u64,
-    /// Its whole set has to be announced.
+    /// Whether the node must announce its full set of routes before it sends further changes.
     replaces: bool,
 }
 
@@ -32,16 +32,16 @@ struct World {
     random: StdRng,
     log: Vec<Batch>,
     replicas: Vec<State>,
-    /// Digest at each index, from whoever came there first.
+    /// The state digest at each log index, from the first replica that reached it.
     digests: BTreeMap<u64, u64>,
-    nodes: BTreeMap<u64, Wants>,
+    nodes: BTreeMap<u64, NodeRoutes>,
     trace: Trace,
 }
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut world = World {
         random: StdRng::seed_from_u64(seed),
@@ -49,7 +49,7 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
         replicas: vec![State::default(); NODES as usize],
         digests: BTreeMap::new(),
         nodes: (1..=NODES)
-            .map(|node| (node, Wants { replaces: true, ..Wants::default() }))
+            .map(|node| (node, NodeRoutes { replaces: true, ..NodeRoutes::default() }))
             .collect(),
         trace: Trace::default(),
     };
@@ -62,7 +62,7 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     for replica in 0..world.replicas.len() {
         world.apply(replica, usize::MAX)?;
     }
-    world.judge()?;
+    world.verify()?;
     Ok(world.trace)
 }
 
@@ -83,7 +83,8 @@ impl World {
             75..82 => self.announce(node),
             82..88 => self.gone(node),
             88..93 => {
-                // A restart: its clean sessions are gone, and it speaks with a new incarnation.
+                // Restart the node: it loses the filters of its clean sessions and gets a new
+                // incarnation.
                 let wants = self.nodes.entry(node).or_default();
                 wants.incarnation += 1;
                 wants.replaces = true;
@@ -95,7 +96,8 @@ impl World {
         }
     }
 
-    /// A subscription comes or goes; told in a batch, if the node is known.
+    /// Adds or removes a random subscription. Proposes the change unless a full announcement is
+    /// pending.
     fn change(&mut self, node: u64) -> Result<(), String> {
         let filter = self.random.random_range(0..FILTERS);
         let wants = self.nodes.entry(node).or_default();
@@ -112,7 +114,7 @@ impl World {
         self.propose(node, RouteCommand::RouteBatch { node, incarnation, changes })
     }
 
-    /// The whole set, in parts of three.
+    /// Proposes the node's full set of routes, in parts of three.
     fn announce(&mut self, node: u64) -> Result<(), String> {
         let wants = self.nodes.entry(node).or_default();
         let (incarnation, filters) = (wants.incarnation, wants.filters.clone());
@@ -135,13 +137,15 @@ impl World {
         Ok(())
     }
 
-    /// The leader collects a node whose lease has ended; the node hears of it when it speaks again.
+    /// The leader removes the routes of a node whose lease has expired. The node finds out at its
+    /// next proposal.
     fn gone(&mut self, node: u64) -> Result<(), String> {
         let incarnation = self.nodes.get(&node).map_or(0, |wants| wants.incarnation);
         self.propose(node, RouteCommand::NodeGone { node, incarnation })
     }
 
-    /// Appends to the log; the proposer's own replica applies it, and its answer is obeyed.
+    /// Appends a command to the log and applies it on the proposer's replica. A refusal schedules a
+    /// full announcement.
     fn propose(&mut self, node: u64, command: RouteCommand) -> Result<(), String> {
         self.log.push(Batch::new(vec![Command::Route(command)]));
         let replies = self.apply(node as usize - 1, usize::MAX)?;
@@ -155,7 +159,7 @@ impl World {
         Ok(())
     }
 
-    /// A proposal whose answer was lost is made again: the last entry comes twice.
+    /// Duplicates the last log entry, as when a proposal is retried after its response was lost.
     fn repeat(&mut self) -> Result<(), String> {
         let Some(last) = self.log.last().cloned() else { return Ok(()) };
         let alone = matches!(last.commands[..], [Command::Route(RouteCommand::RouteBatch { .. })]);
@@ -187,7 +191,7 @@ impl World {
         Err(format!("replica {replica} differs at index {index}"))
     }
 
-    /// A replica is wiped and starts from the snapshot of another one.
+    /// Replaces a replica's state with a snapshot of another replica.
     fn install(&mut self) -> Result<(), String> {
         let from = self.random.random_range(0..self.replicas.len());
         let to = (from + 1) % self.replicas.len();
@@ -203,7 +207,7 @@ impl World {
         self.compare(to)
     }
 
-    fn judge(&self) -> Result<(), String> {
+    fn verify(&self) -> Result<(), String> {
         let mut wanted: BTreeMap<String, BTreeSet<u64>> = BTreeMap::new();
         for (node, wants) in &self.nodes {
             for filter in &wants.filters {
@@ -219,7 +223,7 @@ impl World {
                 })
                 .collect();
             if table != wanted {
-                return Err(format!("replica {number} has {table:?}, wanted is {wanted:?}"));
+                return Err(format!("replica {number} has {table:?}, expected {wanted:?}"));
             }
         }
         Ok(())

@@ -1,7 +1,8 @@
-//! One session between its publishers, its client, the store and the nodes that own it.
+//! Simulates one session together with its publishers, its client, the store and the nodes that own
+//! it.
 //!
-//! The world is that of the session's own property test and fuzzer (`spanmq_session::fuzz`), which
-//! says what is claimed; here a seed makes its choices.
+//! The model and the checked properties come from the session's property test and fuzzer
+//! (`spanmq_session::fuzz`). Here a seed makes the random choices.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -11,13 +12,13 @@ use spanmq_session::fuzz::session_life;
 
 use super::Trace;
 
-/// Bytes of a life; two make a step.
+/// Maximum number of random input bytes per schedule. Each step consumes two.
 const BYTES_MAX: usize = 1_500;
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut choices = vec![0; random.random_range(100..BYTES_MAX)];

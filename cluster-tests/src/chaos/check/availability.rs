@@ -1,13 +1,13 @@
-//! P13: a broker that refuses everything does not pass. Outside of a window after each begin and
-//! end of a fault, publishes through nodes that no fault holds are acknowledged within a second, times
-//! the slowness of the machine.
+//! P13: availability, so that a broker cannot pass by refusing everything. Publishes through nodes
+//! that no fault affects must be acknowledged within one second, scaled by the machine's slowness
+//! factor. A window around the start and the end of each fault is exempt.
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
 
-/// Publishes below which no share is claimed.
-const ENOUGH: usize = 50;
-/// After lease and election.
+/// Minimum number of publishes for the success rate to be checked.
+const PUBLISHES_MIN: usize = 50;
+/// Grace period after a fault starts or ends, on top of the lease time. It allows for an election.
 const AFTER_US: u64 = 2_000_000;
 const IN_TIME_US: u64 = 1_000_000;
 
@@ -18,7 +18,7 @@ pub(super) fn check(history: &[Event], lease_ms: u64, slowness: f64) -> Vec<Viol
     let in_time =
         |o: &&Operation<'_>| o.outcome == Outcome::Ok && o.end_us() - o.start_us() <= in_time_us;
     let good = counted.iter().filter(in_time).count();
-    if counted.len() < ENOUGH || good * 100 >= counted.len() * 99 {
+    if counted.len() < PUBLISHES_MIN || good * 100 >= counted.len() * 99 {
         return Vec::new();
     }
     let bad = counted.iter().find(|o| !in_time(o));
@@ -46,9 +46,9 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
     let until = phase(history, "drain").unwrap_or(u64::MAX);
     let excused = |o: &Operation<'_>| {
         let (start, node) = (o.start_us(), o.invoke.node.as_str());
-        // Where two faults overlap nobody can tell which side is the majority.
-        let going = faults.iter().filter(|(begun, ended, _)| (*begun..*ended).contains(&start));
-        if going.count() > 1 {
+        // While two faults overlap, the majority side cannot be determined, so exempt the publish.
+        let active = faults.iter().filter(|(begun, ended, _)| (*begun..*ended).contains(&start));
+        if active.count() > 1 {
             return true;
         }
         faults.iter().any(|(begun, ended, fault)| {
@@ -69,7 +69,7 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
     publishes.filter(|o| !excused(o)).collect()
 }
 
-/// Longest time between two acknowledgements of cluster `a`, the one with the faults.
+/// Longest gap between two publish acknowledgements in cluster `a`, which gets the faults.
 pub(super) fn longest_pause_ms(history: &[Event]) -> u64 {
     let (Some(from), Some(until)) = (phase(history, "load"), phase(history, "drain")) else {
         return 0;
@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_refuses_without_need_fails() {
+    fn refusals_without_a_fault_are_a_violation() {
         assert_eq!(check(&publishes(5_000), 3_000, 1.0), []);
         assert_eq!(check(&publishes(900), 3_000, 1.0).len(), 1);
         assert_eq!(longest_pause_ms(&publishes(5_000)), 10);
     }
 
     #[test]
-    fn what_a_fault_holds_up_is_excused() {
+    fn refusals_near_a_fault_are_exempt() {
         let mut history = publishes(900);
         history.push(event(880, Kind::Nemesis, "n", Op::Fault, "1", json!({})));
         assert_eq!(check(&history, 3_000, 1.0), []);

@@ -1,5 +1,5 @@
-//! P7 on a slow line: a bandwidth limit alone makes no link reconnect, and loses no QoS 0 message.
-//! Loss at QoS 1 and 2, repeats and order are left to the other checkers.
+//! P7 under a bandwidth limit: the limit alone must not make a link reconnect or lose a QoS 0
+//! message. Other checkers cover loss at QoS 1 and 2, duplicates and order.
 
 use std::collections::HashSet;
 
@@ -7,9 +7,9 @@ use super::sessions::{Overview, Receipt};
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, dials};
 
-/// Another fault may cause a reconnect this long after its end: more than any timeout of a link.
+/// Another fault may cause a reconnect up to this long after it ends. Exceeds every link timeout.
 const AFTERMATH_US: u64 = 60_000_000;
-/// The backlog is gone this long after the limit was lifted.
+/// Time that a link gets to send its backlog after the bandwidth limit is lifted.
 const CATCH_UP_US: u64 = 3_000_000;
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
@@ -32,7 +32,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// Messages published between the two times that a connected subscriber of the other cluster missed.
+/// Finds QoS 0 messages that were published during the bandwidth limit and did not reach a
+/// connected subscriber in the other cluster.
 fn lost_at_qos_0(overview: &Overview<'_>, from_us: u64, lifted_us: u64) -> Vec<Violation> {
     let mut found = Vec::new();
     for (name, session) in &overview.sessions {
@@ -73,7 +74,8 @@ mod tests {
             .map(|(at, op)| event(at, Kind::Nemesis, "nemesis", op, key, value.clone()))
     }
 
-    /// A limit from 1 to 9 s, under which one QoS 0 message crosses.
+    /// A history with a bandwidth limit from 1 s to 9 s, and one QoS 0 message that crosses the
+    /// link.
     fn slow_line() -> Vec<Event> {
         let mut history = vec![
             event(1, Kind::Ok, "sub", Op::Connect, "", json!({"persistent": true})),
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reconnect_under_a_limit_needs_another_fault() {
+    fn reconnect_under_bandwidth_limit_fails_unless_another_fault_explains_it() {
         let mut history = slow_line();
         history.push(dial(500));
         assert_eq!(check(&history), []);
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_explains_no_repeat() {
+    fn bandwidth_limit_does_not_excuse_a_duplicate() {
         let mut history = slow_line();
         history.push(delivery(9_200));
         assert_eq!(crate::chaos::check::delivery::check(&history).0.len(), 1);

@@ -1,7 +1,7 @@
 //! P6: the configuration of a link is linearizable through any node.
 //!
-//! With revisions (which are Raft indexes) a few comparisons decide it. Where an answer carries
-//! none (404, 204), a search over each name's operations does.
+//! Responses that carry a revision (a Raft index) are checked by comparing revisions. For responses
+//! without one (404, 204), the checker searches for a linearization of each link name's operations.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, HashSet};
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, operations};
 
-/// Operations of one name that the search looks at; the history's workloads stay below.
+/// Maximum number of operations per link name in the linearization search. The workloads make
+/// fewer.
 const SEARCHED_MAX: usize = 300;
-/// States that the search visits before it gives up without a verdict.
+/// Maximum number of states that the search visits before it gives up without reporting a
+/// violation.
 const STATES_MAX: usize = 200_000;
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
@@ -48,7 +50,7 @@ fn revisions(name: &str, operations: &[Operation<'_>]) -> Vec<Violation> {
         ended.push((end.t_us, revision));
     }
     ended.sort_unstable();
-    // The highest revision among all that had ended by then.
+    // Turn each revision into the running maximum over all operations completed by that time.
     let mut highest = 0;
     for (_, revision) in &mut ended {
         highest = highest.max(*revision);
@@ -70,15 +72,16 @@ fn revisions(name: &str, operations: &[Operation<'_>]) -> Vec<Violation> {
     found
 }
 
-/// What a name holds: nothing, or a value.
+/// The modelled state of one link name: its value, or `None` if the link does not exist.
 type Register = Option<u64>;
 
-/// One step of the search: what must hold before, and what holds after.
+/// Applies `operation` to the model. Returns the new state, or `None` if the operation's result is
+/// impossible in the current state.
 fn step(operation: &Operation<'_>, register: Register) -> Option<Register> {
     let input = operation.invoke.value["value"].as_u64();
     let done = operation.outcome != Outcome::Fail;
     match operation.invoke.op {
-        // Refused because it existed, or because it did not: both say what was there.
+        // A refused write also constrains the state: it shows whether the link existed.
         Op::LinkCreate if done => register.is_none().then_some(input),
         Op::LinkCreate => register.is_some().then_some(register),
         Op::LinkUpdate if done => register.is_some().then_some(input),
@@ -93,15 +96,16 @@ fn step(operation: &Operation<'_>, register: Register) -> Option<Register> {
     }
 }
 
-/// Wing and Gong's search with a memory of visited states. Unknown writes may have happened at any
-/// time after they began, or never; unknown reads say nothing.
+/// Wing and Gong's linearizability search, with a cache of visited states. A write with unknown
+/// outcome may take effect at any time after it began, or never. Reads with unknown outcome are
+/// ignored.
 fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
     let mut open: Vec<&Operation<'_>> = operations
         .iter()
         .filter(|o| o.outcome != Outcome::Unknown || o.invoke.op != Op::LinkRead)
         .take(SEARCHED_MAX)
         .collect();
-    // What is pushed last is tried first: the order in which they ended is nearly always the one.
+    // Sort so that the stack tries operations in completion order, which is nearly always valid.
     open.sort_by_key(|operation| Reverse(operation.end_us()));
     let certain = open.iter().filter(|o| o.outcome != Outcome::Unknown).count();
     let mut visited: HashSet<(Vec<u64>, Register)> = HashSet::new();
@@ -119,7 +123,7 @@ fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
             continue;
         }
         let is_taken = |at: usize| taken[at / 64] >> (at % 64) & 1 == 1;
-        // Nothing may come before an operation that had ended before it began.
+        // An operation cannot be next if another remaining operation ended before it began.
         let bound = (0..open.len()).filter(|at| !is_taken(*at)).map(|at| open[at].end_us()).min();
         for at in (0..open.len()).filter(|at| !is_taken(*at)) {
             if Some(open[at].start_us()) > bound {
@@ -163,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_writes_in_order_are_fine() {
+    fn linearizable_reads_and_writes_pass() {
         let history = sorted(&[
             done(1, 2, "p", Op::LinkCreate, 1, 10),
             done(3, 6, "p", Op::LinkUpdate, 2, 11),
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_has_one_value() {
+    fn two_values_for_one_revision_are_a_violation() {
         let history =
             sorted(&[done(1, 4, "p", Op::LinkCreate, 1, 10), done(2, 5, "q", Op::LinkRead, 2, 10)]);
         assert!(check(&history).iter().any(|v| v.text.contains("revision 10 is")));
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_may_come_late_or_never() {
+    fn write_with_unknown_outcome_may_apply_late_or_never() {
         for read in [(1, 10), (2, 11)] {
             let mut history = sorted(&[done(1, 2, "p", Op::LinkCreate, 1, 10)]);
             history.push(event(3, Kind::Invoke, "p", Op::LinkUpdate, "x", json!({"value": 2})));

@@ -1,18 +1,18 @@
-//! Whether the run did what it claims: each fault of the plan happened and had effect, and work
-//! went on in every phase. A gap makes the verdict unknown.
+//! Checks that the run exercised its plan: each fault happened and had an effect, and operations
+//! succeeded in every phase. A coverage gap makes the verdict unknown.
 
 use serde::Serialize;
 
 use crate::chaos::history::{Event, Op, Operation, Outcome, operations, phase};
 use crate::chaos::plan::Plan;
 
-/// Something that the run claims and did not do.
+/// A coverage gap: a planned fault, phase or workload that the run did not exercise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Gap {
     pub text: String,
 }
 
-/// Phases in which operations must end well.
+/// The phases in which publishes must succeed, each paired with the phase that follows it.
 const PHASES: [(&str, &str); 3] = [("load", "faults"), ("faults", "heal"), ("heal", "drain")];
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
@@ -61,15 +61,15 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
     gaps
 }
 
-/// Each workload must have done some work.
+/// Reports each workload that has too few successful operations.
 pub(super) fn of_workloads(history: &[Event], plan: &Plan) -> Vec<Gap> {
     let all = operations(history);
     let mut gaps = Vec::new();
     for workload in &plan.workloads {
-        let of_it = |o: &&Operation<'_>| {
+        let succeeded = |o: &&Operation<'_>| {
             o.outcome == Outcome::Ok && o.invoke.proc.starts_with(workload.prefix())
         };
-        let count = all.iter().filter(of_it).count();
+        let count = all.iter().filter(succeeded).count();
         if count < workload.least() {
             let least = workload.least();
             let text =
@@ -111,12 +111,12 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_did_what_it_claims_has_no_gaps() {
+    fn run_that_exercised_its_plan_has_no_coverage_gaps() {
         assert_eq!(check(&run(true), &plan()), []);
     }
 
     #[test]
-    fn a_fault_without_effect_and_a_phase_without_work_are_gaps() {
+    fn ineffective_fault_and_idle_phase_are_coverage_gaps() {
         assert_eq!(check(&run(false), &plan()).len(), 1);
         let mut idle = run(true);
         idle.retain(|event| event.op != Op::Publish);

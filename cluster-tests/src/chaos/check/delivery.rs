@@ -1,4 +1,5 @@
-//! P1, P2, P7, P8: what was acknowledged arrives, as often as its QoS says, and over one hop.
+//! P1, P2, P7, P8: every acknowledged message arrives, as often as its QoS allows, and crosses at
+//! most one link.
 
 use std::collections::{HashMap, HashSet};
 
@@ -6,29 +7,29 @@ use super::sessions::{Message, MessageId, Overview, Receipt, Session};
 use super::{Counts, Promise, Violation};
 use crate::chaos::history::{Event, Kind, Op, Outcome, phase};
 
-/// A repeat may come so long after the disconnect that explains it, and the other way round.
+/// Maximum time between a first delivery and the disconnect or fault that explains its duplicate.
 const AROUND_US: u64 = 20_000_000;
-/// What was under way when a node died may have been received so long before.
+/// A message delivered up to this long before a node died may still have been in flight.
 const AROUND_RESTART_US: u64 = 2_000_000;
-/// An acknowledgement over a link is never later than this behind the delivery, so what was
-/// delivered earlier than that before a fault was not in flight when the connection broke.
+/// Maximum delay between a delivery and its acknowledgement over a link. A message delivered longer
+/// than this before a fault was not in flight when the connection broke.
 const IN_FLIGHT_US: u64 = 4_000_000;
-/// How long both the old and the new owner of a session may be given messages for it (P5's bound).
+/// How long both the old and the new owner of a session may receive messages for it (P5's bound).
 const TAKE_OVER_US: u64 = 15_000_000;
-/// What a node says of itself may be so old when it is written down.
+/// Maximum age of a node's state sample by the time the observer records it.
 const OBSERVED_US: u64 = 200_000;
-/// MQTT 5.0 §3.4.2.1.
+/// The PUBACK reason code of MQTT 5.0 §3.4.2.1.
 const NO_MATCHING_SUBSCRIBERS: u64 = 0x10;
-/// At most so many examples per session are told; all are counted.
+/// Maximum number of violations listed per session. The counts include all of them.
 const EXAMPLES: usize = 3;
 
-/// Checks all sessions, and counts.
+/// Checks the deliveries to all sessions. Returns the violations and the run's counters.
 pub(super) fn check(history: &[Event]) -> (Vec<Violation>, Counts) {
     let overview = Overview::of(history);
     let mut counts = outcomes(history, &overview);
     let mut found = Vec::new();
-    // A remote learns of a subscription later than its SUBACK: what crosses is
-    // claimed from the beginning of the load on, when all routes have been learnt.
+    // A remote cluster learns of a subscription after its SUBACK. Delivery over the link is
+    // therefore checked only from the load phase on, when all routes have been learnt.
     let linked_from = phase(history, "load").unwrap_or(0);
     for (name, session) in &overview.sessions {
         let shared = session.subscriptions.iter().any(|s| s.filter.starts_with("$share/"));
@@ -60,12 +61,12 @@ fn outcomes(history: &[Event], overview: &Overview<'_>) -> Counts {
     counts
 }
 
-/// The cluster of a message: that of the node it was published through.
+/// The cluster in which the message was published.
 fn origin<'a>(message: &Message<'a>) -> &'a str {
     message.operation.invoke.cluster()
 }
 
-/// What the workload `link` publishes.
+/// Whether `topic` belongs to the `link` workload, whose messages must cross the link.
 pub(super) fn crosses(topic: &str) -> bool {
     topic.split('/').any(|level| level == "x")
 }
@@ -88,7 +89,7 @@ fn lost(
         let crosses = crosses(message.topic())
             && begun >= linked_from
             && !overview.unlinked.iter().any(unlinked);
-        // A message that clears a retained value has no payload to be known by.
+        // A message that clears a retained value has no payload that could identify it.
         message.acknowledged()
             && !message.operation.invoke.flag("clear")
             && (local || crosses)
@@ -99,7 +100,7 @@ fn lost(
     counts.lost += missing.len() as u64;
     missing.sort_by_key(|(_, message)| message.operation.start_us());
     let total = missing.len();
-    let tell = |(id, message): (&MessageId<'_>, &Message<'_>)| {
+    let to_violation = |(id, message): (&MessageId<'_>, &Message<'_>)| {
         let local = origin(message) == session.cluster;
         let promise = if local { Promise::P1 } else { Promise::P7 };
         let operation = &message.operation;
@@ -115,10 +116,11 @@ fn lost(
         );
         Violation::new(promise, acknowledged, text)
     };
-    missing.into_iter().take(EXAMPLES).map(tell).collect()
+    missing.into_iter().take(EXAMPLES).map(to_violation).collect()
 }
 
-/// QoS 2 never comes twice within an epoch; QoS 1 only around a disconnect that explains it.
+/// Finds forbidden duplicates. QoS 2 must never arrive twice within a session epoch, and QoS 1 only
+/// around a disconnect that explains it.
 fn repeated(
     name: &str,
     session: &Session<'_>,
@@ -150,7 +152,7 @@ fn repeated(
         if qos == 2 && local && earlier.epoch == receipt.epoch {
             found.push(Violation::new(Promise::P2, at, what));
         } else if qos == 0 && local {
-            // Nobody repeats QoS 0: it came back over a link, or took two ways.
+            // QoS 0 is never resent, so it looped back over a link or took two paths.
             found.push(Violation::new(Promise::P8, at, what));
         } else if !explained(earlier.event.t_us, at, session, message, overview) {
             let promise = if local { Promise::P1 } else { Promise::P7 };
@@ -160,8 +162,8 @@ fn repeated(
     found
 }
 
-/// What happened around a repeat that a plan may leave unclaimed; part of the text, so that a plan
-/// can name it.
+/// Describes the event around a duplicate that a plan may exempt. The result is appended to the
+/// violation text, which the plan's exemptions match against.
 fn circumstance(
     session: &Session<'_>,
     overview: &Overview<'_>,
@@ -176,7 +178,8 @@ fn circumstance(
     let died = |(from, until): &(u64, u64)| {
         *from <= again && first.saturating_sub(AROUND_RESTART_US) <= *until
     };
-    // The new server's answer comes after the move, though perhaps before the observer has heard of it.
+    // Whether the publish was unacknowledged while a home moved. The new primary acknowledges after
+    // the move, but possibly before the observer has seen it.
     let was_open = |(cluster, from, until): &(&str, u64, u64)| {
         *cluster == session.cluster
             && begun <= *until
@@ -186,7 +189,7 @@ fn circumstance(
         ", after a take-over from an owner out of reach"
     } else if overview.restarts.iter().any(died) {
         ", across the restart of a node"
-    } else if lost.any(|at| (begun..=again).contains(at)) && session.came_back(begun, again) {
+    } else if lost.any(|at| (begun..=again).contains(at)) && session.reconnected_between(begun, again) {
         ", repeated by its publisher to a session that had come back"
     } else if overview.moves.iter().any(was_open) {
         ", unanswered while a home moved"
@@ -202,19 +205,19 @@ fn explained(
     message: &Message<'_>,
     overview: &Overview<'_>,
 ) -> bool {
-    // The acknowledgement of the first one was lost with the connection.
+    // The subscriber's acknowledgement of the first delivery was lost in a disconnect.
     let unacknowledged = |at: &u64| (first..=again.min(first + AROUND_US)).contains(at);
     let repeated = |at: &u64| (message.operation.start_us()..=again).contains(at);
     let publisher = message.operation.invoke.proc.as_str();
     let lost = overview.sessions.get(publisher).map(|s| &s.disconnects[..]).unwrap_or_default();
     let crossed = message.operation.invoke.cluster() != session.cluster;
-    // A link re-connects when either side is hit, and repeats what was in flight.
+    // A link reconnects when a fault hits either side, and resends its in-flight messages.
     let hit = |(from, until): &(u64, u64)| {
         *from <= again
             && first.saturating_add(IN_FLIGHT_US) >= *from
             && first <= until.saturating_add(AROUND_US)
     };
-    // What a disk cannot hold is offered again when it can, and was in memory meanwhile.
+    // A message that a failing disk rejected stays in memory, and is offered again after the fault.
     let refused = |(from, until): &(u64, u64)| {
         *from <= again && first <= *until && message.operation.start_us() <= *until
     };
@@ -226,15 +229,15 @@ fn explained(
 
 fn phantoms(name: &str, session: &Session<'_>, overview: &Overview<'_>) -> Vec<Violation> {
     let unknown = session.receipts.iter().filter(|r| !overview.messages.contains_key(&r.id()));
-    let tell = |receipt: &Receipt<'_>| {
+    let to_violation = |receipt: &Receipt<'_>| {
         let (publisher, number) = receipt.id();
         let text = format!("phantom: {name} got {publisher}#{number}, which nobody sent");
         Violation::new(Promise::P1, receipt.event.t_us, text)
     };
-    unknown.take(EXAMPLES).map(tell).collect()
+    unknown.take(EXAMPLES).map(to_violation).collect()
 }
 
-/// A shared group as a whole gets each acknowledged message, and QoS 2 once.
+/// Checks that at least one member of each shared group received every acknowledged message.
 fn groups(overview: &Overview<'_>, counts: &mut Counts) -> Vec<Violation> {
     let mut groups: HashMap<(&str, &str), Vec<&Session<'_>>> = HashMap::new();
     for session in overview.sessions.values() {
@@ -273,7 +276,8 @@ fn groups(overview: &Overview<'_>, counts: &mut Counts) -> Vec<Violation> {
     found
 }
 
-/// "No matching subscribers" is a failure when a subscription certainly stood.
+/// Finds publishes answered with "no matching subscribers" although a matching subscription was
+/// certainly active.
 fn unmatched(overview: &Overview<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for ((publisher, number), message) in &overview.messages {

@@ -1,11 +1,12 @@
-//! P11: while a node cannot write, it acknowledges nothing that it has to keep, and goes on telling
-//! how it is.
+//! P11: while a node cannot write to its disk, it acknowledges no message that it must store, and
+//! still responds to status requests.
 
 use super::sessions::Overview;
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, faults};
 
-/// What a node is given to answer at all; it is asked five times a second.
+/// A node must answer a status request during any disk fault longer than this. It is polled five
+/// times a second.
 const SILENT_US: u64 = 2_500_000;
 const EXAMPLES: usize = 5;
 
@@ -31,7 +32,7 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// Publishes through the node for persistent sessions that it holds itself.
+/// Finds publishes that `node` acknowledged during the fault for persistent sessions stored on it.
 fn acknowledged(history: &[Event], node: &str, from: u64, until: u64) -> Vec<Violation> {
     let overview = Overview::of(history);
     let mut found = Vec::new();
@@ -65,7 +66,7 @@ mod tests {
     use crate::chaos::history::build::event;
     use serde_json::json;
 
-    /// A publish at `at`, while the disk of `a/n1` is full from 100 to 200 ms.
+    /// A history with a publish at `at` ms, in which the disk of `a/n1` is full from 100 to 200 ms.
     fn history(at: u64, code: Kind) -> Vec<Event> {
         let connected = json!({"persistent": true, "present": false});
         let fault = json!({"fault": "N11 disk of Leader Full", "affected": ["a/n1"]});
@@ -83,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_disk_cannot_keep_must_not_be_acknowledged() {
+    fn acknowledgement_while_the_disk_is_full_is_a_violation() {
         assert_eq!(check(&history(150, Kind::Ok)).len(), 1);
         assert_eq!(check(&history(150, Kind::Fail)), []);
         assert_eq!(check(&history(250, Kind::Ok)), []);
     }
 
     #[test]
-    fn a_session_that_may_have_left_the_node_says_nothing() {
+    fn session_that_may_have_left_the_full_node_is_ignored() {
         let mut elsewhere = history(150, Kind::Ok);
         let again = json!({"persistent": true, "present": true});
         elsewhere.push(event(20, Kind::Info, "sub", Op::Connect, "", again).on("a/n2"));

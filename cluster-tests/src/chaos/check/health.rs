@@ -1,36 +1,36 @@
-//! No panic, no leak, no log storm.
+//! Checks that no node panics, leaks resources or floods its log with errors.
 
 use std::collections::BTreeMap;
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op};
 
-/// Errors a minute that a node may log while faults go on.
+/// Maximum number of errors per minute that a node may log during the faults.
 const ERRORS_PER_MINUTE: u64 = 600;
-/// What may be more after the drain than before the load, beside a fifth.
+/// Allowed growth of each resource from before the load to after the drain, on top of 20 %.
 const SLACK: [(&str, u64); 3] = [("descriptors", 64), ("threads", 8), ("rss_kib", 96 * 1024)];
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     let mut first: BTreeMap<(&str, u64), &Event> = BTreeMap::new();
     let mut found = Vec::new();
     for event in history.iter().filter(|event| event.op == Op::Health) {
-        let mut tell = |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
+        let mut report = |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
         if let Some(line) = event.value["fatal"].as_str() {
-            tell(format!("{}: {line}", event.node));
+            report(format!("{}: {line}", event.node));
         }
         let errors = event.number("errors_per_minute");
         if errors > ERRORS_PER_MINUTE {
-            tell(format!("{} logs {errors} errors a minute", event.node));
+            report(format!("{} logs {errors} errors a minute", event.node));
         }
         if event.number("pid") == 0 {
             continue;
         }
-        // A restarted process is compared with itself only.
+        // Key the baseline by PID, so that a restarted process is not compared with the old one.
         let before = first.entry((&event.node, event.number("pid"))).or_insert(event);
         for (what, slack) in SLACK {
             let (was, is) = (before.number(what), event.number(what));
             if is > was + was / 5 + slack {
-                tell(format!("{what} of {} grew from {was} to {is}", event.node));
+                report(format!("{what} of {} grew from {was} to {is}", event.node));
             }
         }
     }
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_panics_and_storms_are_told() {
+    fn leaks_panics_and_error_floods_are_reported() {
         let start = health(json!({"pid": 7, "descriptors": 100, "threads": 20, "rss_kib": 50_000}));
         let end = health(json!({"pid": 7, "descriptors": 120, "threads": 20, "rss_kib": 90_000}));
         assert_eq!(check(&[start.clone(), end]), []);

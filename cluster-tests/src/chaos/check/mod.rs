@@ -1,4 +1,5 @@
-//! The checkers: each is a pure function over a history and tells what breaks its promise.
+//! The checkers. Each is a pure function that reads a history and returns the violations of one
+//! guarantee.
 
 mod availability;
 mod bandwidth;
@@ -23,40 +24,40 @@ use super::plan::Plan;
 pub use coverage::Gap;
 pub use sessions::matches;
 
-/// The promises of the suite's specification.
+/// The guarantees that the suite checks (docs/dev/chaos.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Promise {
-    /// Acknowledged QoS 1/2 reaches every persistent session that was subscribed.
+    /// An acknowledged QoS 1 or 2 message reaches every persistent session that was subscribed.
     P1,
-    /// QoS 2: exactly once per session.
+    /// A QoS 2 message reaches each session exactly once.
     P2,
-    /// First receipts are in publish order.
+    /// Messages arrive in publish order, not counting duplicates.
     P3,
-    /// Retained values are the same everywhere, and admissible.
+    /// All nodes have the same retained values, and none of them is outdated.
     P4,
     /// Route tables equal the live subscriptions.
     P5,
     /// Link configuration is linearizable.
     P6,
-    /// A link loses nothing acknowledged, in order.
+    /// A link delivers every acknowledged message, in order.
     P7,
-    /// One hop; never back to the origin.
+    /// A message crosses at most one link, and never returns to its origin.
     P8,
-    /// One leader a term; equal index, equal state; nothing committed is lost.
+    /// Raft: one leader per term, equal state at equal log index, and no committed entry is lost.
     P9,
-    /// One cluster stays one, two stay two.
+    /// A cluster never splits, and two clusters never merge.
     P10,
-    /// A full disk refuses writes and damages nothing.
+    /// A node with a full disk refuses writes and corrupts nothing.
     P11,
-    /// After the heal all is well in time.
+    /// The clusters recover within fixed time limits after the faults end.
     P12,
-    /// Outside of the faults' windows publishes are acknowledged.
+    /// Publishes are acknowledged promptly, except around faults.
     P13,
-    /// No panic, no leak, no log storm.
+    /// No node panics, leaks resources or floods its log.
     Health,
 }
 
-/// A promise that was broken, with where to look.
+/// A violated guarantee, with its time in the history and a description.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Violation {
     pub promise: Promise,
@@ -70,13 +71,13 @@ impl Violation {
     }
 }
 
-/// What a run has shown.
+/// The overall result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     Pass,
     Fail,
-    /// Faults or load that the run claims did not really happen.
+    /// Inconclusive: a planned fault or workload did not happen or had no effect.
     Unknown,
 }
 
@@ -91,7 +92,7 @@ impl Verdict {
         }
     }
 
-    /// The worse of two: a failure beats everything, unknown beats pass.
+    /// Combines two verdicts into the worse one: `Fail`, then `Unknown`, then `Pass`.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (self, other) {
@@ -107,13 +108,13 @@ impl Verdict {
 pub struct Findings {
     pub verdict: Verdict,
     pub violations: Vec<Violation>,
-    /// Broken, but the plan says beforehand that it is not claimed, and why.
+    /// Violations that the plan exempts. They are reported but do not fail the run.
     pub not_claimed: Vec<Violation>,
     pub gaps: Vec<Gap>,
     pub counts: Counts,
 }
 
-/// Numbers of the table.
+/// The counters shown in the summary table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Counts {
     pub ok: u64,
@@ -124,17 +125,17 @@ pub struct Counts {
     pub lost: u64,
     pub order_breaks: u64,
     pub faults: u64,
-    /// Longest time in which nobody on the majority side had a publish acknowledged.
+    /// Longest time without any acknowledged publish in the cluster that gets the faults.
     pub longest_pause_ms: u64,
-    /// What came back after the heal, and when.
+    /// Recovery time after the faults ended, for each of leader, clients, link and routes.
     pub recovered_ms: Vec<(String, u64)>,
 }
 
-/// Runs every checker. A broken promise that the plan does not claim is told, not counted.
+/// Runs every checker. Violations that the plan exempts are reported but do not affect the verdict.
 #[must_use]
 pub fn all(history: &[Event], plan: &Plan) -> Findings {
-    if plan.is_of_others() {
-        return from_outside(history, plan);
+    if plan.is_external() {
+        return check_external(history, plan);
     }
     let mut found = Vec::new();
     let (delivered, mut counts) = delivery::check(history);
@@ -170,8 +171,8 @@ fn judge(plan: &Plan, mut found: Vec<Violation>, gaps: Vec<Gap>, counts: Counts)
     Findings { verdict, violations, not_claimed, gaps, counts }
 }
 
-/// What can be judged of a cluster of somebody else: P1–P3, P7 and P8, as its clients saw them.
-fn from_outside(history: &[Event], plan: &Plan) -> Findings {
+/// Runs the checks that need only the clients' view (P1–P3, P7 and P8), for an external cluster.
+fn check_external(history: &[Event], plan: &Plan) -> Findings {
     let (mut found, mut counts) = delivery::check(history);
     let order = order::check(history);
     counts.order_breaks = order.len() as u64;
@@ -181,7 +182,7 @@ fn from_outside(history: &[Event], plan: &Plan) -> Findings {
     judge(plan, found, coverage::of_workloads(history, plan), counts)
 }
 
-/// Whether the last route tables that were written down equal the subscriptions that live.
+/// Whether the most recently recorded route tables match the live subscriptions.
 #[must_use]
 pub fn routes_hold(history: &[Event], plan: &Plan) -> bool {
     routes::check(history, plan.link).is_empty()
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_is_not_pass_and_a_failure_beats_both() {
+    fn combined_verdict_is_the_worse_one() {
         assert_eq!(Verdict::Pass.and(Verdict::Unknown), Verdict::Unknown);
         assert_eq!(Verdict::Unknown.and(Verdict::Fail), Verdict::Fail);
         assert_eq!(Verdict::Pass.and(Verdict::Pass).code(), 0);

@@ -1,12 +1,12 @@
-//! P9 and P10 from samples of the nodes' own state: one leader a term, equal index means equal
-//! state, nothing goes back, and a cluster keeps its identity.
+//! P9 and P10, checked on samples of the nodes' Raft state: one leader per term, equal state at
+//! equal log index, no counter goes backwards, and a cluster keeps its ID.
 
 use std::collections::HashMap;
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op};
 
-/// More of one kind say no more.
+/// Maximum number of violations reported for each kind of check.
 const EXAMPLES: usize = 5;
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
@@ -49,22 +49,23 @@ fn digests(samples: &[&Event]) -> Vec<Violation> {
     found
 }
 
-/// The term of a member never goes back; what is applied does not within one run of the node.
+/// Checks that a member's term never decreases, nor its applied and committed index within one
+/// incarnation, and that `purged <= snapshot <= applied <= committed`.
 fn progress(samples: &[&Event]) -> Vec<Violation> {
     let mut before: HashMap<(&str, u64), &Event> = HashMap::new();
     let mut found = Vec::new();
     for sample in samples {
         let member = (sample.node.as_str(), sample.number("id"));
         let earlier = before.insert(member, sample);
-        let mut tell = |text: String| found.push(Violation::new(Promise::P9, sample.t_us, text));
+        let mut report = |text: String| found.push(Violation::new(Promise::P9, sample.t_us, text));
         if sample.number("applied") > sample.number("committed") {
-            tell(format!("{} applied more than is committed: {}", sample.node, sample.value));
+            report(format!("{} applied more than is committed: {}", sample.node, sample.value));
         }
         if sample.number("purged") > sample.number("snapshot") {
-            tell(format!("{} purged more than its snapshot has: {}", sample.node, sample.value));
+            report(format!("{} purged more than its snapshot has: {}", sample.node, sample.value));
         }
         if sample.number("snapshot") > sample.number("applied") {
-            tell(format!("{} has a snapshot that it did not apply: {}", sample.node, sample.value));
+            report(format!("{} has a snapshot that it did not apply: {}", sample.node, sample.value));
         }
         let Some(earlier) = earlier else { continue };
         let same_run = earlier.value["incarnation"] == sample.value["incarnation"];
@@ -72,7 +73,7 @@ fn progress(samples: &[&Event]) -> Vec<Violation> {
         for field in fields {
             let (was, is) = (earlier.number(field), sample.number(field));
             if is < was {
-                tell(format!("{field} of {} went back from {was} to {is}", sample.node));
+                report(format!("{field} of {} went back from {was} to {is}", sample.node));
             }
         }
     }
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_agree_are_fine_and_so_is_a_restart() {
+    fn consistent_samples_pass_even_across_a_restart() {
         let restarted = json!({"incarnation": 2, "applied": 7, "digest": "07"});
         let history = [
             sample("a/n1", json!({"role": "leader"})),
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn each_contradiction_is_found() {
+    fn each_kind_of_raft_inconsistency_is_detected() {
         let leader = json!({"role": "leader"});
         let two = [sample("a/n1", leader.clone()), sample("a/n2", leader)];
         assert_eq!(found(&two), [Promise::P9]);

@@ -1,15 +1,16 @@
-//! P12: how long after the heal everything works again, times the slowness of the machine.
+//! P12: checks the recovery times after the faults end. The limits are scaled by the machine's
+//! slowness factor.
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, phase};
 
-/// What must come back, and within which time.
+/// The time limit for each component to recover after the faults end.
 const LIMITS_MS: [(&str, u64); 4] =
     [("leader", 3_000), ("clients", 5_000), ("link", 10_000), ("routes", 15_000)];
 
 pub(super) fn check(history: &[Event], slowness: f64) -> Vec<Violation> {
     let Some(heal) = phase(history, "heal") else { return Vec::new() };
-    let came = times(history);
+    let recovered = times(history);
     let mut found = Vec::new();
     for (what, limit) in LIMITS_MS {
         let awaited = history.iter().any(|e| e.op == Op::Recovered && e.key == what);
@@ -17,7 +18,7 @@ pub(super) fn check(history: &[Event], slowness: f64) -> Vec<Violation> {
             continue;
         }
         let limit = (limit as f64 * slowness) as u64;
-        let took = came.iter().find(|(name, _)| name == what).map(|(_, ms)| *ms);
+        let took = recovered.iter().find(|(name, _)| name == what).map(|(_, ms)| *ms);
         if took.is_none_or(|ms| ms > limit) {
             let took = took.map_or_else(|| "never".to_owned(), |ms| format!("{ms} ms"));
             let text = format!("{what} came back after {took}; the limit is {limit} ms");
@@ -27,7 +28,7 @@ pub(super) fn check(history: &[Event], slowness: f64) -> Vec<Violation> {
     found
 }
 
-/// What came back, and how long after the heal.
+/// Each component that recovered, with its recovery time in milliseconds since the faults ended.
 pub(super) fn times(history: &[Event]) -> Vec<(String, u64)> {
     let Some(heal) = phase(history, "heal") else { return Vec::new() };
     let events = history.iter().filter(|e| e.op == Op::Recovered && e.flag("done"));
@@ -42,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_late_or_never_comes_is_told_and_slowness_counts() {
+    fn late_or_missing_recovery_violates_the_scaled_limit() {
         let mut history = vec![
             event(1_000, Kind::State, "run", Op::Phase, "heal", json!(null)),
             event(4_500, Kind::State, "run", Op::Recovered, "leader", json!({"done": true})),

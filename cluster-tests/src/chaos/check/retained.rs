@@ -1,4 +1,5 @@
-//! P4: after the heal all nodes hold the same retained value, and one that may stand.
+//! P4: after the faults end, all nodes have the same retained value for each topic, and no later
+//! acknowledged write should have replaced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// Some write of this value has no acknowledged write that began after it had ended.
+/// Whether `value` is a valid final value: it comes from a write that no acknowledged write
+/// strictly followed.
 fn admissible(value: &Value, writes: &[&Operation<'_>]) -> bool {
     let wrote = |write: &&&Operation<'_>| {
         let invoke = write.invoke;
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_acknowledged_write_stands_everywhere() {
+    fn every_node_must_retain_the_last_acknowledged_write() {
         let mut history: Vec<Event> =
             [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Ok, false)].concat();
         history.extend([
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_may_stand_or_not() {
+    fn write_with_unknown_outcome_may_or_may_not_be_retained() {
         for value in [1, 2] {
             let mut history: Vec<Event> =
                 [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Info, false)].concat();
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cleared_value_is_gone_and_stays_so() {
+    fn cleared_retained_value_must_not_reappear() {
         let mut history: Vec<Event> =
             [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Ok, true)].concat();
         history.push(seen("a/n1", Value::Null));

@@ -1,4 +1,4 @@
-//! P5: route tables of all nodes equal the subscriptions that live.
+//! P5: the route tables of all nodes match the live subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use super::{Promise, Violation};
 use crate::chaos::history::{Event, Kind, Op};
 use crate::chaos::plan::{LINKED_FILTER, LinkKind};
 
-/// At most so many entries of each sort are listed per node.
+/// Maximum number of stale routes, and of missing routes, listed per node.
 const EXAMPLES: usize = 5;
 
 /// A route: filter and node.
@@ -14,13 +14,14 @@ type Route<'a> = (&'a str, &'a str);
 
 #[derive(Default)]
 struct Holder<'a> {
-    /// Its session is at one of these: it stays where it began, or moves when that node is away.
+    /// The nodes that may hold the client's session. A session stays on its first node, but may
+    /// move while that node is down.
     places: BTreeSet<&'a str>,
     persistent: bool,
-    /// Filter → whether it certainly stands.
+    /// Each subscribed filter, and whether the subscription is certainly active.
     filters: BTreeMap<&'a str, bool>,
-    /// A CONNECT whose outcome is not known may have moved the session.
-    perhaps: Option<&'a str>,
+    /// The node of a CONNECT with unknown outcome, to which the session may have moved.
+    possible_node: Option<&'a str>,
 }
 
 pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
@@ -28,9 +29,9 @@ pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
     for event in history.iter().filter(|event| event.op == Op::Routes) {
         last.insert(&event.node, event);
     }
-    // As things were when the tables were read; afterwards everybody goes home.
+    // Ignore events after the route tables were read, because all clients disconnect then.
     let read = history.iter().rposition(|event| event.op == Op::Routes).unwrap_or(0);
-    let (must, may) = truth(&history[..read]);
+    let (must, may) = expected_routes(&history[..read]);
     let mut found = Vec::new();
     for (node, event) in last {
         let Some(table) = event.value.as_object() else { continue };
@@ -41,7 +42,7 @@ pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
         }
         let own = |node: &str| node.split('/').next() == Some(event.cluster());
         let mut stale: Vec<_> = here.difference(&may).copied().collect();
-        // The session of an MQTT link is not in the history. It has one route, at any node.
+        // The session of an MQTT link is not in the history. Allow its one route, on any node.
         if link.session_cluster() == Some(event.cluster())
             && let Some(at) = stale.iter().position(|(filter, _)| *filter == LINKED_FILTER)
         {
@@ -68,11 +69,11 @@ fn listed(routes: &[Route<'_>]) -> Option<String> {
     (!shown.is_empty()).then(|| shown.join(", "))
 }
 
-/// Filters of which one of these places must have a route.
-type Must<'a> = BTreeSet<(&'a str, BTreeSet<&'a str>)>;
+/// Required routes: each filter must have a route to at least one of the listed nodes.
+type RequiredRoutes<'a> = BTreeSet<(&'a str, BTreeSet<&'a str>)>;
 
-/// Routes that must be there, and routes that may be.
-fn truth(history: &[Event]) -> (Must<'_>, BTreeSet<Route<'_>>) {
+/// Derives the required routes and the allowed routes from the clients' operations.
+fn expected_routes(history: &[Event]) -> (RequiredRoutes<'_>, BTreeSet<Route<'_>>) {
     let mut holders: BTreeMap<&str, Holder<'_>> = BTreeMap::new();
     for event in history {
         holders.entry(&event.proc).or_default().take(event);
@@ -80,8 +81,8 @@ fn truth(history: &[Event]) -> (Must<'_>, BTreeSet<Route<'_>>) {
     let (mut must, mut may) = (BTreeSet::new(), BTreeSet::new());
     for holder in holders.values() {
         for (filter, certain) in &holder.filters {
-            may.extend(holder.places.iter().chain(&holder.perhaps).map(|node| (*filter, *node)));
-            if *certain && holder.perhaps.is_none() {
+            may.extend(holder.places.iter().chain(&holder.possible_node).map(|node| (*filter, *node)));
+            if *certain && holder.possible_node.is_none() {
                 must.insert((*filter, holder.places.clone()));
             }
         }
@@ -93,10 +94,10 @@ impl<'a> Holder<'a> {
     fn take(&mut self, event: &'a Event) {
         match (event.op, event.kind) {
             (Op::Connect, Kind::Invoke) => {
-                self.places.extend(self.perhaps.replace(&event.node));
+                self.places.extend(self.possible_node.replace(&event.node));
             }
             (Op::Connect, Kind::Ok) => {
-                self.perhaps = None;
+                self.possible_node = None;
                 self.persistent = event.flag("persistent");
                 if !event.flag("present") {
                     self.filters.clear();
@@ -104,7 +105,7 @@ impl<'a> Holder<'a> {
                 }
                 self.places.insert(&event.node);
             }
-            (Op::Connect, Kind::Fail) => self.perhaps = None,
+            (Op::Connect, Kind::Fail) => self.possible_node = None,
             (Op::Subscribe, Kind::Invoke) => {
                 self.filters.entry(&event.key).or_insert(false);
             }
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn an_mqtt_link_has_one_route_in_the_cluster_that_it_dials() {
+    fn mqtt_link_may_have_one_route_in_the_dialed_cluster() {
         let one = [table(json!({"x/#": ["a/n2"]}))];
         assert_eq!(super::check(&one, LinkKind::Site), []);
         assert_eq!(super::check(&one, LinkKind::Mqtt).len(), 1);
@@ -158,18 +159,18 @@ mod tests {
     }
 
     #[test]
-    fn live_subscriptions_are_routes_and_nothing_else_is() {
+    fn stale_and_missing_routes_are_violations() {
         let mut history = subscriber(true);
         history.push(table(json!({"t": ["a/n1"]})));
         assert_eq!(check(&history), []);
         history[2].value = json!({"t": ["a/n1", "a/n2"], "u": ["a/n1"]});
-        assert_eq!(check(&history).len(), 1, "two stale ones in one line");
+        assert_eq!(check(&history).len(), 1, "two stale routes make one violation");
         history[2].value = json!({});
         assert_eq!(check(&history).len(), 1, "missing");
     }
 
     #[test]
-    fn a_clean_session_takes_its_routes_along_and_a_persistent_one_does_not() {
+    fn only_persistent_sessions_keep_routes_after_a_disconnect() {
         for (persistent, expected) in [(false, json!({})), (true, json!({"t": ["a/n1"]}))] {
             let mut history = subscriber(persistent);
             history.push(event(3, Kind::Info, "s", Op::Disconnect, "", json!(null)));
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_has_its_routes_at_one_of_the_nodes_where_its_client_was() {
+    fn route_must_point_to_a_node_that_the_client_connected_to() {
         for (place, faults) in [("a/n1", 0), ("a/n2", 0), ("a/n3", 2)] {
             let mut history = subscriber(true);
             let again = json!({"persistent": true, "present": true});
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_subscribe_may_have_a_route() {
+    fn route_of_an_unacknowledged_subscribe_is_optional() {
         for value in [json!({"t": ["a/n1"]}), json!({"t": ["a/n1"], "u": ["a/n1"]})] {
             let mut history = subscriber(true);
             history.push(event(3, Kind::Invoke, "s", Op::Subscribe, "u", json!(null)));

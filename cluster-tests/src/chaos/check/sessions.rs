@@ -1,18 +1,18 @@
-//! Sessions and messages, put together from a history for the delivery and order checkers.
+//! Reconstructs sessions and messages from a history, for the delivery and order checkers.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations};
 use crate::chaos::plan::BANDWIDTH;
 
-/// Publisher and number: no two messages share it.
+/// Identifies a message by its publisher's name and its sequence number.
 pub(crate) type MessageId<'a> = (&'a str, u64);
 
 /// A message as its publisher saw it.
 pub(crate) struct Message<'a> {
     pub(crate) operation: Operation<'a>,
     pub(crate) qos: u64,
-    /// Connection of the publisher on which it was first sent.
+    /// Number of the publisher's connection on which the message was first sent.
     pub(crate) connection: u64,
 }
 
@@ -21,13 +21,13 @@ impl Message<'_> {
         &self.operation.invoke.key
     }
 
-    /// Whether the broker took it over: acknowledged, and not refused.
+    /// Whether the broker accepted the message with a successful QoS 1 or 2 acknowledgement.
     pub(crate) fn acknowledged(&self) -> bool {
         self.operation.outcome == Outcome::Ok && self.qos > 0
     }
 }
 
-/// A subscription with the time in which it certainly stood.
+/// A subscription, with the interval during which it was certainly active.
 pub(crate) struct Subscription<'a> {
     pub(crate) filter: &'a str,
     pub(crate) qos: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Subscription<'a> {
     pub(crate) until_us: u64,
 }
 
-/// A receipt, with the epoch of the session in which it came.
+/// A delivery to a subscriber. `epoch` counts how often its session had been reset by then.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Receipt<'a> {
     pub(crate) event: &'a Event,
@@ -55,55 +55,57 @@ pub(crate) struct Session<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) subscriptions: Vec<Subscription<'a>>,
     pub(crate) receipts: Vec<Receipt<'a>>,
-    /// Times at which its connection was lost or given up.
+    /// Times at which the client's connection was lost or closed.
     pub(crate) disconnects: Vec<u64>,
-    /// Times at which the broker had forgotten it.
+    /// Times at which the client reconnected and found that its persistent session was lost.
     pub(crate) forgotten: Vec<u64>,
-    /// Times at which it was taken from an owner that may have been out of reach.
+    /// Times at which the session was taken over from a node that may have been unreachable.
     pub(crate) takeovers: Vec<u64>,
-    /// Where it knocked, answered or not, and when: it lives at one of these places.
-    knocks: Vec<(u64, &'a str)>,
+    /// Time and node of each successful or unanswered CONNECT. The session is on one of these
+    /// nodes.
+    connects: Vec<(u64, &'a str)>,
     node: &'a str,
     epoch: u32,
 }
 
-/// All sessions that ever subscribed, and all messages.
+/// The sessions, messages and fault intervals of a history.
 pub(crate) struct Overview<'a> {
     pub(crate) sessions: BTreeMap<&'a str, Session<'a>>,
     pub(crate) messages: HashMap<MessageId<'a>, Message<'a>>,
-    /// Begin and end of each fault that may break a connection.
+    /// Start and end of each fault that may break a connection.
     pub(crate) faults: Vec<(u64, u64)>,
-    /// Those in which a process died and came back.
+    /// Start and end of each fault that killed and restarted a process.
     pub(crate) restarts: Vec<(u64, u64)>,
-    /// Those, and those in which one stood still.
+    /// Start and end of each fault that killed, paused or stalled a process.
     pub(crate) stops: Vec<(u64, u64)>,
-    /// Those in which a disk refused to hold what sessions had got.
+    /// Start and end of each disk fault, during which a node may fail to store session messages.
     pub(crate) disks: Vec<(u64, u64)>,
-    /// Those in which there was no link between the clusters.
+    /// Start and end of each fault that disabled or deleted the link between the clusters.
     pub(crate) unlinked: Vec<(u64, u64)>,
-    /// Begin and end of each bandwidth limit. These excuse nothing.
+    /// Start and end of each bandwidth limit. A limit excuses no violation.
     pub(crate) slow_lines: Vec<(u64, u64)>,
-    /// A home of this cluster got a new server between these two times.
+    /// For each move of a home to a new primary: its cluster, and the interval in which it
+    /// happened.
     pub(crate) moves: Vec<(&'a str, u64, u64)>,
 }
 
 impl<'a> Overview<'a> {
     pub(crate) fn of(history: &'a [Event]) -> Self {
-        let those = |starts: &[&str]| -> Vec<(u64, u64)> {
+        let intervals = |starts: &[&str]| -> Vec<(u64, u64)> {
             let named = faults(history).into_iter().filter(|(_, _, event)| {
                 let name = event.value["fault"].as_str().unwrap_or_default();
                 starts.iter().any(|start| name.starts_with(start))
             });
             named.map(|(from, until, _)| (from, until)).collect()
         };
-        let slow_lines = those(&[BANDWIDTH]);
-        let mut windows = those(&[""]);
+        let slow_lines = intervals(&[BANDWIDTH]);
+        let mut windows = intervals(&[""]);
         windows.retain(|window| !slow_lines.contains(window));
         let mut sessions: BTreeMap<&str, Session<'_>> = BTreeMap::new();
         for event in history {
             sessions.entry(&event.proc).or_default().take(event, &windows);
         }
-        // Publishers too: their disconnects explain repeats.
+        // Keep the sessions of publishers too, because their disconnects explain duplicates.
         sessions.retain(|_, s| !s.node.is_empty() || !s.receipts.is_empty());
         let publishes = operations(history).into_iter().filter(|o| o.invoke.op == Op::Publish);
         let messages = publishes.map(|operation| {
@@ -111,10 +113,10 @@ impl<'a> Overview<'a> {
             let (qos, connection) = (invoke.number("qos"), invoke.number("c"));
             ((invoke.proc.as_str(), invoke.number("s")), Message { operation, qos, connection })
         });
-        let restarts = those(&["N8", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
-        let stops = those(&["N8", "N9", "N11", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
-        let disks = those(&["N11"]);
-        let unlinked = those(&["N16 link Disabled", "N16 link Recreated"]);
+        let restarts = intervals(&["N8", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
+        let stops = intervals(&["N8", "N9", "N11", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
+        let disks = intervals(&["N11"]);
+        let unlinked = intervals(&["N16 link Disabled", "N16 link Recreated"]);
         Self {
             sessions,
             messages: messages.collect(),
@@ -129,7 +131,8 @@ impl<'a> Overview<'a> {
     }
 }
 
-/// By the first node that reported each move, with the time of its report before.
+/// Finds the moves of homes. Each one lies between the first Raft sample that shows it and the same
+/// node's previous sample.
 fn moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
     let (mut highest, mut asked_at, mut moves) = (HashMap::new(), HashMap::new(), Vec::new());
     for event in history.iter().filter(|event| event.op == Op::Raft) {
@@ -160,7 +163,7 @@ impl<'a> Session<'a> {
                 until_us: u64::MAX,
             }),
             (Op::Unsubscribe, Kind::Invoke) => self.end(&event.key, event.t_us),
-            // What a late subscriber gets of retained values is no delivery of a publish.
+            // A retained message sent on subscribing does not count as a delivery of the publish.
             (Op::Deliver, Kind::Recv) if !event.flag("retain") => {
                 self.receipts.push(Receipt { event, epoch: self.epoch });
             }
@@ -168,27 +171,30 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// A session that is taken over while its owner may be out of reach gets what that one held
-    /// later, as a late batch in its own order, and QoS 2 may repeat (docs/guarantees.md). A CONNECT
-    /// without answer may have moved it too.
+    /// Records a CONNECT, and a takeover if the session's old node may have been unreachable. After
+    /// a takeover, the messages queued on the old node arrive as one late, ordered batch, and QoS 2
+    /// may be duplicated (docs/guarantees.md). An unanswered CONNECT may also have moved the
+    /// session.
     fn moved(&mut self, event: &'a Event, faults: &[(u64, u64)]) {
         let left = self.disconnects.last().copied().unwrap_or(0);
         let hit = faults.iter().any(|(from, until)| *from <= event.t_us && left <= *until);
-        if hit && self.knocks.iter().any(|(_, node)| *node != event.node) {
+        if hit && self.connects.iter().any(|(_, node)| *node != event.node) {
             self.takeovers.push(event.t_us);
         }
-        self.knocks.push((event.t_us, &event.node));
+        self.connects.push((event.t_us, &event.node));
     }
 
-    /// Whether it connected in that time, and so perhaps moved to another worker.
-    pub(crate) fn came_back(&self, from_us: u64, until_us: u64) -> bool {
-        self.knocks.iter().any(|(at, _)| (from_us..=until_us).contains(at))
+    /// Whether the client connected in this interval, which may have moved its session to another
+    /// worker.
+    pub(crate) fn reconnected_between(&self, from_us: u64, until_us: u64) -> bool {
+        self.connects.iter().any(|(at, _)| (from_us..=until_us).contains(at))
     }
 
-    /// Whether it certainly had its place at `node` all that time.
+    /// Whether the session was certainly on `node` for the whole interval.
     pub(crate) fn stays_at(&self, node: &str, from_us: u64, until_us: u64) -> bool {
-        let mut before = self.knocks.iter().filter(|(at, _)| *at < until_us);
-        // It stays where it came first, or moves when that node is away.
+        let mut before = self.connects.iter().filter(|(at, _)| *at < until_us);
+        // A session may move to any node that its client connects to, so all connects must go to
+        // `node`.
         before.clone().any(|(at, _)| *at <= from_us) && before.all(|(_, at)| *at == node)
     }
 
@@ -212,17 +218,18 @@ impl<'a> Session<'a> {
         open.for_each(|subscription| subscription.until_us = subscription.until_us.min(at_us));
     }
 
-    /// The strongest subscription that certainly matched all through the publish.
+    /// The matching subscription with the highest QoS that was certainly active throughout the
+    /// publish.
     pub(crate) fn wanted(&self, message: &Message<'_>) -> Option<&Subscription<'a>> {
         let (from, until) = (message.operation.start_us(), message.operation.end_us());
-        let stood = |s: &&Subscription<'_>| {
+        let was_active = |s: &&Subscription<'_>| {
             s.from_us <= from && until <= s.until_us && matches(s.filter, message.topic())
         };
-        self.subscriptions.iter().filter(stood).max_by_key(|s| s.qos)
+        self.subscriptions.iter().filter(was_active).max_by_key(|s| s.qos)
     }
 }
 
-/// Whether `filter` matches `topic` (MQTT 5.0 §4.7), written apart from the broker's own code.
+/// Whether `filter` matches `topic` (MQTT 5.0 §4.7). Deliberately independent of the broker's code.
 #[must_use]
 pub fn matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
@@ -244,7 +251,7 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn filters_match_as_mqtt_says() {
+    fn filter_matching_follows_the_mqtt_specification() {
         for (filter, topic) in
             [("a/#", "a"), ("a/#", "a/b/c"), ("+/b", "a/b"), ("#", "a"), ("+/", "a/")]
         {

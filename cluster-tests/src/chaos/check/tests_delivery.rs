@@ -1,4 +1,4 @@
-//! Hand-written histories for P1, P2, P3, P7 and P8.
+//! Tests of the P1, P2, P3, P7 and P8 checkers on small synthetic histories.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::chaos::history::build::event;
 use crate::chaos::history::{Event, Kind, Op};
 use crate::chaos::plan::Plan;
 
-/// A persistent subscriber of `#` at QoS 2 on `a/n1`, from 2 ms on.
+/// A history in which a persistent client on `a/n1` is subscribed to `#` at QoS 2 from 2 ms on.
 fn subscribed() -> Vec<Event> {
     vec![
         event(1, Kind::Ok, "sub", Op::Connect, "", json!({"persistent": true, "present": false})),
@@ -37,7 +37,7 @@ fn delivered(history: &[Event]) -> Vec<Promise> {
 }
 
 #[test]
-fn what_was_acknowledged_and_came_is_fine() {
+fn acknowledged_and_delivered_message_passes() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     history.push(received(9, 1, 1));
@@ -45,7 +45,7 @@ fn what_was_acknowledged_and_came_is_fine() {
 }
 
 #[test]
-fn what_was_acknowledged_and_never_came_is_lost() {
+fn acknowledged_but_undelivered_message_is_reported_lost() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     let (found, counts) = delivery::check(&history);
@@ -54,9 +54,9 @@ fn what_was_acknowledged_and_never_came_is_lost() {
 }
 
 #[test]
-fn an_unknown_outcome_or_an_earlier_begin_is_not_lost() {
+fn unacknowledged_or_pre_subscription_publish_is_not_reported_lost() {
     let mut history = subscribed();
-    // Begun before the SUBACK.
+    // This publish starts before the SUBACK, so it need not be delivered.
     history.splice(0..0, published(0, 1, 1, 0));
     let invoke = json!({"s": 2, "c": 1, "qos": 1});
     history.push(event(5, Kind::Invoke, "pub", Op::Publish, "x/1", invoke));
@@ -65,14 +65,14 @@ fn an_unknown_outcome_or_an_earlier_begin_is_not_lost() {
 }
 
 #[test]
-fn a_message_that_nobody_sent_is_a_phantom() {
+fn delivery_of_an_unpublished_message_is_a_violation() {
     let mut history = subscribed();
     history.push(received(9, 7, 1));
     assert_eq!(delivered(&history), [Promise::P1]);
 }
 
 #[test]
-fn qos_2_twice_is_a_violation_whatever_happened_between() {
+fn qos_2_duplicate_is_a_violation_even_after_a_disconnect() {
     let mut history = subscribed();
     history.extend(published(3, 1, 2, 0));
     history.push(received(5, 1, 2));
@@ -82,7 +82,7 @@ fn qos_2_twice_is_a_violation_whatever_happened_between() {
 }
 
 #[test]
-fn a_repeat_after_a_take_over_from_a_dead_owner_is_told_and_not_claimed() {
+fn duplicate_after_takeover_from_a_dead_node_is_reported_but_exempt() {
     let mut history = subscribed();
     history.extend(published(3, 1, 2, 0));
     history.push(received(5, 1, 2));
@@ -97,7 +97,7 @@ fn a_repeat_after_a_take_over_from_a_dead_owner_is_told_and_not_claimed() {
 }
 
 #[test]
-fn a_publisher_that_repeats_excuses_qos_2_twice_only_for_sessions_that_came_back() {
+fn qos_2_duplicate_from_a_resend_is_exempt_only_if_subscriber_reconnected() {
     let mut history = subscribed();
     history.push(event(2, Kind::Ok, "pub", Op::Connect, "", json!({"persistent": true})));
     history.push(event(3, Kind::Invoke, "pub", Op::Publish, "x/1", json!({"s": 1, "qos": 2})));
@@ -116,7 +116,7 @@ fn a_publisher_that_repeats_excuses_qos_2_twice_only_for_sessions_that_came_back
 }
 
 #[test]
-fn qos_1_twice_needs_a_disconnect_that_explains_it() {
+fn qos_1_duplicate_is_allowed_only_after_a_disconnect() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     history.push(received(5, 1, 1));
@@ -127,7 +127,7 @@ fn qos_1_twice_needs_a_disconnect_that_explains_it() {
 }
 
 #[test]
-fn only_a_move_while_a_message_is_unanswered_is_named_as_the_cause_of_its_repeat() {
+fn duplicate_is_attributed_to_a_home_move_only_during_the_publish() {
     let is_named = |published_at: u64, moves: u64| {
         let seen = |at, moves| {
             event(at, Kind::State, "observer", Op::Raft, "", json!({"home_moves": moves}))
@@ -148,7 +148,7 @@ fn only_a_move_while_a_message_is_unanswered_is_named_as_the_cause_of_its_repeat
 }
 
 #[test]
-fn qos_0_that_comes_twice_took_two_ways() {
+fn qos_0_duplicate_violates_the_single_hop_guarantee() {
     let mut history = subscribed();
     history.extend(published(3, 1, 0, 0));
     history.extend([received(5, 1, 0), received(6, 1, 0)]);
@@ -156,7 +156,7 @@ fn qos_0_that_comes_twice_took_two_ways() {
 }
 
 #[test]
-fn a_message_for_the_other_cluster_is_lost_only_when_it_was_to_cross() {
+fn only_linked_topics_must_reach_the_other_cluster() {
     let mut history = subscribed();
     history.push(event(3, Kind::State, "run", Op::Phase, "load", json!(null)));
     history.extend(published(4, 1, 1, 0).map(|event| event.on("b/n1")));
@@ -166,7 +166,7 @@ fn a_message_for_the_other_cluster_is_lost_only_when_it_was_to_cross() {
 }
 
 #[test]
-fn no_matching_subscribers_is_wrong_when_one_certainly_matched() {
+fn no_matching_subscribers_code_despite_a_subscriber_is_a_violation() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0x10));
     history.push(received(5, 1, 1));
@@ -174,7 +174,7 @@ fn no_matching_subscribers_is_wrong_when_one_certainly_matched() {
 }
 
 #[test]
-fn a_session_that_the_broker_forgot_is_told() {
+fn lost_persistent_session_is_a_violation() {
     let mut history = subscribed();
     history.push(event(6, Kind::Info, "sub", Op::Disconnect, "", json!(null)));
     let again = json!({"persistent": true, "present": false});
@@ -183,7 +183,7 @@ fn a_session_that_the_broker_forgot_is_told() {
 }
 
 #[test]
-fn a_group_gets_each_message_through_some_member() {
+fn shared_group_must_receive_each_acknowledged_message() {
     let mut history = subscribed();
     history[1].key = "$share/g/x/#".into();
     history.extend(published(3, 1, 1, 0));
@@ -193,7 +193,7 @@ fn a_group_gets_each_message_through_some_member() {
 }
 
 #[test]
-fn first_receipts_out_of_order_are_told_and_repeats_are_not() {
+fn order_check_reports_reordering_but_ignores_duplicates() {
     let mut history = subscribed();
     for number in 1..=3 {
         history.extend(published(3 + 2 * number, number, 1, 0));
@@ -211,7 +211,7 @@ fn first_receipts_out_of_order_are_told_and_repeats_are_not() {
 }
 
 #[test]
-fn a_take_over_from_a_dead_owner_explains_one_late_batch_and_no_more() {
+fn takeover_from_a_dead_node_allows_only_one_late_batch() {
     let mut history = subscribed();
     for number in 1..=4 {
         history.extend(published(3 + 2 * number, number, 1, 0));
@@ -231,7 +231,7 @@ fn a_take_over_from_a_dead_owner_explains_one_late_batch_and_no_more() {
 }
 
 #[test]
-fn what_is_published_while_there_is_no_link_is_not_claimed_and_all_else_is() {
+fn loss_is_exempt_only_while_the_link_is_deleted() {
     let fault = |at, op, what: &str| {
         event(at, Kind::Nemesis, "nemesis", op, "0", json!({"fault": what, "effective": true}))
     };
@@ -248,7 +248,8 @@ fn what_is_published_while_there_is_no_link_is_not_claimed_and_all_else_is() {
     }
 }
 
-/// Two messages of `origin` reach `a/n1` in reverse order, at 30 and 40 ms. A link dials `node`.
+/// Checks a history in which two messages published on `origin` reach `a/n1` in reverse order, at
+/// 30 and 40 ms, and a link connects to `node` at `dialed_at` ms.
 fn reordered(origin: &str, qos: u64, dialed_at: u64, node: &str) -> Vec<Promise> {
     let mut history = subscribed();
     history.extend(published(10, 1, qos, 0).map(|event| event.on(origin)));

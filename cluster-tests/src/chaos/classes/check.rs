@@ -1,22 +1,22 @@
-//! The loss and the order that each option of a class allows. Pure.
+//! Pure checks that each traffic class loses and reorders only the messages that its options allow.
 
 use std::collections::{BTreeMap, HashMap};
 
-/// Messages that may be on the line or in front of it, where nothing overtakes them.
-const UNDER_WAY_MAX: usize = 40;
+/// Maximum number of messages in flight or in socket buffers, which newer ones cannot overtake.
+const IN_FLIGHT_MAX: usize = 40;
 
-/// The classes of a run, by falling priority.
+/// The traffic classes of a run, from highest to lowest priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Class {
     Urgent,
-    /// Its `max_age` is shorter than the outage.
+    /// A class whose `max_age` is shorter than the outage.
     Aging,
     Latest,
     /// The default class.
     Plain,
-    /// Its messages are retained.
+    /// A class with the `live_first` option. Its messages are published as retained.
     LiveFirst,
-    /// Its `buffer_share` is smaller than its backlog.
+    /// A class whose `buffer_share` is too small for its backlog.
     Small,
 }
 
@@ -34,15 +34,15 @@ impl Class {
     }
 }
 
-/// An acknowledged message. Its position in the list of all is its number.
+/// An acknowledged message. Its index in the list of published messages is its number.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Published {
     pub(super) class: Class,
     pub(super) topic: usize,
     pub(super) round: usize,
-    /// It was published after the outage.
+    /// Whether the message was published after the outage.
     pub(super) is_new: bool,
-    /// Messages of the `live_first` class that waited once all new ones were published.
+    /// Size of the `live_first` backlog just after the last post-outage message was published.
     pub(super) waiting: usize,
 }
 
@@ -52,8 +52,8 @@ pub(super) struct Receipt {
     pub(super) retain: bool,
 }
 
-/// The broken promises. Repeats are allowed, so only first receipts are ordered. `keeps_retain`: the
-/// retain flag reaches the subscriber.
+/// Runs all checks and returns the violations. Duplicates are allowed, so order is checked on first
+/// deliveries only. `keeps_retain` says whether the retain flag reaches the subscriber.
 pub(super) fn all(
     published: &[Published],
     receipts: &[Receipt],
@@ -87,7 +87,7 @@ fn loss(published: &[Published], arrival: &HashMap<usize, usize>) -> Vec<String>
             Class::Aging if has_arrived => "arrived after its max_age",
             Class::Aging => return None,
             Class::Latest if has_arrived && next_of_topic.is_some_and(|next| !next.is_new) => {
-                "arrived though a newer value waited"
+                "arrived although a newer value was buffered"
             }
             Class::Latest if next_of_topic.is_some() => return None,
             Class::Small if has_arrived && later.any(|later| !arrival.contains_key(&later)) => {
@@ -102,7 +102,8 @@ fn loss(published: &[Published], arrival: &HashMap<usize, usize>) -> Vec<String>
     published.iter().enumerate().filter_map(judge).collect()
 }
 
-/// Publishing order within a class, and falling priority within a backlog.
+/// Checks that each class arrives in publish order, and that a backlog drains by descending
+/// priority.
 fn order(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
     let (mut last_number, mut last_class, mut broken) =
         (BTreeMap::new(), BTreeMap::new(), Vec::new());
@@ -128,7 +129,8 @@ fn order(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
     broken
 }
 
-/// What still waited when the new messages were published comes after them.
+/// Checks that new `live_first` messages overtake the backlog that was buffered when they were
+/// published.
 fn live_first(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
     let arrived: Vec<_> = firsts
         .iter()
@@ -140,13 +142,14 @@ fn live_first(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
         let new = published
             .iter()
             .filter(|it| it.class == message.class && it.round == message.round && it.is_new);
-        (behind + new.count() + UNDER_WAY_MAX < message.waiting)
+        (behind + new.count() + IN_FLIGHT_MAX < message.waiting)
             .then(|| format!("{number} is new, and waited for the backlog of its class"))
     };
     arrived.iter().enumerate().filter_map(judge).collect()
 }
 
-/// No value is retained after a newer one, and the newest is retained in the end.
+/// Checks that no retained value overwrites a newer one, and that the newest is retained at the
+/// end.
 fn retained(
     published: &[Published],
     firsts: &[Receipt],
@@ -171,7 +174,8 @@ mod tests {
     use super::Class::*;
     use super::*;
 
-    /// One topic and one round. The messages from position `new` on follow the outage.
+    /// Checks a run with one topic and one round, and returns the violations. The messages from
+    /// index `new` on are published after the outage.
     fn broken(classes: &[Class], new: usize, received: &[usize]) -> String {
         let message = |(number, class): (usize, &Class)| {
             let waiting = if number >= new { classes.len() } else { 0 };
@@ -184,13 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn each_option_allows_its_own_loss_and_no_other() {
+    fn each_class_option_allows_only_its_own_kind_of_loss() {
         let classes = [Small, Small, Small, Latest, Latest, Aging, Plain];
         assert_eq!(broken(&classes, 7, &[4, 6, 6, 1, 2]), "");
         for (received, fault) in [
             (&[4, 1, 2][..], "6 of class default is lost"),
             (&[6, 2], "4 of class latest is lost"),
-            (&[3, 4, 6, 2], "a newer value waited"),
+            (&[3, 4, 6, 2], "a newer value was buffered"),
             (&[5, 4, 6, 2], "max_age"),
             (&[4, 6, 0, 2], "a newer one was dropped"),
             (&[6, 4, 2], "after class default"),
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_message_must_pass_the_backlog_and_stay_the_retained_one() {
+    fn live_first_message_must_overtake_the_backlog_and_stay_retained() {
         let (classes, backlog) = ([LiveFirst; 100], Vec::from_iter(0..99));
         assert_eq!(broken(&classes, 99, &[&[99], &backlog[..]].concat()), "");
         assert!(

@@ -1,8 +1,9 @@
-//! Traffic classes under faults. Cluster `a` of three nodes sends to `b` over a line of 20 kB/s.
+//! Traffic classes under faults. Cluster `a` of three nodes sends to `b` over a 20 kB/s connection.
 //!
-//! In each round the line is cut, a backlog of every class builds up on one node, and a fault hits. Then
-//! the line returns, new messages follow, and a second fault hits while the backlog drains. `check`
-//! allows exactly the loss and the reordering that each option of a class allows.
+//! In each round the connection is cut, a backlog of every class builds up on one node, and a fault
+//! is injected. Then the connection is restored, new messages are published, and a second fault is
+//! injected while the backlog drains. `check` allows exactly the loss and reordering that each
+//! class's options permit.
 
 mod check;
 
@@ -24,7 +25,7 @@ use check::{Class, Published, Receipt};
 
 const TOPICS: usize = 5;
 const PAYLOAD_BYTES: usize = 1_000;
-/// Messages of each class during an outage, and after it.
+/// For each class, the number of messages published during an outage and after it.
 const COUNTS: [(Class, usize, usize); 6] = [
     (Class::Urgent, 10, 5),
     (Class::Aging, 10, 0),
@@ -37,10 +38,10 @@ const COUNTS: [(Class, usize, usize); 6] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hit {
     ResetLine,
-    /// kill -9 and a restart of the node with the backlog.
+    /// Kill the node that has the backlog with SIGKILL, and restart it.
     KillSender,
     KillLeader,
-    /// The node with the backlog never returns.
+    /// Kill the node that has the backlog and delete its data, without a restart.
     LoseSender,
 }
 
@@ -51,29 +52,30 @@ struct Run {
     published: Vec<Published>,
 }
 
-/// One run; the seed picks the kind of link, the nodes and the faults. Yields a line about it.
+/// Performs one run and returns a one-line summary. The seed picks the link kind, nodes and faults.
 ///
 /// # Errors
-/// The promise that was broken.
+/// If a guarantee is violated.
 pub fn run(seed: u64) -> Result<String> {
     let kind = [LinkKind::Cluster, LinkKind::Mqtt, LinkKind::Site][(seed % 3) as usize];
     let (mut run, mut random) = (Run::start(kind)?, StdRng::seed_from_u64(seed));
-    let mut told = format!("{kind:?}");
+    let mut summary = format!("{kind:?}");
     for round in 0..2 {
         let mut draw = || {
             *[Hit::ResetLine, Hit::KillSender, Hit::KillLeader]
                 .choose(&mut random)
                 .unwrap_or(&Hit::ResetLine)
         };
-        // Two nodes that are left cannot spare another.
+        // Lose a node only in the last round, because the remaining two cannot tolerate another
+        // failure.
         let hits = if round == 0 { [draw(), draw()] } else { [Hit::LoseSender, Hit::ResetLine] };
-        told += &format!(", {hits:?}");
-        run.round(round, hits, &mut random).context(told.clone())?;
+        summary += &format!(", {hits:?}");
+        run.round(round, hits, &mut random).context(summary.clone())?;
     }
     let receipts = run.receipts()?;
     let broken = check::all(&run.published, &receipts, kind != LinkKind::Cluster);
-    ensure!(broken.is_empty(), "{told}: {}", broken[..broken.len().min(10)].join("; "));
-    Ok(format!("{told}: {} published, {} received", run.published.len(), receipts.len()))
+    ensure!(broken.is_empty(), "{summary}: {}", broken[..broken.len().min(10)].join("; "));
+    Ok(format!("{summary}: {} published, {} received", run.published.len(), receipts.len()))
 }
 
 fn settings() -> Value {
@@ -102,7 +104,7 @@ impl Run {
         let setup = Setup::default().config("cluster.lost_after = 3s");
         let (a, b) = (setup.start("a", 3)?, setup.start("b", 1)?);
         let line = FaultProxy::line(([127, 0, 0, 1], b.nodes[0].mqtt_port()).into())?;
-        // QoS 1, and Retain As Published.
+        // Subscription options: QoS 1 and Retain As Published.
         reader(&b)?.subscribe_with(&[("c/#", 1 | 8)], &[])?;
         let server = line.address().to_string();
         let mut link =
@@ -142,7 +144,7 @@ impl Run {
         self.a.nodes.iter().filter(|node| node.pid().is_some())
     }
 
-    /// Waits until the link is up, or down, on every node that runs.
+    /// Waits until the link is up (`is_up`) or down on every running node.
     fn link_is(&self, is_up: bool) -> Result<()> {
         link_becomes(&self.a, "b", |link| {
             let nodes = link["node_status"].as_array().into_iter().flatten();
@@ -152,13 +154,13 @@ impl Run {
         .map(drop)
     }
 
-    /// Waits until the metrics of a class are as wanted, and gives them.
+    /// Waits until the metrics of `class` satisfy `wanted`, and returns them.
     fn class_becomes(&self, class: Class, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
         let of = |link: &Value| {
             let mut all = link["classes"].as_array().into_iter().flatten();
             all.find(|it| it["name"] == class.name()).cloned().unwrap_or_default()
         };
-        let node = self.alive().next().context("no node runs")?;
+        let node = self.alive().next().context("no node is running")?;
         metrics_become(node, "b", |link| wanted(&of(link))).map(|link| of(&link))
     }
 
@@ -168,13 +170,14 @@ impl Run {
         self.link_is(false)?;
         self.publish(sender, round, false, random)?;
         self.hit(hits[0], sender)?;
-        // After the loss of a node, another one has its backlog.
+        // Wait until the whole backlog is buffered. If the sender was lost, another node takes it
+        // over.
         for (class, count, _) in COUNTS.into_iter().filter(|it| it.0.is_lossless()) {
             self.class_becomes(class, |it| {
                 it["buffer"]["messages"].as_u64() >= Some(count as u64)
             })?;
         }
-        // All of it is a backlog now, and what ages has expired.
+        // Wait until all messages count as backlog and those with a `max_age` have expired.
         std::thread::sleep(Duration::from_millis(1_500));
         self.line.set(Fault::bandwidth(20_000));
         self.link_is(true)?;
@@ -193,8 +196,9 @@ impl Run {
         self.hit(hits[1], sender)?;
         self.line.heal();
         self.link_is(true)?;
-        let node = self.alive().next().context("no node runs")?;
-        // Copies of a lost node wait for room in their class, and are looked at four times a second.
+        let node = self.alive().next().context("no node is running")?;
+        // Check twice that the buffer is empty: messages recovered from a lost node wait for space
+        // in their class, and are retried four times a second.
         for _ in 0..2 {
             std::thread::sleep(Duration::from_millis(600));
             metrics_become(node, "b", |link| link["buffer"]["messages"] == 0)?;
@@ -203,7 +207,7 @@ impl Run {
     }
 
     fn node_with_backlog(&self) -> Result<usize> {
-        let node = self.alive().next().context("no node runs")?;
+        let node = self.alive().next().context("no node is running")?;
         let report = node.rest().get("/cluster/links/b/metrics")?.expect(200)?;
         let rows = report["node_metrics"].as_array().into_iter().flatten();
         let fullest = rows.max_by_key(|row| row["metrics"]["buffer"]["messages"].as_u64());

@@ -1,4 +1,4 @@
-//! Links the two clusters of a grid, in the way that the plan asks for.
+//! Creates the kind of link that the plan specifies between the two test clusters.
 
 use std::time::Duration;
 
@@ -9,22 +9,23 @@ use super::{Grid, Way};
 use crate::chaos::plan::{LINKED_FILTER, LinkKind};
 use crate::harness::{Answer, Rest, within};
 
-/// A new cluster refuses MQTT links and sites until it knows the feature level of all members.
+/// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
+/// feature level of all members.
 const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
 
-/// The link that faults change.
+/// The link that link faults pause, edit, disable or recreate.
 pub(in crate::chaos) struct Link {
     /// REST path of the link, in the dialing cluster.
     pub(in crate::chaos) path: String,
-    /// Its settings at the start.
+    /// The link's initial settings.
     pub(in crate::chaos) settings: Value,
-    /// Path and body of the request that creates it.
+    /// Path and body of the REST request that creates the link.
     creation: (&'static str, Value),
 }
 
 impl Link {
-    /// Creates all links of `kind`.
+    /// Creates all links that `kind` needs, and returns the first.
     pub(in crate::chaos) fn start(grid: &Grid, kind: LinkKind) -> anyhow::Result<Self> {
         let mut links = Vec::new();
         for (from, to) in kind.halves() {
@@ -45,7 +46,7 @@ impl Link {
         Ok(Self { path, settings, creation })
     }
 
-    /// Creates it again after a deletion. A site accepts its token once more.
+    /// Recreates the link after a deletion. A site accepts the same invitation token again.
     pub(in crate::chaos) fn create(&self, rest: &Rest) -> anyhow::Result<Answer> {
         rest.post(self.creation.0, &self.creation.1)
     }

@@ -1,4 +1,5 @@
-//! What befalls the link between the clusters (N16), and the bandwidth of all links (N6).
+//! Injects faults into the link between the clusters (N16), and limits the bandwidth of all links
+//! (N6).
 
 use std::collections::HashSet;
 use std::thread;
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Act, BACK_LIMIT, PROCESSES, details, told};
+use super::{Act, BACK_LIMIT, PROCESSES, details, result_text};
 use crate::chaos::grid::Way;
 use crate::chaos::history::{Kind, Op, Outcome, operations, phase};
 use crate::chaos::observer::links_run;
@@ -15,16 +16,18 @@ use crate::chaos::run::crossed;
 use crate::chaos::workload::publish_bulk;
 use crate::harness::{Answer, Fault, Rest, within};
 
-/// A change is answered when its link has settled.
+/// Timeout for a link change. The response comes only after the link's status has settled.
 const REST_LIMIT: Duration = Duration::from_secs(12);
-/// Largest message that fills a line; below the default `mqtt.max_packet_size`.
+/// Maximum size of the message that saturates a limited link. Below the default
+/// `mqtt.max_packet_size`.
 const BULK_BYTES_MAX: u64 = 1_000_000;
 
 impl Act<'_> {
-    /// Limits all links, and sends one message each way that needs nine tenths of the step to cross.
+    /// Limits the bandwidth of all links, and sends one message each way that takes 90 % of the
+    /// step to transfer.
     pub(super) fn bandwidth(&self, bytes_per_s: u32) {
         let grid = &self.arena.grid;
-        let links = |way: Way| matches!(way, Way::Link { .. });
+        let links = |hop: Way| matches!(hop, Way::Link { .. });
         let before = grid.effect(links);
         self.begin(&[]);
         let begun = Instant::now();
@@ -40,7 +43,7 @@ impl Act<'_> {
         let after = grid.effect(links);
         let effective = sent.is_ok() && after.paced > before.paced;
         let mut details = details(before, after);
-        details["bulk_sent"] = json!(told(sent.map_err(|error| format!("{error:#}"))));
+        details["bulk_sent"] = json!(result_text(sent.map_err(|error| format!("{error:#}"))));
         self.end(effective, details);
     }
 
@@ -52,7 +55,7 @@ impl Act<'_> {
         };
         // An MQTT link has one connection, which may lead to any node.
         let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
-        let to_remote = move |way: Way| matches!(way, Way::Link { to } if is_mqtt || to == remote);
+        let to_remote = move |hop: Way| matches!(hop, Way::Link { to } if is_mqtt || to == remote);
         let path = &link.path;
         match what {
             LinkFault::Silent => self.through(&[], Fault::partition(), to_remote),
@@ -63,7 +66,7 @@ impl Act<'_> {
                 grid.node(remote).kill();
                 thread::sleep(self.time);
                 let back = self.start(remote);
-                self.end(back.is_ok(), json!({"back": told(back)}));
+                self.end(back.is_ok(), json!({"back": result_text(back)}));
             }
             LinkFault::Paused => self.changed(false, &|rest, back| {
                 let verb = if back { "resume" } else { "pause" };
@@ -88,8 +91,9 @@ impl Act<'_> {
         }
     }
 
-    /// Changes the link for the time of the step, and back. Where that `drops` what is under way,
-    /// everything from before arrives first, and messages cross again before the fault ends.
+    /// Changes the link for the duration of the step, then reverts the change. If the change
+    /// `drops` buffered messages, this first waits for all earlier messages to arrive, and ends the
+    /// fault only when messages cross the link again.
     fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<Answer>) {
         self.begin(&[]);
         let begun = Instant::now();
@@ -110,10 +114,10 @@ impl Act<'_> {
             if drops { crossed(self.arena, before, || links_run(self.arena)) } else { Ok(()) }
         };
         let played = play().map_err(|error| format!("{error:#}"));
-        self.end(played.is_ok(), json!({"changed": told(played)}));
+        self.end(played.is_ok(), json!({"changed": result_text(played)}));
     }
 
-    /// Waits until nothing from before `since` is in the buffers of a link.
+    /// Waits until the link's buffers hold no message older than `since`.
     fn emptied(&self, cluster: &str, link: &str, since: Instant) -> anyhow::Result<()> {
         let grid = &self.arena.grid;
         let place = grid.in_cluster(cluster)[0];
@@ -129,8 +133,8 @@ impl Act<'_> {
         })
     }
 
-    /// Waits until `cluster` has the messages that `remote` has acknowledged so far. They wait in the
-    /// session of an MQTT link, which ends with the link.
+    /// Waits until `cluster` has received all messages that `remote` has acknowledged so far. They
+    /// are queued in the MQTT link's session, which is deleted with the link.
     fn fetched(&self, cluster: &str, remote: &str) -> anyhow::Result<()> {
         let (publishers, subscriber) = (format!("link-{remote}-"), format!("link-{cluster}-s0"));
         let history = self.arena.recorder.history();
@@ -155,7 +159,7 @@ impl Act<'_> {
         })
     }
 
-    /// Asks one node after the other until one has made the change, now or when it was asked before.
+    /// Sends the change to each node in turn, until one has applied it or finds it already applied.
     fn ask(&self, change: impl Fn(&Rest) -> anyhow::Result<Answer>) -> anyhow::Result<()> {
         let grid = &self.arena.grid;
         let (dialing, _) = self.arena.plan.link.halves()[0];

@@ -1,11 +1,12 @@
-//! Members that come and go (N14), and one whose files are damaged (N13).
+//! Injects membership and leadership changes (N14), a corrupted Raft log (N13) and power loss
+//! (N12).
 
 use std::thread;
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::{Act, BACK_LIMIT, PROCESSES, told};
+use super::{Act, BACK_LIMIT, PROCESSES, result_text};
 use crate::chaos::damage;
 use crate::chaos::guest::Guest;
 use crate::chaos::plan::Target;
@@ -14,7 +15,8 @@ use crate::harness::within;
 const REST_LIMIT: Duration = Duration::from_secs(10);
 
 impl Act<'_> {
-    /// All at once, as when a rack loses its power.
+    /// Kills all nodes of cluster `a` at once and discards their unsynced data, as when a rack
+    /// loses power.
     pub(super) fn power_loss(&self) {
         let grid = &self.arena.grid;
         let everything = self.arena.plan.durability == "local+fsync";
@@ -32,7 +34,7 @@ impl Act<'_> {
         grid.node(place).kill();
         let refused = damage::in_the_raft_log(&grid.data_dir(place)).and_then(|damaged| {
             grid.node(place).spawn()?;
-            // Bound: the log of the node says where it is damaged, and the process ends.
+            // The node must log where the damage is and exit within the timeout.
             let (code, text) = grid.node(place).wait_exit(BACK_LIMIT)?;
             damaged.repair()?;
             anyhow::ensure!(code == Some(1) && text.contains("spanmq repair"), "{code:?}: {text}");
@@ -41,8 +43,8 @@ impl Act<'_> {
         thread::sleep(self.time);
         let back = self.start(place);
         let effective = refused.is_ok() && back.is_ok();
-        let refused = told(refused.map_err(|error| format!("{error:#}")));
-        self.end(effective, json!({"refused": refused, "back": told(back)}));
+        let refused = result_text(refused.map_err(|error| format!("{error:#}")));
+        self.end(effective, json!({"refused": refused, "back": result_text(back)}));
         self.settle();
     }
 
@@ -55,7 +57,7 @@ impl Act<'_> {
             guest.leave(grid)
         });
         let visited = visited.map_err(|error| format!("{error:#}"));
-        self.end(visited.is_ok(), json!({"visited": told(visited)}));
+        self.end(visited.is_ok(), json!({"visited": result_text(visited)}));
     }
 
     pub(super) fn transfer(&self) {
@@ -67,7 +69,7 @@ impl Act<'_> {
             let rest = grid.direct(before, REST_LIMIT);
             rest.post("/cluster/transfer_leader", &json!({}))?.expect(204)
         });
-        // Asked twice, it would come back.
+        // Only poll from here on: a second transfer request could move leadership back.
         let moved = asked.and_then(|_| {
             within(BACK_LIMIT, || {
                 anyhow::ensure!(grid.leader().is_some_and(|now| now != before), "it still leads");
@@ -75,6 +77,6 @@ impl Act<'_> {
             })
         });
         let moved = moved.map_err(|error| format!("{error:#}"));
-        self.end(moved.is_ok(), json!({"moved": told(moved)}));
+        self.end(moved.is_ok(), json!({"moved": result_text(moved)}));
     }
 }

@@ -1,4 +1,4 @@
-//! Performs the faults of a plan and writes down what each really did.
+//! The fault injector: performs the faults of a plan and records the actual effect of each.
 
 mod links;
 mod members;
@@ -23,23 +23,24 @@ use crate::harness::{Fault, within};
 
 /// A node that was killed or paused must serve again within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(40);
-/// Between two deaths in a short plan.
+/// Pause after a killed node has restarted, before the next process fault of a short plan.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How long the log may take to be purged behind a snapshot.
+/// Timeout for the Raft log to be purged up to a snapshot.
 const PURGE_LIMIT: Duration = Duration::from_secs(12);
 
-/// Faults of processes happen one after the other: two dead members of three are a fault of their
-/// own (`KillMajority`).
+/// Serialises faults that affect processes. Two dead members out of three are a separate fault
+/// (`KillMajority`).
 static PROCESSES: Mutex<()> = Mutex::new(());
 
-/// Performs all steps; returns when all faults have ended and all nodes serve.
-pub(crate) fn run(arena: &Arena, tell: &(dyn Fn(&str) + Sync)) {
+/// Performs all steps of the plan. Returns when all faults have ended and all nodes are serving
+/// again.
+pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
     let begun = Instant::now();
     thread::scope(|scope| {
         for (number, step) in arena.plan.steps.iter().enumerate() {
             scope.spawn(move || {
                 thread::sleep(Duration::from_millis(step.at_ms).saturating_sub(begun.elapsed()));
-                tell(&format!("fault {number}: {}", step.fault));
+                progress(&format!("fault {number}: {}", step.fault));
                 arena.fault(true);
                 one(arena, number, step);
                 arena.fault(false);
@@ -83,7 +84,7 @@ fn one(arena: &Arena, number: usize, step: &Step) {
     }
 }
 
-/// One step under way.
+/// A plan step that is being performed.
 struct Act<'a> {
     arena: &'a Arena,
     number: usize,
@@ -91,9 +92,10 @@ struct Act<'a> {
     time: Duration,
 }
 
-/// Every connection of a node with its peers, and with its clients if wanted.
+/// Selects all connections between `node` and its peers, plus its client connections if `clients`
+/// is set.
 fn around(node: usize, clients: bool) -> impl Fn(Way) -> bool {
-    move |way| match way {
+    move |hop| match hop {
         Way::Peer { from, to } => from == node || to == node,
         Way::Mqtt { to } | Way::Rest { to } => clients && to == node,
         Way::Link { .. } => false,
@@ -101,7 +103,7 @@ fn around(node: usize, clients: bool) -> impl Fn(Way) -> bool {
 }
 
 fn between(nodes: [usize; 2]) -> impl Fn(Way) -> bool {
-    move |way| matches!(way, Way::Peer { from, to } if nodes.contains(&from) && nodes.contains(&to))
+    move |hop| matches!(hop, Way::Peer { from, to } if nodes.contains(&from) && nodes.contains(&to))
 }
 
 impl Act<'_> {
@@ -122,7 +124,7 @@ impl Act<'_> {
         self.arena.recorder.add(Kind::Nemesis, "nemesis", op, &key, value, "");
     }
 
-    /// The place that the target means now. Without a leader any node will do.
+    /// Resolves `target` to a node index. Without a leader, `Target::Leader` means the first node.
     fn place(&self, target: Target) -> usize {
         let places = self.arena.grid.in_cluster("a");
         let leader = self.arena.grid.leader();
@@ -137,13 +139,14 @@ impl Act<'_> {
         }
     }
 
-    /// A fault of the network for the time of the step.
+    /// Applies a network fault to the proxies that `chosen` selects, for the duration of the step.
     fn through(&self, affected: &[usize], fault: Fault, chosen: impl Fn(Way) -> bool + Copy) {
         let before = self.arena.grid.effect(chosen);
         self.begin(affected);
         self.arena.grid.apply(self.number, fault, chosen);
         thread::sleep(self.time);
-        // After other faults, clients may have been elsewhere: it lasts until it meets somebody.
+        // Earlier faults may have driven clients to other nodes, so extend the fault until it
+        // affects some traffic.
         let _ = within(Duration::from_secs(5), || {
             ensure!(had_effect(fault, before, self.arena.grid.effect(chosen)));
             Ok(())
@@ -172,7 +175,7 @@ impl Act<'_> {
             Shape::All => self.through(
                 &all,
                 fault,
-                |way| matches!(way, Way::Peer { from, .. } if all.contains(&from)),
+                |hop| matches!(hop, Way::Peer { from, .. } if all.contains(&from)),
             ),
         }
     }
@@ -184,13 +187,13 @@ impl Act<'_> {
             hold_replies: lost == Lost::Replies,
             ..Fault::default()
         };
-        self.through(&[place], fault, |way| matches!(way, Way::Peer { from, .. } if from == place));
+        self.through(&[place], fault, |hop| matches!(hop, Way::Peer { from, .. } if from == place));
     }
 
     fn unanswered(&self, target: Target) {
         let place = self.place(target);
         let fault = Fault { hold_replies: true, ..Fault::default() };
-        self.through(&[place], fault, |way| matches!(way, Way::Mqtt { to } if to == place));
+        self.through(&[place], fault, |hop| matches!(hop, Way::Mqtt { to } if to == place));
     }
 
     fn net(&self, target: Target, fault: Fault, clients: bool) {
@@ -226,7 +229,7 @@ impl Act<'_> {
         let back = self.start(place);
         let effective = back.is_ok() && damaged.as_ref().is_none_or(Result::is_ok);
         let details = json!({
-            "killed": self.arena.name(place), "back": told(back),
+            "killed": self.arena.name(place), "back": result_text(back),
             "damaged": damaged.map(|d| d.unwrap_or_else(|error| format!("{error:#}"))),
         });
         self.end(effective, details);
@@ -237,7 +240,8 @@ impl Act<'_> {
         self.kill_many_and(count, |_| Ok(()));
     }
 
-    /// `then` happens to each node while it is dead.
+    /// Kills `count` nodes, leader first, calls `then` for each while it is down, and restarts
+    /// them.
     fn kill_many_and(&self, count: usize, then: impl Fn(usize) -> anyhow::Result<()>) {
         let _turn = PROCESSES.lock();
         let leader = self.place(Target::Leader);
@@ -248,7 +252,7 @@ impl Act<'_> {
         places.iter().for_each(|place| self.arena.grid.node(*place).kill());
         let done = places.iter().try_for_each(|place| then(*place));
         thread::sleep(self.time);
-        // All at once: none of them is ready without the others.
+        // Start the nodes concurrently, because none becomes ready without the others.
         let backs: Vec<Result<(), String>> = thread::scope(|scope| {
             let starts: Vec<_> =
                 places.iter().map(|place| scope.spawn(|| self.start(*place))).collect();
@@ -256,12 +260,13 @@ impl Act<'_> {
             joined.map(|start| start.unwrap_or_else(|_| Err("panicked".into()))).collect()
         });
         let effective = backs.iter().all(Result::is_ok) && done.is_ok();
-        let done = told(done.map_err(|error| format!("{error:#}")));
-        let backs: Vec<String> = backs.into_iter().map(told).collect();
+        let done = result_text(done.map_err(|error| format!("{error:#}")));
+        let backs: Vec<String> = backs.into_iter().map(result_text).collect();
         self.end(effective, json!({"back": backs, "done": done}));
     }
 
-    /// Starts a node again. Somebody's outgoing connection may have been given its port meanwhile.
+    /// Restarts a node. Retries while its port is in use, which an unrelated outgoing connection
+    /// can cause.
     fn start(&self, place: usize) -> Result<(), String> {
         let begun = Instant::now();
         loop {
@@ -281,8 +286,8 @@ impl Act<'_> {
         }
     }
 
-    /// A node that dies again while it is given its spool is a known hole (docs/guarantees.md):
-    /// short plans leave it the time.
+    /// In short plans, gives a restarted node time to receive the messages spooled for it. A second
+    /// crash during that transfer is a known gap (docs/guarantees.md).
     fn settle(&self) {
         if self.arena.plan.mode == Mode::Short {
             thread::sleep(SETTLE);
@@ -330,9 +335,9 @@ impl Act<'_> {
         let effective = purged.is_ok() && back.is_ok() && caught_up.is_ok();
         let details = json!({
             "straggler": self.arena.name(straggler), "had": last,
-            "purged": told(purged.map(|_| ()).map_err(|e| format!("{e:#}"))),
-            "back": told(back),
-            "caught_up": told(caught_up.map_err(|e| format!("{e:#}"))),
+            "purged": result_text(purged.map(|_| ()).map_err(|e| format!("{e:#}"))),
+            "back": result_text(back),
+            "caught_up": result_text(caught_up.map_err(|e| format!("{e:#}"))),
         });
         self.end(effective, details);
         self.settle();
@@ -341,9 +346,9 @@ impl Act<'_> {
     fn storm(&self, clients: u32) {
         self.begin(&[]);
         let begun = Instant::now();
-        let well = storm(self.arena, clients);
+        let connected = storm(self.arena, clients);
         thread::sleep(self.time.saturating_sub(begun.elapsed()));
-        self.end(well * 2 >= clients, json!({"clients": clients, "got_in": well}));
+        self.end(connected * 2 >= clients, json!({"clients": clients, "got_in": connected}));
     }
 }
 
@@ -366,6 +371,6 @@ fn details(before: Effect, after: Effect) -> Value {
     })
 }
 
-fn told(result: Result<(), String>) -> String {
+fn result_text(result: Result<(), String>) -> String {
     result.map_or_else(|error| error, |()| "yes".to_owned())
 }

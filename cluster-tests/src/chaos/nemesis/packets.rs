@@ -1,6 +1,7 @@
-//! N7: packets that the kernel throws away. TCP sends them again, later and later.
+//! N7: makes the kernel drop packets. TCP retransmits them with growing delays.
 //!
-//! The suite runs in a network namespace of its own then (`--netns`), so its rules touch nothing else.
+//! This needs a private network namespace (`--netns`), so that the nftables rules affect nothing
+//! else.
 
 use std::process::Command;
 use std::thread;
@@ -8,7 +9,7 @@ use std::thread;
 use anyhow::Context as _;
 use serde_json::json;
 
-use super::{Act, around, told};
+use super::{Act, around, result_text};
 use crate::chaos::netns;
 use crate::chaos::plan::Target;
 
@@ -23,7 +24,7 @@ impl Act<'_> {
         let lost = lost(&table);
         let lifted = nft(&format!("delete table inet {table}"));
         let effective = set.is_ok() && lifted.is_ok() && lost.as_ref().is_ok_and(|n| *n > 0);
-        let text = |result: anyhow::Result<_>| told(result.map_err(|error| format!("{error:#}")));
+        let text = |result: anyhow::Result<_>| result_text(result.map_err(|error| format!("{error:#}")));
         let packets = lost.unwrap_or(0);
         self.end(
             effective,
@@ -50,7 +51,7 @@ fn drop_some(table: &str, ports: &[u16], percent: u8) -> anyhow::Result<()> {
     nft(&rules).map(drop)
 }
 
-/// Packets that the table has thrown away.
+/// The number of packets that the nftables `table` has dropped.
 fn lost(table: &str) -> anyhow::Result<u64> {
     let text = nft(&format!("list table inet {table}"))?;
     let mut words = text.split_whitespace();

@@ -1,5 +1,5 @@
-//! What befalls the machine of a node and not its process: the clock (N10), the disk (N11), and too
-//! little time to apply what is committed (N9).
+//! Injects faults into a node's machine instead of its process: clock jumps (N10), disk errors
+//! (N11), and delays in applying committed Raft entries (N9).
 
 use std::path::Path;
 use std::thread;
@@ -8,15 +8,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use serde_json::json;
 
-use super::{Act, BACK_LIMIT, PROCESSES, told};
+use super::{Act, BACK_LIMIT, PROCESSES, result_text};
 use crate::chaos::clock;
 use crate::chaos::plan::{DiskFault, Target};
 use crate::harness::within;
 
-/// A node reads its clock's file once a second.
+/// Timeout for a node to adopt a new clock offset. It rereads the clock file once a second.
 const CLOCK_LIMIT: Duration = Duration::from_secs(5);
 const REST_LIMIT: Duration = Duration::from_secs(5);
-/// How long nothing is applied, and how long all that waits is.
+/// How long applying Raft entries is paused in each cycle. `CAUGHT_UP` is how long it then runs.
 const LAG: Duration = Duration::from_millis(600);
 const CAUGHT_UP: Duration = Duration::from_millis(100);
 
@@ -28,10 +28,10 @@ impl Act<'_> {
         thread::sleep(self.time);
         let back = self.set_clock(place, 0);
         let effective = set.is_ok() && back.is_ok();
-        self.end(effective, json!({"set": told(set), "back": told(back)}));
+        self.end(effective, json!({"set": result_text(set), "back": result_text(back)}));
     }
 
-    /// Sets the clock and waits until the node goes by it.
+    /// Sets the node's wall clock offset, and waits until the node reports the new time.
     fn set_clock(&self, place: usize, ahead_s: i64) -> Result<(), String> {
         let grid = &self.arena.grid;
         let set = || {
@@ -60,19 +60,19 @@ impl Act<'_> {
             self.set(place, "disk::write", writes)?;
             self.set(place, "disk::sync", syncs)
         };
-        // A node that starts anew has forgotten its fail points. The history names only the time in
-        // which nothing could be written for certain.
+        // Block process faults, because a restart clears fail points. The history records only the
+        // interval in which the disk fault was certainly active.
         let _turn = PROCESSES.lock();
         let begun = set(writes, syncs).map_err(|error| format!("{error:#}"));
         self.begin(&[place]);
         thread::sleep(self.time);
-        self.end(begun.is_ok(), json!({"begun": told(begun)}));
-        // One that has died meanwhile has forgotten them.
+        self.end(begun.is_ok(), json!({"begun": result_text(begun)}));
+        // Ignore failure: a node that has died in the meantime has lost its fail points anyway.
         let _ = within(BACK_LIMIT, || set("off", "off"));
     }
 
-    /// A member that knows what is committed and has not applied it: what it says by itself is old.
-    /// It never lags for a second, so it keeps its lease.
+    /// Makes a member delay applying committed entries, so that its local state is stale. Each
+    /// delay is under a second, so the member keeps its lease.
     pub(super) fn lag(&self, target: Target) {
         let _turn = PROCESSES.lock();
         let place = self.place(target);
@@ -89,10 +89,10 @@ impl Act<'_> {
             }
             anyhow::Ok(())
         })();
-        // One that has died meanwhile has forgotten it.
+        // Ignore failure: a node that has died in the meantime has lost its fail point anyway.
         let _ = within(BACK_LIMIT, || self.set(place, "raft::apply", "off"));
         let played = played.map_err(|error| format!("{error:#}"));
-        self.end(played.is_ok() && lagged > 0, json!({"played": told(played), "lagged": lagged}));
+        self.end(played.is_ok() && lagged > 0, json!({"played": result_text(played), "lagged": lagged}));
     }
 
     fn set(&self, place: usize, point: &str, actions: &str) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Draws faults from the menu.
+//! Picks random faults for a plan.
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -6,16 +6,16 @@ use rand::seq::IndexedRandom as _;
 
 use super::{DiskFault, Fault, LinkFault, Lost, Shape, Target};
 
-/// Parts of the nemesis menu.
+/// The set of fault kinds from which a plan picks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Menu {
     Network,
-    /// The network, and processes that die or pause.
+    /// Some network faults, plus faults that kill or pause processes.
     Processes,
     Whole,
 }
 
-/// One kind of fault; what it does in particular is drawn.
+/// A kind of fault, without its randomly chosen parameters.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Partition,
@@ -42,7 +42,7 @@ enum Kind {
 }
 
 impl Menu {
-    /// What is named twice comes twice as often.
+    /// The fault kinds to pick from. A kind that is listed twice is picked twice as often.
     fn kinds(self) -> &'static [Kind] {
         use Kind::*;
         match self {
@@ -92,7 +92,7 @@ impl Menu {
     }
 }
 
-/// Half of the faults aim at the leader.
+/// Picks the node that a fault targets: the leader half of the time, otherwise a follower.
 fn target(random: &mut StdRng) -> Target {
     match random.random_bool(0.5) {
         true => Target::Leader,
@@ -146,8 +146,8 @@ pub(super) fn draw(random: &mut StdRng, menu: Menu) -> Fault {
     }
 }
 
-/// What came into the menu when seeds had found things already. Each long plan ends with one of
-/// these, so that its other steps stay as they were.
+/// The final fault of a long plan. These kinds are kept out of the random pick, because adding them
+/// would change the other steps of every seed.
 pub(super) fn last_of(seed: u64) -> Fault {
     let target = Target::Follower(0);
     let link = |what| Fault::Link { what };

@@ -2,25 +2,26 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The filter that crosses, in both directions.
+/// The topic filter that the link carries, in both directions.
 pub const LINKED_FILTER: &str = "x/#";
 
-/// Cluster `a` gets the faults, so the two kinds of MQTT link test one end each.
+/// The kind of link between the clusters. Only cluster `a` gets node faults, so `Mqtt` tests the
+/// dialing end of an MQTT link and `Site` the accepting end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkKind {
-    /// The link protocol: each cluster dials the other
+    /// Cluster links: a and b connect to each other with the link protocol
     #[default]
     Cluster,
-    /// An MQTT link: a dials b
+    /// An MQTT link: a connects to b
     Mqtt,
-    /// A hub and an invited site: b dials its hub a
+    /// A hub and an invited site: the site b connects to its hub a
     Site,
 }
 
 impl LinkKind {
-    /// The dialing and the dialed cluster of each link. A link is named after the latter, and
-    /// faults change the first one.
+    /// The dialing and the dialed cluster of each link. A link is named after the dialed cluster.
+    /// Link faults change the first link in the list.
     #[must_use]
     pub fn halves(self) -> &'static [(&'static str, &'static str)] {
         match self {
@@ -30,7 +31,8 @@ impl LinkKind {
         }
     }
 
-    /// The cluster in which the link has a session like any client.
+    /// The cluster in which the link has an ordinary MQTT client session, or `None` for cluster
+    /// links.
     #[must_use]
     pub fn session_cluster(self) -> Option<&'static str> {
         (self != Self::Cluster).then(|| self.halves()[0].1)

@@ -1,127 +1,129 @@
-//! The nemesis menu (docs/dev/chaos.md) as data.
+//! The faults that a plan can contain (docs/dev/chaos.md).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How the name of [`Fault::Bandwidth`] begins in a history.
+/// The prefix of the name of [`Fault::Bandwidth`] in a history.
 pub const BANDWIDTH: &str = "N6 link limited to";
 
-/// Which node a fault is aimed at; decided when it begins, because leaders move.
+/// The node that a fault targets. It is resolved when the fault begins, because the leader can
+/// change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
-    /// Who leads at that moment.
+    /// The leader at the time the fault begins.
     Leader,
-    /// Somebody else; the number picks one.
+    /// A follower, selected by this number modulo the number of followers.
     Follower(u8),
 }
 
-/// Whom a partition cuts off (N1).
+/// The topology of a network partition (N1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shape {
-    /// The leader sees nobody.
+    /// The leader is isolated from all other nodes.
     LeaderAlone,
-    /// A follower sees nobody.
+    /// One follower is isolated from all other nodes.
     FollowerAlone,
-    /// Leader and one follower do not see each other, the third one sees both.
+    /// The leader and one follower cannot reach each other, but the third node reaches both.
     Bridge,
-    /// Nobody sees anybody.
+    /// Every node is isolated from all others.
     All,
 }
 
-/// Which half of a conversation is lost (N2).
+/// The direction of traffic that an asymmetric fault blocks (N2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Lost {
-    /// What the target dials out and sends.
+    /// Data that the target sends on the connections it opens to its peers.
     Requests,
-    /// What comes back to it.
+    /// Data that the target receives on the connections it opens to its peers.
     Replies,
 }
 
-/// What befalls a link (N16).
+/// A fault of the link between the clusters (N16).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkFault {
-    /// The remote's listener is silent.
+    /// Traffic to and from the remote stalls, while the connections stay open.
     Silent,
     /// Connections to the remote are reset.
     Reset,
-    /// The remote is killed and started again.
+    /// A node of the remote cluster is killed and restarted.
     RemoteRestarts,
     /// The link is paused and resumed over REST.
     Paused,
-    /// Its configuration is changed, and changed back. Nothing may be lost.
+    /// The link's configuration is changed and then restored. No message may be lost.
     Edited,
-    /// It is disabled and enabled. What is published meanwhile does not cross.
+    /// The link is disabled and re-enabled. Messages published in between are not forwarded.
     Disabled,
-    /// It is deleted and created anew; as above.
+    /// The link is deleted and recreated. Messages published in between are not forwarded.
     Recreated,
 }
 
-/// What befalls a disk (N11).
+/// A disk fault (N11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFault {
-    /// No room: nothing is written.
+    /// The disk is full: every write fails.
     Full,
-    /// No room after the first half of a write.
+    /// The disk fills up halfway through a write.
     Short,
-    /// Each write and each sync takes its time.
+    /// Every write and every sync is delayed.
     Slow,
 }
 
-/// One entry of the nemesis menu.
+/// A fault that a plan can inject. The N numbers refer to docs/dev/chaos.md.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Fault {
-    /// N1: nodes do not hear each other; connections stay open.
+    /// N1: traffic between nodes is blocked, while the connections stay open.
     Partition { shape: Shape },
-    /// N2: one direction only.
+    /// N2: traffic from the target to its peers, or their replies, is blocked.
     Asymmetric { target: Target, lost: Lost },
-    /// N2: what the clients of the target send arrives, and no answer comes back.
+    /// N2: packets from the target's MQTT clients arrive, but the replies are blocked.
     Unanswered { target: Target },
-    /// N3: to nodes and clients alike the target is silent, without FIN or RST.
+    /// N3: all of the target's peer and client connections stall, without FIN or RST.
     HalfOpen { target: Target },
-    /// N4: every connection of the target is reset, again and again.
+    /// N4: the target's peer and client connections are reset repeatedly.
     Reset { target: Target },
-    /// N5: the target is cut off and back every `period_ms`.
+    /// N5: the target is partitioned and reconnected once every `period_ms`.
     Flapping { target: Target, period_ms: u64 },
-    /// N6: latency, and bytes in small pieces.
+    /// N6: the target's peer traffic is delayed and fragmented into small pieces.
     Slow { target: Target, delay_ms: u64, slice_bytes: usize },
-    /// N6: the links are limited in each direction, and a large message fills the line.
+    /// N6: the links' bandwidth is limited in each direction, and a large message saturates it.
     Bandwidth { bytes_per_s: u32 },
-    /// N7: so many packets in a hundred to and from the target are lost. Needs `--netns`.
+    /// N7: `percent` % of the packets to and from the target are dropped. Needs `--netns`.
     Loss { target: Target, percent: u8 },
-    /// N8: kill -9; `torn` damages what was written last.
+    /// N8: kill -9 of the target. `torn` also leaves a partial record at the end of its journal.
     Kill { target: Target, torn: bool },
-    /// N8: the majority, the leader among them.
+    /// N8: kill -9 of a majority of the nodes, including the leader.
     KillMajority,
-    /// N8: everybody at once.
+    /// N8: kill -9 of all nodes at once.
     KillAll,
     /// N9: SIGSTOP, then SIGCONT.
     Pause { target: Target },
-    /// N9: the target takes part in everything and applies what is committed late.
+    /// N9: the target replicates and votes normally, but applies committed entries late.
     Lag { target: Target },
-    /// N10: the wall clock of the target jumps by so many seconds, and back.
+    /// N10: the target's wall clock jumps by `jump_s` seconds, and later back.
     Clock { target: Target, jump_s: i64 },
-    /// N11: writes of the target fail, or come late.
+    /// N11: the target's disk writes fail or are delayed.
     Disk { target: Target, what: DiskFault },
-    /// N12: power loss: all nodes die, and what was not synced is gone.
+    /// N12: power loss. All nodes are killed, and unsynced data is discarded.
     PowerLoss,
-    /// N13: a follower's Raft log is damaged while it is down; it must say so, not start.
+    /// N13: a stopped follower's Raft log is corrupted. The node must report it and refuse to
+    /// start.
     Damage { follower: u8 },
     /// N14: a fourth member joins, and is removed.
     Guest,
-    /// N14: leadership is handed over.
+    /// N14: Raft leadership is transferred to another node.
     Transfer,
-    /// N15: snapshot on all nodes, log purged, while a follower is down.
+    /// N15: while a follower is down, the other nodes take a snapshot and purge their logs.
     Snapshot { down: u8 },
-    /// N16.
+    /// N16: a fault of the link between the clusters.
     Link { what: LinkFault },
-    /// N17: so many connects at once, each client id on two nodes.
+    /// N17: a storm of `clients` connects, in which each client ID connects to two nodes.
     Storm { clients: u32 },
 }
 

@@ -1,7 +1,7 @@
-//! From one seed to everything that a run will do: which faults, when, on whom, under which load.
+//! Derives the plan of a run from a seed: its faults, their timing and targets, and the workloads.
 //!
-//! A plan is data (`plan.json`): it is printed, stored, and can be run again. What is replayed is
-//! the plan, not the interleaving of threads and packets.
+//! A plan is data (`plan.json`) that can be printed, stored and run again. A replay repeats the
+//! plan, but not the interleaving of threads and packets.
 
 mod draw;
 mod link;
@@ -21,14 +21,15 @@ use draw::{Menu, draw, last_of};
 pub use link::{LINKED_FILTER, LinkKind};
 pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};
 
-/// Seeds of `--long`, from 1 on; they reach the whole menu.
+/// `--long` runs the seeds from 1 to this number. Together they cover every group of faults except
+/// N7 and N18.
 pub const LONG_SEEDS: u64 = 10;
 /// Version of `plan.json`.
 pub const VERSION: u32 = 1;
-/// The bandwidth limit of all plans: a slow cellular line.
+/// The bandwidth limit that all plans use, which models a slow cellular connection.
 const SLOW_LINE: Fault = Fault::Bandwidth { bytes_per_s: 20_000 };
 
-/// A fault with its time, counted from the beginning of the fault phase.
+/// A fault with its start time, relative to the start of the fault phase, and its duration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub at_ms: u64,
@@ -36,7 +37,7 @@ pub struct Step {
     pub fault: Fault,
 }
 
-/// What clients do.
+/// A pattern of client activity that runs during the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
@@ -55,7 +56,7 @@ impl fmt::Display for Workload {
 }
 
 impl Workload {
-    /// How the names of its processes begin.
+    /// The prefix of the names of this workload's clients in the history.
     #[must_use]
     pub fn prefix(self) -> &'static str {
         match self {
@@ -68,7 +69,7 @@ impl Workload {
         }
     }
 
-    /// Operations that must end well for the workload to count as run.
+    /// Minimum number of successful operations for the workload to count as exercised.
     #[must_use]
     pub fn least(self) -> usize {
         match self {
@@ -79,75 +80,77 @@ impl Workload {
     }
 }
 
-/// A broken promise that the plan does not claim, with the reason, told in every report.
+/// An exemption: matching violations are reported with `reason`, but do not fail the run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Excuse {
+pub struct Exemption {
     pub promise: Promise,
-    /// Part of the violation's text.
+    /// A substring that the violation's text must contain.
     pub contains: String,
     pub reason: String,
 }
 
-impl Excuse {
+impl Exemption {
     pub(crate) fn covers(&self, violation: &Violation) -> bool {
         violation.promise == self.promise && violation.text.contains(&self.contains)
     }
 }
 
-/// What a run is to do.
+/// The complete description of a run: clusters, workloads, faults and exemptions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub version: u32,
     pub seed: u64,
     /// `short` or `long`.
     pub mode: Mode,
-    /// Nodes of cluster `a`.
+    /// Number of nodes in cluster `a`.
     pub nodes: usize,
-    /// Nodes of cluster `b`, linked both ways with `a`; 0 = no link.
+    /// Number of nodes in cluster `b`, which is linked to `a` in both directions. 0 means no link.
     pub remote_nodes: usize,
     #[serde(default)]
     pub link: LinkKind,
     /// `memory`, `local` or `local+fsync`.
     pub durability: String,
-    /// Messages that wait for one session, in memory and once more in the store.
+    /// Limit of queued messages per session. It applies once in memory and once more in the store.
     #[serde(default = "queue")]
     pub queue: u32,
-    /// `session.copies = 1`: sessions move between nodes, and spools answer for nodes that are away.
+    /// Sets `session.copies = 1`: sessions move between nodes, and messages for an unreachable node
+    /// are spooled.
     #[serde(default)]
     pub without_copies: bool,
     pub workloads: Vec<Workload>,
-    /// In front of all topics; empty in clusters of our own.
+    /// Prefix of all topics. Empty unless the clusters are external (`--target`).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub below: String,
-    /// Whether subscribers change nodes while faults go on.
+    /// Whether subscribers switch nodes during the fault phase.
     pub moves: bool,
-    /// Load before the first fault.
+    /// Duration of the load before the first fault.
     pub warm_ms: u64,
     pub faults_ms: u64,
-    /// Load after the heal.
+    /// Duration of the load after the faults have ended.
     pub after_ms: u64,
     pub steps: Vec<Step>,
     pub ok_per_phase_min: u64,
     pub lease_ms: u64,
-    /// Factor of P12, measured when the run begins.
+    /// The machine's slowness factor, which scales the time limits of P12 and P13. Measured when
+    /// the run begins.
     #[serde(default = "one")]
     pub slowness: f64,
     #[serde(default)]
-    pub not_claimed: Vec<Excuse>,
-    /// Faults that this machine cannot play, with the reason.
+    pub not_claimed: Vec<Exemption>,
+    /// Faults that were skipped because this machine cannot inject them, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// A bug in the nodes that this run must find.
+    /// A deliberate bug in the nodes, which this run must detect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<Planted>,
 }
 
-/// A fail point that is on from the start of the nodes (`mutants`).
+/// A planted bug: a fail point that is enabled when the nodes start (see `mutants`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planted {
     pub point: String,
     pub actions: String,
-    /// Number of the only node of cluster `a` that has it; none: all have.
+    /// The index of the only node of cluster `a` that has the bug, or `None` for all nodes.
     pub on: Option<usize>,
 }
 
@@ -155,12 +158,12 @@ fn one() -> f64 {
     1.0
 }
 
-/// Enough for all that a run publishes.
+/// The default session queue limit, large enough for all messages of a run.
 fn queue() -> u32 {
     100_000
 }
 
-/// How long, and which part of the menu.
+/// The length of a plan, which also determines the kinds of faults that it uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
@@ -214,11 +217,11 @@ impl Plan {
             steps: vec![Step { at_ms: 0, for_ms, fault: SLOW_LINE }],
             ..Self::default()
         };
-        plan.claim_for_copies();
+        plan.adjust_exemptions();
         plan
     }
 
-    /// Name of the folder for its run.
+    /// Name of the output folder for a run of this plan.
     #[must_use]
     pub fn folder(&self) -> String {
         let name = match self.steps[..] {
@@ -238,8 +241,8 @@ impl Plan {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Bandwidth { .. }))
     }
 
-    /// The same plan with lost packets (N7) in the place of slow and half-open connections, and once
-    /// at least: for a run in a network of its own.
+    /// Replaces slow and half-open connection faults with packet loss (N7), or the first step if
+    /// the plan has neither. For runs with `--netns`.
     #[must_use]
     pub fn with_packet_loss(mut self) -> Self {
         let percent = 1 + u8::try_from(self.seed % 30).unwrap_or(0);
@@ -256,24 +259,24 @@ impl Plan {
         self
     }
 
-    /// Takes the faults out that need a clock which can be set, and says so.
-    pub(super) fn leave_clocks_alone(&mut self, why: &str) {
+    /// Removes the clock faults, and lists them in `left_out` with the reason `why`.
+    pub(super) fn skip_clock_faults(&mut self, why: &str) {
         let clocks = |step: &Step| matches!(step.fault, Fault::Clock { .. });
         let left_out = self.steps.extract_if(.., |step| clocks(step));
         self.left_out.extend(left_out.map(|step| format!("{}: {why}", step.fault)));
     }
 
-    /// Whether the clusters are somebody else's (`--target`).
+    /// Whether the plan runs against external clusters (`--target`).
     #[must_use]
-    pub fn is_of_others(&self) -> bool {
+    pub fn is_external(&self) -> bool {
         !self.below.is_empty()
     }
 
-    /// What it is called in tables.
+    /// The label of this kind of run in the summary table.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self.mode {
-            _ if self.is_of_others() => "target",
+            _ if self.is_external() => "target",
             Mode::Short => "short",
             Mode::Long => "long",
         }
@@ -281,16 +284,16 @@ impl Plan {
 
     /// Whether nodes run with a wall clock that the suite sets (N10).
     #[must_use]
-    pub fn turns_clocks(&self) -> bool {
+    pub fn sets_clocks(&self) -> bool {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
     }
 
-    /// Sets which repeats are excused where sessions have copies.
-    pub(crate) fn claim_for_copies(&mut self) {
+    /// Adjusts the exemptions for duplicates if sessions are replicated.
+    pub(crate) fn adjust_exemptions(&mut self) {
         if !self.without_copies {
-            // With copies, nothing excuses QoS 2 twice.
+            // With replicated sessions, a QoS 2 duplicate is never exempt.
             self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
-            self.not_claimed.push(Excuse {
+            self.not_claimed.push(Exemption {
                 promise: Promise::P1,
                 contains: "unanswered while a home moved".into(),
                 reason: "the next server of a home is sent again what the last one left unanswered"
@@ -299,7 +302,7 @@ impl Plan {
         }
     }
 
-    /// The plan of a seed: always the same one.
+    /// Generates a plan deterministically from `seed`.
     #[must_use]
     pub fn of_seed(seed: u64, mode: Mode) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
@@ -312,9 +315,9 @@ impl Plan {
                 (*["local", "local", "local+fsync"].choose(&mut random).unwrap_or(&"local")).into();
         }
         plan.without_copies = mode == Mode::Long && seed.is_multiple_of(5);
-        plan.claim_for_copies();
-        // What sessions lose that leave a node which then dies is a known hole
-        // (docs/guarantees.md), so a short plan has either moves or dying processes.
+        plan.adjust_exemptions();
+        // A session can lose messages if it leaves a node that then dies (a known gap,
+        // docs/guarantees.md). A short plan therefore either moves sessions or kills processes.
         let menu = match mode {
             Mode::Long => Menu::Whole,
             Mode::Short if seed.is_multiple_of(2) => Menu::Processes,
@@ -326,26 +329,26 @@ impl Plan {
             let for_ms = random.random_range(1_500..4_500_u64).min(plan.faults_ms - at_ms - 500);
             let fault = draw(&mut random, menu);
             plan.steps.push(Step { at_ms, for_ms, fault });
-            // A third of the faults overlap with the one before.
+            // A third of the faults overlap the previous one.
             at_ms += if random.random_ratio(1, 3) { for_ms / 2 } else { for_ms + 1_500 };
         }
         if mode == Mode::Long {
             plan.steps.push(Step { at_ms: plan.faults_ms, for_ms: 4_000, fault: last_of(seed) });
             plan.faults_ms += 5_000;
-            // Overlaps the drawn faults, and is listed last so that they keep their numbers.
+            // Overlaps the random faults, but is listed last so that they keep their step numbers.
             plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
         }
         plan
     }
 }
 
-/// What no plan claims, each with its reason (docs/guarantees.md).
-fn not_claimed() -> Vec<Excuse> {
+/// The default exemptions of every plan, each with its reason (docs/guarantees.md).
+fn not_claimed() -> Vec<Exemption> {
     let taken_over = "the late batch of an owner that was out of reach may repeat what the new one \
                       has delivered";
     let restarted = "the receiver of a peer queue keeps its place in memory only: what was under \
                      way when a node died may come twice";
-    let excuse = |promise, contains: &str, reason: &str| Excuse {
+    let excuse = |promise, contains: &str, reason: &str| Exemption {
         promise,
         contains: contains.to_owned(),
         reason: reason.to_owned(),

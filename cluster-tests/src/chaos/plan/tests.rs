@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_seed_always_gives_the_same_plan_and_a_plan_reads_back() {
+fn plan_is_deterministic_and_round_trips_through_json() {
     for seed in 0..200 {
         for mode in [Mode::Short, Mode::Long] {
             let plan = Plan::of_seed(seed, mode);
@@ -16,7 +16,7 @@ fn a_seed_always_gives_the_same_plan_and_a_plan_reads_back() {
 }
 
 #[test]
-fn the_seeds_reach_the_whole_menu() {
+fn long_seeds_cover_every_fault_group() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 1..=LONG_SEEDS {
         let plan = Plan::of_seed(seed, Mode::Long);
@@ -38,7 +38,7 @@ fn a_stored_plan_without_a_link_kind_has_cluster_links() {
 }
 
 #[test]
-fn each_link_kind_has_its_own_folder() {
+fn each_link_kind_has_its_own_output_folder() {
     assert_eq!(Plan::of_seed(7, Mode::Long).folder(), "7");
     assert_eq!(Plan { link: LinkKind::Mqtt, ..Plan::of_seed(7, Mode::Short) }.folder(), "7-mqtt");
     assert_eq!(Plan { link: LinkKind::Site, ..Plan::slow_line(1) }.folder(), "slow-line-site");

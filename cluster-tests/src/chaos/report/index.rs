@@ -1,4 +1,4 @@
-//! One page over all parts of a long run; it leads to the timelines.
+//! The HTML overview of a `--short` or `--long` run, with links to the timeline of each seed.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -8,10 +8,10 @@ use super::{Part, escaped};
 use crate::chaos::check::Verdict;
 use crate::chaos::run::Done;
 
-/// Writes `index.html` in `out`, where the runs lie, and gives its path.
+/// Writes `index.html` into the output folder `out`, and returns its path.
 ///
 /// # Errors
-/// When it cannot be written.
+/// If the file cannot be written.
 pub fn index(
     parts: &[Part],
     runs: &[Done],

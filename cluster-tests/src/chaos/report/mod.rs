@@ -1,5 +1,4 @@
-//! What a run leaves for readers: a table in the terminal, files, and one page that needs nothing
-//! else.
+//! The reports of a run: a table for the terminal, `findings.json` and a self-contained HTML page.
 
 mod index;
 mod timeline;
@@ -15,15 +14,15 @@ use super::scenarios::Played;
 
 pub use index::index;
 
-/// One part of what the suite was asked for, in words.
+/// One section of the suite's report, such as the simulation or the fixed scenarios.
 pub struct Part {
     pub title: &'static str,
     pub verdict: Verdict,
     pub text: String,
 }
 
-/// Violations that the terminal and the page show; findings.json has all.
-const TOLD_MAX: usize = 20;
+/// Maximum number of violations shown in the terminal and the HTML page. findings.json has all.
+const SHOWN_MAX: usize = 20;
 
 /// Writes `findings.json` and `report.html`.
 ///
@@ -35,7 +34,7 @@ pub fn write(done: &Done, history: &[Event]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The table of all runs, and under it what each one has to say.
+/// Formats a summary table of all runs, followed by the details of each run.
 #[must_use]
 pub fn table(runs: &[Done]) -> String {
     let mut text = format!(
@@ -67,7 +66,7 @@ pub fn table(runs: &[Done]) -> String {
     text
 }
 
-/// One line for each scenario.
+/// Formats the scenario results, one line per scenario.
 #[must_use]
 pub fn scenarios(all: &[Played]) -> String {
     let mut text = String::from("scenario  seconds  verdict\n");
@@ -96,7 +95,7 @@ fn details(done: &Done) -> String {
     if !recovered.is_empty() {
         let _ = writeln!(text, "  after the heal: {}", recovered.join(", "));
     }
-    for violation in violations.iter().take(TOLD_MAX) {
+    for violation in violations.iter().take(SHOWN_MAX) {
         let _ = writeln!(
             text,
             "  FAIL {:?} at {} ms: {}",
@@ -124,7 +123,7 @@ fn details(done: &Done) -> String {
     for gap in gaps {
         let _ = writeln!(text, "  UNKNOWN {}", gap.text);
     }
-    if done.plan.is_of_others() {
+    if done.plan.is_external() {
         let _ = writeln!(text, "  judged again: cluster-tests check {}", done.dir.display());
         return text;
     }

@@ -1,5 +1,5 @@
-//! `report.html`: one page that needs nothing else, with a lane for each node, the links, the
-//! routes and the publishes, on one axis of time.
+//! `report.html`: a self-contained page with a timeline. It has rows for each node, the links, the
+//! routes and the publishes.
 
 use std::fmt::Write as _;
 
@@ -10,15 +10,15 @@ use crate::chaos::history::{Event, Kind, Op, faults, operations, phase};
 use crate::chaos::run::Done;
 
 const WIDTH: u64 = 1_200;
-/// Left of the axis, for the names of the lanes.
+/// Width of the left margin, which holds the row labels.
 const MARGIN: u64 = 60;
-const LANE: u64 = 34;
-/// Height of a line of text, and how many lines the names of the faults share.
+const ROW: u64 = 34;
+/// Height of a fault label. The labels are spread over `NAME_ROWS` lines.
 const NAME: u64 = 13;
 const NAME_ROWS: u64 = 5;
-/// Marks of one sort that are drawn; more make a page slow and show no more.
+/// Maximum number of marks drawn per kind. More would slow the page down and add no information.
 const DOTS_MAX: usize = 4_000;
-/// What one sample of a node that answers stands for.
+/// The time span that the mark for one Raft sample covers on the timeline.
 const SAMPLE_US: u64 = 280_000;
 
 pub(super) fn page(done: &Done, history: &[Event]) -> String {
@@ -27,19 +27,19 @@ pub(super) fn page(done: &Done, history: &[Event]) -> String {
         history.iter().map(|e| e.node.as_str()).filter(|n| !n.is_empty()).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    // Below the nodes: two directions of the link, if there is one, then the routes.
+    // Below the node rows come one row per link direction, if there is a link, and then the routes.
     let links = 2 * u64::from(nodes.iter().any(|node| node.starts_with("b/")));
     let below = nodes.len() as u64 + links;
-    let bottom = LANE * (below + 3) + LANE / 2;
-    // Below the publishes: the names of the faults, then the time.
+    let bottom = ROW * (below + 3) + ROW / 2;
+    // Below the publishes come the fault labels and then the time axis.
     let names = bottom + NAME;
     let height = names + NAME * (NAME_ROWS + 1);
     let mut svg = String::new();
     bands(&mut svg, history, end, names);
     axes(&mut svg, end, bottom, height);
-    lanes(&mut svg, history, &nodes, end);
-    crossings(&mut svg, history, end, LANE * (nodes.len() as u64 + 1) - LANE / 2);
-    routes(&mut svg, history, end, LANE * (below + 1) - LANE / 2);
+    node_rows(&mut svg, history, &nodes, end);
+    crossings(&mut svg, history, end, ROW * (nodes.len() as u64 + 1) - ROW / 2);
+    routes(&mut svg, history, end, ROW * (below + 1) - ROW / 2);
     dots(&mut svg, history, end, bottom);
     if let Some(first) = done.findings.violations.first() {
         let x = place(first.at_us, end);
@@ -58,10 +58,10 @@ pub(super) fn page(done: &Done, history: &[Event]) -> String {
          <h1>SpanMQ chaos: seed {seed}, {verdict:?}</h1><p>{counts}</p>\
          <p>A replay repeats the plan, not the interleaving of threads and packets.</p>\
          <svg width='{width}' height='{height}'>{svg}</svg>\
-         <p>Lanes: each node; green = it answers, dark green = it leads, red = killed, yellow = \
-         paused, white = silent. Then messages that came over a link, and subscriptions that came \
-         (grey) and went (black) until all route tables were equal again (green line). Grey bands: \
-         faults. Bottom: publishes, by the time they took (log scale, 1 ms to 10 s); red = refused, \
+         <p>One row per node: green = responding, dark green = leader, red = killed, yellow = \
+         paused, white = not responding. Then messages delivered over a link, and subscribes \
+         (grey) and unsubscribes (black), until the route tables converged (green line). Grey bands: \
+         faults. Bottom: publishes, by latency (log scale, 1 ms to 10 s); red = refused, \
          orange = outcome unknown.</p><pre>{details}</pre>{table}\
          <details><summary>Plan</summary><pre>{plan}</pre></details>",
         seed = done.plan.seed,
@@ -77,8 +77,8 @@ pub(super) fn page(done: &Done, history: &[Event]) -> String {
 fn counts(done: &Done) -> String {
     let counts = &done.findings.counts;
     format!(
-        "{} operations ended well, {} were refused, {} have an unknown outcome. Of {} deliveries {} \
-         were repeats; {} messages were lost, {} came out of order. The longest time without an \
+        "{} operations succeeded, {} were refused, {} have an unknown outcome. Of {} deliveries {} \
+         were duplicates; {} messages were lost, {} arrived out of order. The longest time without an \
          acknowledgement was {} ms.",
         counts.ok,
         counts.refused,
@@ -91,13 +91,13 @@ fn counts(done: &Done) -> String {
     )
 }
 
-/// What each fault was, when, on whom, and what it really did.
+/// Renders an HTML table with the name, time, affected nodes and actual effect of each fault.
 fn table(history: &[Event]) -> String {
     let mut rows = String::new();
     for (from, until, event) in faults(history) {
         let healed = history.iter().find(|e| e.op == Op::Healed && e.key == event.key);
         let effective = healed.is_some_and(|event| event.flag("effective"));
-        let did = healed.map_or_else(|| "did not end".to_owned(), |e| spoken(&e.value["details"]));
+        let did = healed.map_or_else(|| "did not end".to_owned(), |e| format_details(&e.value["details"]));
         let nodes = event.value["affected"].as_array().into_iter().flatten();
         let nodes: Vec<&str> = nodes.filter_map(|node| node.as_str()).collect();
         let ended = if until == u64::MAX { from } else { until };
@@ -115,18 +115,18 @@ fn table(history: &[Event]) -> String {
     format!("<table><tr><th>fault<th>when<th>on<th>what it did</tr>{rows}</table>")
 }
 
-/// Details as a person reads them: names and values, without what is null.
-fn spoken(details: &Value) -> String {
+/// Formats a fault's details as `name: value` pairs, omitting null values.
+fn format_details(details: &Value) -> String {
     let Some(fields) = details.as_object() else { return String::new() };
-    let told = fields.iter().filter(|(_, value)| !value.is_null());
-    let told = told.map(|(name, value)| {
+    let shown = fields.iter().filter(|(_, value)| !value.is_null());
+    let shown = shown.map(|(name, value)| {
         let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         format!("{}: {value}", name.replace('_', " "))
     });
-    told.collect::<Vec<_>>().join("; ")
+    shown.collect::<Vec<_>>().join("; ")
 }
 
-/// Seconds below, and how long publishes took at the left.
+/// Draws the time axis at the bottom and the publish latency axis on the left.
 fn axes(svg: &mut String, end: u64, bottom: u64, height: u64) {
     let seconds = end / 1_000_000;
     let step = [5, 10, 20, 60, 300].into_iter().find(|step| seconds / step <= 16).unwrap_or(1_800);
@@ -135,7 +135,7 @@ fn axes(svg: &mut String, end: u64, bottom: u64, height: u64) {
         let _ = write!(svg, "<text x='{x}' y='{}' fill='#666'>{second} s</text>", height - 4);
     }
     for (power, name) in ["1 ms", "10 ms", "100 ms", "1 s"].into_iter().enumerate() {
-        let y = bottom - power as u64 * 2 * LANE / 4;
+        let y = bottom - power as u64 * 2 * ROW / 4;
         let _ = write!(
             svg,
             "<line x1='{MARGIN}' x2='{}' y1='{y}' y2='{y}' stroke='#ddd'/>\
@@ -175,11 +175,11 @@ fn bands(svg: &mut String, history: &[Event], end: u64, height: u64) {
     }
 }
 
-fn lanes(svg: &mut String, history: &[Event], nodes: &[&str], end: u64) {
+fn node_rows(svg: &mut String, history: &[Event], nodes: &[&str], end: u64) {
     let faults = faults(history);
     let mark = (SAMPLE_US * WIDTH / end).max(2);
-    for (lane, node) in nodes.iter().enumerate() {
-        let y = LANE * (lane as u64 + 1) - LANE / 2;
+    for (row, node) in nodes.iter().enumerate() {
+        let y = ROW * (row as u64 + 1) - ROW / 2;
         for (from, until, event) in &faults {
             let Some(colour) = stopped(event, node) else { continue };
             let (x, to) = (place(*from, end), place(*until, end));
@@ -197,7 +197,7 @@ fn lanes(svg: &mut String, history: &[Event], nodes: &[&str], end: u64) {
     }
 }
 
-/// How a node looks that this fault has killed or paused.
+/// The colour for `node` if this fault killed or paused it.
 fn stopped(fault: &Event, node: &str) -> Option<&'static str> {
     let name = fault.value["fault"].as_str()?;
     let hit = fault.value["affected"]
@@ -213,20 +213,20 @@ fn stopped(fault: &Event, node: &str) -> Option<&'static str> {
     }
 }
 
-/// A tick for each message that came over a link, a lane for each direction.
+/// Draws a mark for each message delivered over a link, in one row per direction.
 fn crossings(svg: &mut String, history: &[Event], end: u64, top: u64) {
-    for (lane, (from, to)) in [("a", "b"), ("b", "a")].into_iter().enumerate() {
-        let y = top + LANE * lane as u64;
+    for (row, (from, to)) in [("a", "b"), ("b", "a")].into_iter().enumerate() {
+        let y = top + ROW * row as u64;
         let publisher = format!("link-{from}-");
-        let came: Vec<_> = history
+        let delivered: Vec<_> = history
             .iter()
             .filter(|e| e.op == Op::Deliver && e.cluster() == to)
             .filter(|e| e.value["p"].as_str().is_some_and(|p| p.starts_with(&publisher)))
             .collect();
-        if came.is_empty() {
+        if delivered.is_empty() {
             continue;
         }
-        for event in came.iter().step_by(came.len().div_ceil(DOTS_MAX).max(1)) {
+        for event in delivered.iter().step_by(delivered.len().div_ceil(DOTS_MAX).max(1)) {
             let x = place(event.t_us, end);
             let _ = write!(svg, "<rect x='{x}' y='{y}' width='2' height='14' fill='#86c'/>");
         }
@@ -262,7 +262,7 @@ fn dots(svg: &mut String, history: &[Event], end: u64, bottom: u64) {
     for operation in publishes.into_iter().step_by(every) {
         let Some(ended) = operation.end else { continue };
         let took_ms = (ended.t_us - operation.start_us()).max(1_000) as f64 / 1_000.0;
-        let up = (took_ms.log10() / 4.0 * (2 * LANE) as f64) as u64;
+        let up = (took_ms.log10() / 4.0 * (2 * ROW) as f64) as u64;
         let colour = match ended.kind {
             Kind::Ok => "#38a",
             Kind::Fail => "#c00",

@@ -1,4 +1,5 @@
-//! The rules that keep the copies of a home safe, each at the moment when it matters.
+//! Scenarios for the safety rules of session replication. Each forces the situation that one rule
+//! guards against.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,25 +13,25 @@ use crate::chaos::grid::Grid;
 use crate::client::{Client, Connect};
 use crate::harness::within;
 
-const SERVER: usize = 0;
+const PRIMARY: usize = 0;
 const MIRRORS: [usize; 2] = [1, 2];
-/// Long enough for what must not happen.
+/// A wait long enough for a forbidden event to occur if the broker has the bug.
 const MOMENT: Duration = Duration::from_secs(1);
 
 fn all_in_sync(grid: &Grid) -> anyhow::Result<()> {
     within(SETTLE, || {
-        let all = grid.direct(SERVER, REST_LIMIT).get("/cluster/homes")?.expect(200)?;
+        let all = grid.direct(PRIMARY, REST_LIMIT).get("/cluster/homes")?.expect(200)?;
         let mut homes = all["homes"].as_array().context("no homes")?.iter();
         ensure!(homes.all(|it| it["state"] == "ok" && it["server"] == it["home"]), "{all}");
         Ok(())
     })
 }
 
-/// A session that wants the topic of its own name.
+/// Connects a persistent client that subscribes to the topic equal to its client ID.
 fn subscriber(grid: &Grid, name: &str) -> anyhow::Result<Client> {
     all_in_sync(grid)?;
     let (mut client, _) =
-        Client::connect(grid.mqtt_port(SERVER), &Connect::new(name).persistent())?;
+        Client::connect(grid.mqtt_port(PRIMARY), &Connect::new(name).persistent())?;
     client.subscribe(name, 1)?;
     Ok(client)
 }
@@ -50,24 +51,24 @@ fn mirrors_write(grid: &Grid, write: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn a_server_is_deposed(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn primary_is_deposed(grid: &Grid) -> anyhow::Result<()> {
     subscriber(grid, "h1")?.disconnect()?;
-    let mut publisher = Client::simple(grid.mqtt_port(SERVER), "")?;
+    let mut publisher = Client::simple(grid.mqtt_port(PRIMARY), "")?;
     mirrors_write(grid, false)?;
     let id = publisher.send_publish("h1", b"only here", 1, false, &[])?;
     std::thread::sleep(MOMENT);
-    grid.node(SERVER).signal(Signal::SIGSTOP)?;
+    grid.node(PRIMARY).signal(Signal::SIGSTOP)?;
     std::thread::sleep(MOMENT);
     mirrors_write(grid, true)?;
     let resumed = resume(grid, MIRRORS[0], "h1").and_then(|mut it| it.payloads_until_silence());
-    grid.node(SERVER).signal(Signal::SIGCONT)?;
+    grid.node(PRIMARY).signal(Signal::SIGCONT)?;
     let is_acknowledged = publisher.finish_publish(id, 1).is_ok_and(|code| code < 0x80);
     ensure!(!(resumed?.is_empty() && is_acknowledged), "an acknowledged message is lost");
     all_in_sync(grid)
 }
 
 fn oldest_segment(grid: &Grid) -> anyhow::Result<PathBuf> {
-    let files = std::fs::read_dir(grid.data_dir(SERVER).join("sessions"))?;
+    let files = std::fs::read_dir(grid.data_dir(PRIMARY).join("sessions"))?;
     files.flatten().map(|file| file.path()).min().context("there is no journal")
 }
 
@@ -75,16 +76,16 @@ pub(super) fn cleaning_waits_for_the_mirrors(grid: &Grid) -> anyhow::Result<()> 
     subscriber(grid, "h2")?.disconnect()?;
     subscriber(grid, "h2-garbage")?.disconnect()?;
     let oldest = oldest_segment(grid)?;
-    let (mut publisher, payload) = (Client::simple(grid.mqtt_port(SERVER), "")?, vec![0; 900_000]);
+    let (mut publisher, payload) = (Client::simple(grid.mqtt_port(PRIMARY), "")?, vec![0; 900_000]);
     for _ in 0..45 {
         publisher.publish("h2-garbage", &payload, 1)?;
     }
     ensure!(oldest.exists(), "the journal was cleaned before it had garbage");
     mirrors_write(grid, false)?;
-    // A clean start leaves 40 MB of garbage, which is more than a journal keeps.
-    Client::simple(grid.mqtt_port(SERVER), "h2-garbage")?.disconnect()?;
+    // A clean start discards the 40 MB queue, which is enough garbage to trigger journal cleaning.
+    Client::simple(grid.mqtt_port(PRIMARY), "h2-garbage")?.disconnect()?;
     std::thread::sleep(MOMENT);
-    ensure!(oldest.exists(), "confirmed records were purged for some that only the server has");
+    ensure!(oldest.exists(), "old records were purged before the mirrors had their replacements");
     mirrors_write(grid, true)?;
     within(SETTLE, || {
         publisher.publish("h2", b"more", 1)?;
@@ -93,16 +94,16 @@ pub(super) fn cleaning_waits_for_the_mirrors(grid: &Grid) -> anyhow::Result<()> 
     })
 }
 
-pub(super) fn a_server_has_lost_records(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn primary_loses_its_journal(grid: &Grid) -> anyhow::Result<()> {
     subscriber(grid, "h3")?.disconnect()?;
-    ensure!(Client::simple(grid.mqtt_port(SERVER), "")?.publish("h3", b"kept", 1)? == 0, "refused");
+    ensure!(Client::simple(grid.mqtt_port(PRIMARY), "")?.publish("h3", b"kept", 1)? == 0, "refused");
     (0..3).for_each(|place| grid.node(place).kill());
-    std::fs::remove_dir_all(grid.data_dir(SERVER).join("sessions"))?;
+    std::fs::remove_dir_all(grid.data_dir(PRIMARY).join("sessions"))?;
     std::thread::scope(|scope| {
         let starts = [0, 1, 2].map(|place| scope.spawn(move || grid.node(place).start()));
         starts.into_iter().try_for_each(|start| crate::streams::joined(start.join()))
     })?;
     all_in_sync(grid)?;
-    ensure!(resume(grid, SERVER, "h3")?.payload()? == b"kept", "an acknowledged message is lost");
+    ensure!(resume(grid, PRIMARY, "h3")?.payload()? == b"kept", "an acknowledged message is lost");
     Ok(())
 }

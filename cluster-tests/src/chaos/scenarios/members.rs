@@ -1,4 +1,4 @@
-//! Changes of the membership whose leader dies, or is cut off, in the middle.
+//! Scenarios in which the leader is killed or partitioned in the middle of a membership change.
 
 use std::thread;
 
@@ -12,7 +12,8 @@ use crate::chaos::grid::{Grid, Way};
 use crate::chaos::guest::Guest;
 use crate::harness::{Fault, within};
 
-/// On all nodes that run, as any of them may lead by then.
+/// Sets a fail point on all running nodes, because any of them may be the leader when it is
+/// reached.
 fn set_fail_point(grid: &Grid, name: &str, actions: &str) -> anyhow::Result<()> {
     for place in (0..grid.places.len()).filter(|place| grid.node(*place).pid().is_some()) {
         let path = format!("/debug/fail-points/{name}");
@@ -22,13 +23,14 @@ fn set_fail_point(grid: &Grid, name: &str, actions: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Waits until a leader stands between the two steps of a change of voters, and kills it there.
+/// Waits until the leader is between the two steps of a voter change, kills it, and returns its
+/// index.
 fn kill_half_way(grid: &Grid) -> anyhow::Result<usize> {
     let leader = within(SETTLE, || {
         let leader = grid.leader().context("no leader")?;
         let state = grid.state(leader)?;
         let is_half = state["changing"] == true && state["applied"] == state["last_log"];
-        anyhow::ensure!(is_half, "no change of voters is half done: {state}");
+        anyhow::ensure!(is_half, "no voter change is between its two steps: {state}");
         Ok(leader)
     })?;
     grid.node(leader).kill();
@@ -36,7 +38,8 @@ fn kill_half_way(grid: &Grid) -> anyhow::Result<usize> {
     Ok(leader)
 }
 
-/// Waits until the others have finished what it began, and has it back.
+/// Waits until the other nodes have finished the `dead` leader's membership change, then restarts
+/// that node.
 fn finished_without(grid: &Grid, dead: usize, members: usize) -> anyhow::Result<()> {
     for place in (0..grid.places.len()).filter(|place| *place != dead) {
         within(SETTLE, || {
@@ -49,7 +52,7 @@ fn finished_without(grid: &Grid, dead: usize, members: usize) -> anyhow::Result<
     grid.node(dead).start()
 }
 
-/// Lets this node lead, whoever does now: a guest that votes may.
+/// Transfers leadership to node `place` from the current leader, which may be the temporary member.
 fn make_leader(grid: &Grid, place: usize) -> anyhow::Result<()> {
     let to = json!({ "node": grid.node(place).options.name });
     within(SETTLE, || {
@@ -57,11 +60,11 @@ fn make_leader(grid: &Grid, place: usize) -> anyhow::Result<()> {
         if !leads {
             grid.direct(place, REST_LIMIT).post("/cluster/transfer_leader", &to)?.expect(204)?;
         }
-        leads.then_some(()).context("it does not lead yet")
+        leads.then_some(()).context("the node is not the leader yet")
     })
 }
 
-pub(super) fn a_leader_dies_between_the_steps(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn leader_dies_during_voter_change(grid: &Grid) -> anyhow::Result<()> {
     let members = grid.places.len();
     set_fail_point(grid, "voters::half", "pause")?;
     let guest = Guest::join(grid, 18)?;
@@ -70,7 +73,7 @@ pub(super) fn a_leader_dies_between_the_steps(grid: &Grid) -> anyhow::Result<()>
     make_leader(grid, dead)?;
     set_fail_point(grid, "voters::half", "pause")?;
     let dead = thread::scope(|scope| {
-        // Whoever asks hears nothing more, and asks nobody else.
+        // The leader dies before it responds, and the removal request is not retried elsewhere.
         scope.spawn(|| guest.ask_to_remove(grid));
         kill_half_way(grid)
     })?;
@@ -78,20 +81,20 @@ pub(super) fn a_leader_dies_between_the_steps(grid: &Grid) -> anyhow::Result<()>
     all_equal(grid)
 }
 
-pub(super) fn a_cut_off_leader_comes_back(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn partitioned_leader_returns(grid: &Grid) -> anyhow::Result<()> {
     let leader = within(SETTLE, || grid.leader().context("no leader"))?;
     let others: Vec<_> = (0..grid.places.len()).filter(|place| *place != leader).collect();
-    let cut = |way| matches!(way, Way::Peer { from, to } if from == leader || to == leader);
+    let cut = |hop| matches!(hop, Way::Peer { from, to } if from == leader || to == leader);
     set_fail_point(grid, "join::asked", "pause")?;
     let guest = thread::scope(|scope| {
         let joining = scope.spawn(|| Guest::join_through(grid, others[0], 19));
         let asked = within(SETTLE, || {
             let log = grid.node(leader).log();
             let mut lines = log.lines().filter(|line| line.contains("asks to be a member"));
-            lines.any(|line| line.contains("guest19")).then_some(()).context("it did not ask yet")
+            lines.any(|line| line.contains("guest19")).then_some(()).context("no join request yet")
         });
         grid.apply(0, Fault::partition(), cut);
-        // Its own log takes the new member, and no other one does.
+        // The partitioned leader appends the new member to its own log, but cannot replicate it.
         let alone = asked.and(set_fail_point(grid, "join::asked", "off")).and_then(|()| {
             within(SETTLE, || {
                 let state = grid.state(leader)?;
@@ -107,7 +110,7 @@ pub(super) fn a_cut_off_leader_comes_back(grid: &Grid) -> anyhow::Result<()> {
         purged.and(guest)
     })?;
     all_equal(grid)?;
-    // What it had begun is not in its way.
+    // The old leader's unfinished membership change must not block a new one.
     make_leader(grid, leader)?;
     guest.leave(grid)?;
     all_equal(grid)

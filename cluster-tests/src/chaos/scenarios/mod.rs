@@ -1,5 +1,5 @@
-//! Fixed scenarios of docs/dev/chaos.md that need no luck: each is a story with one end, run in order on
-//! clusters that they share. docs/dev/chaos.md tells which others are ordinary tests.
+//! The deterministic scenarios of docs/dev/chaos.md. They run in order on shared clusters. That
+//! page also lists the scenarios that are ordinary tests.
 
 mod homes;
 mod members;
@@ -16,22 +16,22 @@ use super::clock;
 use super::grid::Grid;
 use super::plan::{Fault, Plan, Planted, Step, Target};
 
-/// How long things may take that have no limit of their own.
+/// The default timeout for waits in scenarios.
 const SETTLE: Duration = Duration::from_secs(30);
 const REST_LIMIT: Duration = Duration::from_secs(10);
 
-/// What a scenario plays on.
+/// The cluster setup that a scenario runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Three nodes, shared; each scenario that passes leaves them well.
+    /// Three nodes, shared between scenarios. A scenario that passes leaves them healthy.
     Three,
-    /// Three nodes whose sessions have room for little.
+    /// Three nodes with small session queues.
     Small,
     /// One node whose clock can be set.
     Clock,
 }
 
-/// One story.
+/// A scripted fault scenario with a fixed expected result.
 pub struct Scenario {
     pub name: &'static str,
     pub what: &'static str,
@@ -40,7 +40,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// What this machine lacks for it, with what to do.
+    /// The prerequisite that this machine lacks for the scenario, if any, and how to install it.
     #[must_use]
     pub fn lacks(&self) -> Option<&'static str> {
         (matches!(self.name, "R16" | "R17") && clock::library().is_none())
@@ -52,33 +52,33 @@ impl Scenario {
 pub static SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "R5",
-        what: "a link to a silent address is deleted within 5 s",
+        what: "a link to an unresponsive server is deleted within 5 s",
         stage: Stage::Three,
-        play: views::a_link_to_silence_is_deleted,
+        play: views::unresponsive_link_is_deleted,
     },
     Scenario {
         name: "R7",
-        what: "one client id on both sides of a partition is one session after the heal",
+        what: "a client ID used on both sides of a partition has one session afterwards",
         stage: Stage::Three,
         play: views::one_client_id_on_both_sides,
     },
     Scenario {
         name: "R9",
-        what: "a paused leader wakes up: no stale read, nothing acknowledged by an old view",
+        what: "a paused leader resumes: no stale read, no acknowledgement from stale routes",
         stage: Stage::Three,
-        play: views::a_paused_leader_wakes,
+        play: views::paused_leader_resumes,
     },
     Scenario {
         name: "R11",
-        what: "a node with a damaged Raft log does not start, and the others go on",
+        what: "a node with a damaged Raft log does not start, and the others keep serving",
         stage: Stage::Three,
-        play: restarts::a_damaged_log_keeps_its_node_out,
+        play: restarts::damaged_log_prevents_startup,
     },
     Scenario {
         name: "R12",
         what: "a follower behind a purged log catches up without new writes",
         stage: Stage::Three,
-        play: restarts::a_straggler_catches_up_in_silence,
+        play: restarts::follower_catches_up_without_writes,
     },
     Scenario {
         name: "R13",
@@ -88,31 +88,31 @@ pub static SCENARIOS: [Scenario; 20] = [
     },
     Scenario {
         name: "R19",
-        what: "the leader dies between the two steps of a membership change, and the next one ends it",
+        what: "the leader dies between the two steps of a membership change, and the next one completes it",
         stage: Stage::Three,
-        play: members::a_leader_dies_between_the_steps,
+        play: members::leader_dies_during_voter_change,
     },
     Scenario {
         name: "R20",
-        what: "a leader that is cut off in a membership change, and misses its end, changes members again",
+        what: "a leader partitioned during a membership change can change members again later",
         stage: Stage::Three,
-        play: members::a_cut_off_leader_comes_back,
+        play: members::partitioned_leader_returns,
     },
     Scenario {
         name: "N14",
-        what: "a member is replaced by one with an empty disk, and clients notice nothing",
+        what: "a member is replaced by one with an empty disk, and clients are unaffected",
         stage: Stage::Three,
         play: restarts::a_member_is_replaced,
     },
     Scenario {
         name: "J9",
-        what: "a first node without its disk serves nobody, though its unit says --init",
+        what: "the first node loses its disk, restarts with --init, and refuses to serve",
         stage: Stage::Three,
-        play: restarts::a_first_node_without_its_disk,
+        play: restarts::first_node_loses_its_disk,
     },
     Scenario {
         name: "N12",
-        what: "power loss: all nodes die, what was not synced is gone, and nothing acknowledged",
+        what: "power loss: all nodes lose their unsynced data, but no acknowledged message",
         stage: Stage::Three,
         play: restarts::the_power_is_lost,
     },
@@ -120,43 +120,43 @@ pub static SCENARIOS: [Scenario; 20] = [
         name: "R8",
         what: "all nodes die at once and serve again within 15 s",
         stage: Stage::Three,
-        play: restarts::all_at_once,
+        play: restarts::all_nodes_restart,
     },
     Scenario {
         name: "R18",
-        what: "a session that never returns fills its queue, and nobody else notices",
+        what: "an abandoned session fills its queue, and other clients are unaffected",
         stage: Stage::Small,
         play: queues::a_queue_fills_up,
     },
     Scenario {
         name: "H1",
-        what: "a server is deposed with a message that only it has, and never acknowledges it",
+        what: "a deposed primary never acknowledges a message that its mirrors lack",
         stage: Stage::Small,
-        play: homes::a_server_is_deposed,
+        play: homes::primary_is_deposed,
     },
     Scenario {
         name: "H2",
-        what: "a journal is not purged while its mirrors lack what replaces the old records",
+        what: "old journal records are not purged until the mirrors have their replacements",
         stage: Stage::Small,
         play: homes::cleaning_waits_for_the_mirrors,
     },
     Scenario {
         name: "H3",
-        what: "a server restarts without its records, and gives way to its mirrors",
+        what: "a primary restarts without its journal, and a mirror takes over",
         stage: Stage::Small,
-        play: homes::a_server_has_lost_records,
+        play: homes::primary_loses_its_journal,
     },
     Scenario {
         name: "R21",
-        what: "the machine of all nodes sleeps two hours: what is due has ended, the rest goes on",
+        what: "the host is suspended for two hours: only overdue sessions and messages expire",
         stage: Stage::Three,
         play: time::the_machine_sleeps,
     },
     Scenario {
         name: "R10",
-        what: "kill -9 right behind an acknowledgement, twenty times",
+        what: "kill -9 right after an acknowledgement, twenty times",
         stage: Stage::Clock,
-        play: restarts::killed_behind_each_acknowledgement,
+        play: restarts::kill_after_each_acknowledgement,
     },
     Scenario {
         name: "R16",
@@ -166,17 +166,18 @@ pub static SCENARIOS: [Scenario; 20] = [
     },
     Scenario {
         name: "R17",
-        what: "the clock was two hours behind and is set before a restart: no session ends early",
+        what: "the clock was two hours behind and is corrected before a restart: no session ends early",
         stage: Stage::Clock,
         play: time::the_wall_clock_is_set_before_a_restart,
     },
 ];
 
-/// How one scenario went.
+/// The result of one scenario.
 pub struct Played {
     pub scenario: &'static Scenario,
     pub took: Duration,
-    /// None: it could not be played here; the text says why.
+    /// On error, the verdict and the reason. `Unknown` means that the scenario cannot run on this
+    /// machine.
     pub result: Result<(), (Verdict, String)>,
 }
 
@@ -187,16 +188,16 @@ impl Played {
     }
 }
 
-/// Plays the scenarios that are `wanted`, with their nodes in `dir`, which is emptied first, and
-/// perhaps with a bug in them.
+/// Runs the scenarios that `wanted` selects, optionally with a `planted` bug. The nodes' files go
+/// into `dir`, which is emptied first.
 ///
 /// # Errors
-/// When the clusters do not start; a scenario that fails is no error.
+/// If the clusters do not start. A failed scenario is not an error.
 pub fn play(
     wanted: impl Fn(&Scenario) -> bool,
     planted: Option<Planted>,
     dir: &Path,
-    tell: &dyn Fn(&str),
+    progress: &dyn Fn(&str),
 ) -> anyhow::Result<Vec<Played>> {
     if dir.exists() {
         std::fs::remove_dir_all(dir)?;
@@ -211,12 +212,13 @@ pub fn play(
         let dir = |first: &str| dir.join(format!("{stage:?}-{first}").to_lowercase());
         let mut grid = None;
         for scenario in here {
-            // One that failed may have left the clusters in any state.
+            // Reuse the nodes unless the previous scenario failed, which can leave them in any
+            // state.
             let nodes = match grid.take() {
                 Some(nodes) => nodes,
                 None => Grid::start(&plan, &dir(scenario.name))?,
             };
-            tell(&format!("{}: {}", scenario.name, scenario.what));
+            progress(&format!("{}: {}", scenario.name, scenario.what));
             let begun = Instant::now();
             let result = outcome(scenario, &nodes);
             grid = result.is_ok().then_some(nodes);
@@ -239,11 +241,11 @@ fn plan(stage: Stage) -> Plan {
     let mut plan = Plan { remote_nodes: 0, ..Plan::default() };
     if stage == Stage::Three {
         plan.durability = "local+fsync".to_owned();
-        // So that the nodes tell what is synced.
+        // A power loss step makes the nodes record how much of each file is synced.
         plan.steps.push(Step { at_ms: 0, for_ms: 0, fault: Fault::PowerLoss });
     }
     if stage == Stage::Small {
-        plan.queue = queues::ROOM / 2;
+        plan.queue = queues::CAPACITY / 2;
     }
     if stage == Stage::Clock {
         plan.nodes = 1;

@@ -1,4 +1,4 @@
-//! Queues that fill up while all else is well.
+//! A scenario in which a session's queue fills up in an otherwise healthy cluster.
 
 use anyhow::Context as _;
 
@@ -7,8 +7,8 @@ use crate::chaos::grid::Grid;
 use crate::client::{Client, Connect};
 use crate::harness::within;
 
-/// Messages for which a session has room, in memory and in the store.
-pub(super) const ROOM: u32 = 40;
+/// A session's queue capacity in messages, in memory and in the store together.
+pub(super) const CAPACITY: u32 = 40;
 
 pub(super) fn a_queue_fills_up(grid: &Grid) -> anyhow::Result<()> {
     let abandoned = Connect::new("abandoned").persistent();
@@ -24,7 +24,7 @@ pub(super) fn a_queue_fills_up(grid: &Grid) -> anyhow::Result<()> {
             let mut here = Client::simple(grid.mqtt_port((place + 1) % 3), "here")?;
             here.subscribe(&topic, 2)?;
             let (mut publisher, _) = Client::connect(grid.mqtt_port(place), &connect)?;
-            for _ in 0..ROOM {
+            for _ in 0..CAPACITY {
                 number += 1;
                 let text = number.to_string();
                 let qos = 1 + (number % 2) as u8;
@@ -32,28 +32,28 @@ pub(super) fn a_queue_fills_up(grid: &Grid) -> anyhow::Result<()> {
                     format!("{topic}: message {text} at QoS {qos} was not answered")
                 })?;
                 anyhow::ensure!(code == 0, "{topic}: message {text} was answered {code:#x}");
-                let came = here.payload()?;
-                let came = String::from_utf8_lossy(&came);
-                anyhow::ensure!(came == text, "{topic}: {came} came instead of {text}");
+                let received = here.payload()?;
+                let received = String::from_utf8_lossy(&received);
+                anyhow::ensure!(received == text, "{topic}: received {received} instead of {text}");
             }
             here.expect_silence()?;
         }
     }
     let alarms = || grid.direct(0, REST_LIMIT).get("/alarms")?.expect(200);
-    let stands = |alarms: &serde_json::Value| alarms.to_string().contains("session_queue_full");
+    let has_alarm = |alarms: &serde_json::Value| alarms.to_string().contains("session_queue_full");
     within(SETTLE, || {
         let now = alarms()?;
-        anyhow::ensure!(stands(&now) && now.to_string().contains("abandoned"), "{now}");
+        anyhow::ensure!(has_alarm(&now) && now.to_string().contains("abandoned"), "{now}");
         Ok(())
     })?;
     let (mut client, _) = Client::connect(grid.mqtt_port(2), &abandoned)?;
-    for wanted in number - ROOM + 1..=number {
-        let came = client.payload()?;
-        anyhow::ensure!(came == wanted.to_string().as_bytes(), "the newest stay, in order");
+    for wanted in number - CAPACITY + 1..=number {
+        let received = client.payload()?;
+        anyhow::ensure!(received == wanted.to_string().as_bytes(), "expected the newest messages in order");
     }
     within(SETTLE, || {
         let now = alarms()?;
-        anyhow::ensure!(!stands(&now), "the session has room again: {now}");
+        anyhow::ensure!(!has_alarm(&now), "the alarm is still active: {now}");
         Ok(())
     })?;
     client.disconnect()?;

@@ -1,4 +1,4 @@
-//! Nodes that die, and what they find when they come back.
+//! Scenarios in which nodes are killed and restarted, sometimes with damaged or missing data.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -16,14 +16,14 @@ use crate::chaos::run::slowness;
 use crate::client::{Client, Connect};
 use crate::harness::{on_node, within};
 
-/// R8.
+/// Time limit for serving clients again after all nodes were killed (R8).
 const SERVES_AGAIN: Duration = Duration::from_secs(15);
-/// Between two messages of a publisher that has time.
+/// Pause between two messages of the background publisher.
 const PACE: Duration = Duration::from_millis(20);
-/// More than the nodes keep behind a snapshot.
+/// A number of Raft entries larger than the nodes keep in their logs after a snapshot.
 const ENTRIES: u32 = 150;
 
-/// A follower, dead.
+/// Kills a follower. Returns the indexes of the leader and of the killed node.
 fn kill_follower(grid: &Grid) -> anyhow::Result<(usize, usize)> {
     let leader = within(SETTLE, || grid.leader().context("no leader"))?;
     let victim = (0..grid.places.len()).find(|place| *place != leader).context("three nodes")?;
@@ -31,30 +31,30 @@ fn kill_follower(grid: &Grid) -> anyhow::Result<(usize, usize)> {
     Ok((leader, victim))
 }
 
-pub(super) fn a_damaged_log_keeps_its_node_out(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn damaged_log_prevents_startup(grid: &Grid) -> anyhow::Result<()> {
     let (leader, victim) = kill_follower(grid)?;
     let damaged = damage::in_the_raft_log(&grid.data_dir(victim))?;
     grid.node(victim).spawn()?;
     let (code, text) = grid.node(victim).wait_exit(SETTLE)?;
     let named = text.contains(&*damaged.path.to_string_lossy()) && text.contains("spanmq repair");
-    anyhow::ensure!(code == Some(1) && named, "ended with {code:?}:\n{text}");
+    anyhow::ensure!(code == Some(1) && named, "exited with {code:?}:\n{text}");
     let mut publisher = Client::simple(grid.mqtt_port(leader), "r11")?;
     let code = publisher.publish_retained("r11", b"goes on", 1)?;
-    anyhow::ensure!(code < 0x80, "the others refuse: {code:#x}");
+    anyhow::ensure!(code < 0x80, "the other nodes refused the publish: {code:#x}");
     damaged.repair()?;
     grid.node(victim).start()?;
     all_equal(grid)
 }
 
-/// Kills a follower and purges the log that it would need.
+/// Kills a follower, purges the log entries that it needs to catch up, and returns its index.
 fn leave_behind(grid: &Grid) -> anyhow::Result<usize> {
     let (_, victim) = kill_follower(grid)?;
     purge_behind(grid, victim)?;
     Ok(victim)
 }
 
-/// Writes more than the nodes keep, and purges the log that `victim`, which does not hear of it, would
-/// need.
+/// Writes `ENTRIES` Raft entries while `victim` is unreachable, then purges the other nodes' logs,
+/// so that `victim` needs a snapshot.
 pub(super) fn purge_behind(grid: &Grid, victim: usize) -> anyhow::Result<()> {
     let other = (0..grid.places.len()).find(|place| *place != victim).context("three nodes")?;
     let mut publisher = within(SETTLE, || Client::simple(grid.mqtt_port(other), "behind"))?;
@@ -75,7 +75,7 @@ pub(super) fn purge_behind(grid: &Grid, victim: usize) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn a_straggler_catches_up_in_silence(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn follower_catches_up_without_writes(grid: &Grid) -> anyhow::Result<()> {
     let victim = leave_behind(grid)?;
     grid.node(victim).start()?;
     all_equal(grid)
@@ -92,11 +92,11 @@ pub(super) fn members_change_during_a_snapshot(grid: &Grid) -> anyhow::Result<()
     all_equal(grid)
 }
 
-/// As docs/operations.md has it: it leaves, and comes back as a new member with an empty disk. Who
-/// publishes and who listens through another node meanwhile notices nothing.
+/// Replaces a member as docs/operations.md describes: it leaves, then rejoins as a new member with
+/// an empty disk. Clients that publish and subscribe through another node must be unaffected.
 pub(super) fn a_member_is_replaced(grid: &Grid) -> anyhow::Result<()> {
     let leader = within(SETTLE, || grid.leader().context("no leader"))?;
-    // The first one has the flags that made the cluster.
+    // Skip node 0, because it starts with `--init` instead of `--join`.
     let old = (1..grid.places.len()).find(|place| *place != leader).context("three nodes")?;
     let keeper = Connect::new("replaced").persistent();
     let (mut client, _) = Client::connect(grid.mqtt_port(old), &keeper)?;
@@ -108,7 +108,8 @@ pub(super) fn a_member_is_replaced(grid: &Grid) -> anyhow::Result<()> {
         anyhow::ensure!(code == 0, "#{number} was answered {code:#x}");
         anyhow::Ok(number + 1)
     };
-    // These lie on the disk that will be gone, and follow the session before.
+    // These messages are queued on the disk to be wiped, so the drain must move them with the
+    // session.
     let queued = (0..20).try_fold(0, |_, number| publish(number))?;
     on_node(&grid.node(old), &["cluster", "drain", "--timeout", "30s"], 0)?;
     let (mut client, present) = Client::connect(grid.mqtt_port(leader), &keeper)?;
@@ -135,7 +136,7 @@ pub(super) fn a_member_is_replaced(grid: &Grid) -> anyhow::Result<()> {
         let got = client.payload()?;
         anyhow::ensure!(
             got == number.to_be_bytes(),
-            "#{number} was acknowledged, and {got:?} came"
+            "#{number} was acknowledged, but received {got:?}"
         );
     }
     client.disconnect()?;
@@ -147,15 +148,16 @@ fn replace(grid: &Grid, place: usize) -> anyhow::Result<()> {
     let mut node = grid.node(place);
     on_node(&node, &["cluster", "leave", "--yes", "--timeout", "30s"], 0)?;
     let (code, text) = node.wait_exit(SETTLE)?;
-    anyhow::ensure!(code == Some(0), "it left and ended with {code:?}:\n{text}");
+    anyhow::ensure!(code == Some(0), "after leaving, the node exited with {code:?}:\n{text}");
     std::fs::remove_dir_all(node.data_dir())?;
     node.start()?;
     drop(node);
     votes(grid, place)
 }
 
-/// The first node is started as its unit has it, and founds a second cluster. It comes back as it says.
-pub(super) fn a_first_node_without_its_disk(grid: &Grid) -> anyhow::Result<()> {
+/// The first node loses its disk, restarts with `--init`, and creates a second cluster. It must
+/// exit, and then rejoin by the steps in its error message.
+pub(super) fn first_node_loses_its_disk(grid: &Grid) -> anyhow::Result<()> {
     let mut node = grid.node(0);
     node.kill();
     std::fs::remove_dir_all(node.data_dir())?;
@@ -163,17 +165,17 @@ pub(super) fn a_first_node_without_its_disk(grid: &Grid) -> anyhow::Result<()> {
     let (code, text) = node.wait_exit(SETTLE)?;
     anyhow::ensure!(
         code == Some(1) && text.contains("founded a second cluster and serves nobody"),
-        "ended with {code:?}:\n{text}"
+        "exited with {code:?}:\n{text}"
     );
     let mut publisher = Client::simple(grid.mqtt_port(1), "j9")?;
     let code = within(SETTLE, || publisher.publish_retained("j9", b"goes on", 1))?;
-    anyhow::ensure!(code < 0x80, "the others refuse: {code:#x}");
+    anyhow::ensure!(code < 0x80, "the other nodes refused the publish: {code:#x}");
     let name = node.options.name.clone();
     within(SETTLE, || on_node(&grid.node(1), &["cluster", "remove", &name, "--yes"], 0))?;
     std::fs::remove_dir_all(node.data_dir())?;
     let seed = grid.node(1).addresses().cluster.to_string();
     let flags = &mut node.options.flags;
-    let init = flags.iter().position(|flag| flag == "--init").context("it has made the cluster")?;
+    let init = flags.iter().position(|flag| flag == "--init").context("the first node has no --init flag")?;
     flags.splice(init..=init, ["--join".to_owned(), seed]);
     node.start()?;
     drop(node);
@@ -191,7 +193,7 @@ fn votes(grid: &Grid, place: usize) -> anyhow::Result<()> {
     })
 }
 
-/// All at once: none of them is ready without the others.
+/// Starts all nodes concurrently, because none becomes ready without the others.
 fn start_all(grid: &Grid) -> anyhow::Result<()> {
     thread::scope(|scope| {
         let places = 0..grid.places.len();
@@ -213,7 +215,7 @@ pub(super) fn the_power_is_lost(grid: &Grid) -> anyhow::Result<()> {
         client.subscribe("n12/kept", 1)?;
         client.disconnect()?;
     }
-    // One journal has it, and a spool for the node that is away.
+    // Publish while the node of one of the two sessions is down.
     grid.node(2).kill();
     let code = publisher.publish("n12/kept", b"acknowledged", 1)?;
     anyhow::ensure!(code == 0, "answered {code:#x}");
@@ -228,7 +230,7 @@ pub(super) fn the_power_is_lost(grid: &Grid) -> anyhow::Result<()> {
             within(SETTLE, || Client::connect(grid.mqtt_port(place), keeper))?;
         anyhow::ensure!(present, "the session at node {place} is gone");
         let got = client.payload()?;
-        anyhow::ensure!(got == b"acknowledged", "{got:?} came at node {place}");
+        anyhow::ensure!(got == b"acknowledged", "received {got:?} at node {place}");
         client.disconnect()?;
         Client::simple(grid.mqtt_port(place), &format!("n12-at-{place}"))?.disconnect()?;
     }
@@ -241,7 +243,7 @@ pub(super) fn the_power_is_lost(grid: &Grid) -> anyhow::Result<()> {
     all_equal(grid)
 }
 
-pub(super) fn all_at_once(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn all_nodes_restart(grid: &Grid) -> anyhow::Result<()> {
     let places = 0..grid.places.len();
     places.clone().for_each(|place| grid.node(place).kill());
     let limit = SERVES_AGAIN.mul_f64(slowness());
@@ -254,11 +256,11 @@ pub(super) fn all_at_once(grid: &Grid) -> anyhow::Result<()> {
         anyhow::ensure!(code == 0, "answered {code:#x}");
     }
     let took = begun.elapsed();
-    anyhow::ensure!(took < limit, "they served after {took:?}; the limit is {limit:?}");
+    anyhow::ensure!(took < limit, "recovery took {took:?}; the limit is {limit:?}");
     Ok(())
 }
 
-pub(super) fn killed_behind_each_acknowledgement(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn kill_after_each_acknowledgement(grid: &Grid) -> anyhow::Result<()> {
     let keeper = Connect::new("r10").persistent();
     let (mut client, _) = Client::connect(grid.mqtt_port(0), &keeper)?;
     client.subscribe("r10", 1)?;
@@ -274,7 +276,7 @@ pub(super) fn killed_behind_each_acknowledgement(grid: &Grid) -> anyhow::Result<
     anyhow::ensure!(present, "the session is gone");
     for number in 0..20_u8 {
         let got = client.payload()?;
-        anyhow::ensure!(got == [number], "#{number} was acknowledged, and {got:?} came");
+        anyhow::ensure!(got == [number], "#{number} was acknowledged, but received {got:?}");
     }
     end(grid, "r10")
 }

@@ -1,4 +1,5 @@
-//! The wall clock is wrong for a while (R16), or was in the run before; or the machine sleeps.
+//! Scenarios in which the wall clock is wrong for a while (R16), was wrong before a restart (R17),
+//! or the host is suspended (R21).
 
 use std::fs;
 use std::path::Path;
@@ -15,10 +16,10 @@ use crate::client::{Client, Connect, Packet, Property};
 use crate::harness::within;
 
 const AHEAD_S: i64 = 7_200;
-/// Expired sessions are looked for every 5 s, 5 s late.
+/// Long enough to observe a session expiry: the sweep runs every 5 s, with a further 5 s delay.
 const WATCHED: Duration = Duration::from_secs(12);
 
-/// The session has an hour, the clock jumps two.
+/// A session that expires in one hour must survive a wall clock jump of two hours.
 pub(super) fn the_wall_clock_jumps(grid: &Grid) -> anyhow::Result<()> {
     let port = grid.mqtt_port(0);
     let keeper = Connect::new("keeper").persistent();
@@ -33,10 +34,10 @@ pub(super) fn the_wall_clock_jumps(grid: &Grid) -> anyhow::Result<()> {
     set(grid, 0)?;
     anyhow::ensure!(code == 0, "answered {code:#x}: the session's route is gone");
     let (mut client, present) = Client::connect(port, &keeper)?;
-    anyhow::ensure!(present, "the session of an hour ended when the clock jumped two");
+    anyhow::ensure!(present, "the one-hour session expired when the clock jumped");
     for wanted in [&b"kept"[..], b"late"] {
         let got = client.payload()?;
-        anyhow::ensure!(got == wanted, "{got:?} came, not {wanted:?}");
+        anyhow::ensure!(got == wanted, "received {got:?}, not {wanted:?}");
     }
     let mut late = Client::simple(port, "time-late")?;
     late.subscribe("time/kept", 0)?;
@@ -45,14 +46,15 @@ pub(super) fn the_wall_clock_jumps(grid: &Grid) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The session has an hour. Its node has only known a clock that is two behind.
+/// A session that expires in one hour must survive a restart that corrects a clock that was always
+/// two hours behind.
 pub(super) fn the_wall_clock_is_set_before_a_restart(grid: &Grid) -> anyhow::Result<()> {
     grid.node(0).kill();
     let mark = grid.data_dir(0).join("clock");
     if mark.exists() {
         fs::remove_file(mark)?;
     }
-    turn(grid, -AHEAD_S)?;
+    set_offset(grid, -AHEAD_S)?;
     grid.node(0).start()?;
     let keeper = Connect::new("behind").persistent();
     let (mut client, _) = Client::connect(grid.mqtt_port(0), &keeper)?;
@@ -61,18 +63,19 @@ pub(super) fn the_wall_clock_is_set_before_a_restart(grid: &Grid) -> anyhow::Res
     let mut publisher = Client::simple(grid.mqtt_port(0), "behind-pub")?;
     anyhow::ensure!(publisher.publish("behind", b"kept", 1)? == 0, "refused");
     grid.node(0).kill();
-    turn(grid, 0)?;
+    set_offset(grid, 0)?;
     grid.node(0).start()?;
     thread::sleep(WATCHED);
     let (mut client, present) = Client::connect(grid.mqtt_port(0), &keeper)?;
-    anyhow::ensure!(present, "the session of an hour ended when the clock was set");
+    anyhow::ensure!(present, "the one-hour session expired when the clock was set");
     let got = client.payload()?;
-    anyhow::ensure!(got == b"kept", "{got:?} came");
+    anyhow::ensure!(got == b"kept", "received {got:?}");
     Ok(())
 }
 
-/// Timers stand still meanwhile, clocks do not. Sessions of an hour are over then, those of a day are not,
-/// and what is published now arrives though it has only a minute.
+/// Simulates a two-hour suspend, during which timers stop but clocks advance. One-hour sessions
+/// must expire and one-day sessions must survive. A message published afterwards with a one-minute
+/// expiry must arrive.
 pub(super) fn the_machine_sleeps(grid: &Grid) -> anyhow::Result<()> {
     let minute = Property::Four(0x02, 60);
     let day =
@@ -110,25 +113,25 @@ pub(super) fn the_machine_sleeps(grid: &Grid) -> anyhow::Result<()> {
     })?;
     publish(b"fresh", &[minute])?;
     let got = live.payload()?;
-    anyhow::ensure!(got == b"fresh", "{got:?} came to who was there all the time");
+    anyhow::ensure!(got == b"fresh", "the connected subscriber received {got:?}");
     let (_, present) = Client::connect(grid.mqtt_port(2), &hour)?;
-    anyhow::ensure!(!present, "the session of an hour is still there");
+    anyhow::ensure!(!present, "the one-hour session did not expire");
     let (mut client, present) = Client::connect(grid.mqtt_port(2), &day)?;
-    anyhow::ensure!(present, "the session of a day is gone");
+    anyhow::ensure!(present, "the one-day session is gone");
     for wanted in [&b"lasting"[..], b"fresh"] {
         let got = client.payload()?;
-        anyhow::ensure!(got == wanted, "{got:?} came, not {wanted:?}");
+        anyhow::ensure!(got == wanted, "received {got:?}, not {wanted:?}");
     }
     Ok(())
 }
 
-/// Sets the clock of a node that may not run.
-fn turn(grid: &Grid, ahead_s: i64) -> anyhow::Result<()> {
+/// Sets the clock offset of the node without waiting for it, so the node may be stopped.
+fn set_offset(grid: &Grid, ahead_s: i64) -> anyhow::Result<()> {
     clock::set(grid.data_dir(0).parent().unwrap_or(Path::new(".")), ahead_s)
 }
 
 fn set(grid: &Grid, ahead_s: i64) -> anyhow::Result<()> {
-    turn(grid, ahead_s)?;
+    set_offset(grid, ahead_s)?;
     within(SETTLE, || {
         let state: Value = grid.direct(0, REST_LIMIT).get("/debug/state")?.expect(200)?;
         let theirs = state["clock_ms"].as_i64().context("no clock_ms")? / 1_000;

@@ -1,4 +1,5 @@
-//! Who may say what: a client id, a link, a leader that has slept.
+//! Scenarios about conflicting or stale state: an unresponsive link target, one client ID on both
+//! sides of a partition, and a paused leader.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use crate::chaos::grid::{Grid, Way};
 use crate::client::{Client, Connect, Packet};
 use crate::harness::{Fault, within};
 
-pub(super) fn a_link_to_silence_is_deleted(grid: &Grid) -> anyhow::Result<()> {
-    // It takes connections and never says a word.
+pub(super) fn unresponsive_link_is_deleted(grid: &Grid) -> anyhow::Result<()> {
+    // A listener that accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let rest = grid.direct(0, REST_LIMIT);
     let body = json!({
@@ -39,13 +40,15 @@ pub(super) fn one_client_id_on_both_sides(grid: &Grid) -> anyhow::Result<()> {
     let twin = Connect::new("twin").persistent();
     let (mut old, _) = Client::connect(grid.mqtt_port(alone), &twin)?;
     old.subscribe("twin", 1)?;
-    let cut = |way| matches!(way, Way::Peer { from, to } if from == alone || to == alone);
+    let cut = |hop| matches!(hop, Way::Peer { from, to } if from == alone || to == alone);
     grid.apply(0, Fault::partition(), cut);
-    // The majority gives the session away as soon as it misses the node.
+    // The majority side lets the client take over the session once it detects that the node is
+    // gone.
     let moved = within(SETTLE, || Client::connect(grid.mqtt_port(other), &twin));
     grid.lift(0);
     let _during_the_cut = moved?;
-    // The side that was cut off learns of it and ends its connection.
+    // After the partition, the isolated node must learn of the takeover and close the old
+    // connection.
     within(SETTLE, || {
         let asked = Instant::now();
         let ended = match old.receive(Duration::from_secs(1)) {
@@ -62,18 +65,18 @@ pub(super) fn one_client_id_on_both_sides(grid: &Grid) -> anyhow::Result<()> {
         anyhow::ensure!(rows == 1, "{rows} sessions: {clients}");
         Ok(())
     })?;
-    // The home returns to its node, for which its clients connect once more.
+    // Wait until the home has moved back to its own node, which makes its clients reconnect.
     all_equal(grid)?;
     let (mut new, present) = Client::connect(grid.mqtt_port(other), &twin)?;
     anyhow::ensure!(present, "the session is gone");
     let mut publisher = Client::simple(grid.mqtt_port(alone), "twin-pub")?;
     anyhow::ensure!(publisher.publish("twin", b"one", 1)? == 0, "the session is not found");
-    anyhow::ensure!(new.payload()? == b"one", "another message came");
+    anyhow::ensure!(new.payload()? == b"one", "received an unexpected message");
     new.expect_silence()?;
     end_session(grid, other, "twin")
 }
 
-pub(super) fn a_paused_leader_wakes(grid: &Grid) -> anyhow::Result<()> {
+pub(super) fn paused_leader_resumes(grid: &Grid) -> anyhow::Result<()> {
     let leader = within(SETTLE, || grid.leader().context("no leader"))?;
     let other = (0..grid.places.len()).find(|place| *place != leader).context("three nodes")?;
     let link = |value: u64| {
@@ -98,7 +101,7 @@ pub(super) fn a_paused_leader_wakes(grid: &Grid) -> anyhow::Result<()> {
     })();
     grid.node(leader).signal(Signal::SIGCONT)?;
     let mut subscriber = meanwhile?;
-    // The first words after the sleep.
+    // Send a publish and a read to the old leader immediately after it resumes.
     let code = publisher.publish("slept", b"awake", 1)?;
     let read = grid.direct(leader, REST_LIMIT).get("/cluster/links/link/slept")?;
     anyhow::ensure!(
@@ -107,9 +110,9 @@ pub(super) fn a_paused_leader_wakes(grid: &Grid) -> anyhow::Result<()> {
         read.text
     );
     match code {
-        0 => anyhow::ensure!(subscriber.payload()? == b"awake", "another message came"),
+        0 => anyhow::ensure!(subscriber.payload()? == b"awake", "received an unexpected message"),
         0x80.. => {}
-        _ => anyhow::bail!("answered {code:#x} by a view from before the sleep"),
+        _ => anyhow::bail!("answered {code:#x} based on routes from before the pause"),
     }
     grid.direct(other, REST_LIMIT).delete("/cluster/links/link/slept")?.expect(204)?;
     end_session(grid, other, "late")
@@ -120,7 +123,7 @@ fn follower(grid: &Grid) -> anyhow::Result<usize> {
     (0..grid.places.len()).find(|place| *place != leader).context("three nodes")
 }
 
-/// A clean start ends the session that was there.
+/// Deletes the client's session by connecting with a clean start.
 fn end_session(grid: &Grid, place: usize, client_id: &str) -> anyhow::Result<()> {
     Client::simple(grid.mqtt_port(place), client_id)?.disconnect()
 }
@@ -131,8 +134,8 @@ pub(super) fn all_equal(grid: &Grid) -> anyhow::Result<()> {
         let states: Vec<Value> =
             (0..grid.places.len()).map(|place| grid.state(place)).collect::<Result<_, _>>()?;
         let same = |field: &str| states.iter().all(|state| state[field] == states[0][field]);
-        let well = same("applied") && same("digest") && same("leader");
-        anyhow::ensure!(well && !states[0]["leader"].is_null(), "{states:?}");
+        let agree = same("applied") && same("digest") && same("leader");
+        anyhow::ensure!(agree && !states[0]["leader"].is_null(), "{states:?}");
         Ok(())
     })?;
     (0..grid.places.len()).try_for_each(|place| grid.node(place).wait_for_copies())

@@ -1,5 +1,5 @@
-//! Link configuration through random nodes. The links are disabled and lead nowhere; what is
-//! checked is the register behind each name.
+//! The `config` workload: creates, updates, deletes and reads links through random nodes. The links
+//! are disabled and never connect. Each link name is checked as a linearizable register.
 
 use std::thread;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::chaos::history::{Kind, Op};
 use crate::harness::Answer;
 
 const NAMES: u32 = 4;
-/// Clients that write and read at the same time.
+/// Number of concurrent REST clients.
 pub(super) const CLIENTS: usize = 4;
 const PACE: Duration = Duration::from_millis(300);
 const LIMIT: Duration = Duration::from_secs(4);
@@ -26,7 +26,7 @@ pub(super) fn run(arena: &Arena, number: usize) {
     while !arena.drain() {
         let place = places[random.random_range(0..places.len())];
         let name = format!("cfg{}", random.random_range(0..NAMES));
-        // Numbers that no two of them share.
+        // Step by the number of clients, so that every written value is unique.
         value += CLIENTS as u64;
         let op = match random.random_range(0..10) {
             0..3 => Op::LinkCreate,
@@ -58,8 +58,9 @@ fn ask(arena: &Arena, place: usize, op: Op, name: &str, value: u64) -> anyhow::R
     }
 }
 
-/// Only what is certain counts: an answer that may also come after a change that another one undid
-/// leaves the outcome open.
+/// Classifies a response. Its outcome is unknown unless it proves whether the operation took
+/// effect. For example, an error may follow a change that was applied and then undone by another
+/// client.
 fn outcome(op: Op, answer: anyhow::Result<Answer>) -> (Kind, Value, Option<u64>) {
     let Ok(answer) = answer else { return (Kind::Info, Value::Null, None) };
     let unknown = (Kind::Info, json!({"status": answer.status}), None);

@@ -1,4 +1,4 @@
-//! What clients do while faults go on. Every operation is written into the history.
+//! The client workloads that run during the faults. Every operation is recorded in the history.
 
 mod bulk;
 mod config;
@@ -28,13 +28,13 @@ pub(crate) enum Worker {
 }
 
 impl Worker {
-    /// Whether it publishes; publishers begin when all others have subscribed.
+    /// Whether this worker is a publisher. Publishers start after all subscribers have subscribed.
     #[must_use]
     pub(crate) fn publishes(&self) -> bool {
         matches!(self, Self::Publisher(_))
     }
 
-    /// Runs until the arena says so.
+    /// Runs the client until `arena` signals the drain phase or the end of the run.
     pub(crate) fn run(self, arena: &Arena) {
         match self {
             Self::Publisher(publisher) => publisher.run(arena),
@@ -45,7 +45,7 @@ impl Worker {
     }
 }
 
-/// The workers of the plan.
+/// Creates the clients of all workloads in the plan.
 #[must_use]
 pub(crate) fn workers(arena: &Arena) -> Vec<Worker> {
     let mut all = Vec::new();
@@ -71,7 +71,7 @@ fn seq(arena: &Arena, all: &mut Vec<Worker>) {
         let mut publisher =
             Publisher::new(&format!("seq-p{number}"), version, qos, &places, number);
         publisher.topic(&format!("{below}seq/{number}"));
-        // Half of them keep their session and repeat what was not acknowledged.
+        // Two of the publishers use a persistent session and resend unacknowledged messages.
         publisher.persistent = number % 3 == 1;
         publisher.pace = Duration::from_millis(120);
         all.push(Worker::Publisher(Box::new(publisher)));

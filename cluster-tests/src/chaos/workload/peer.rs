@@ -1,5 +1,5 @@
-//! A client's connection as the workloads use it: short limits, nothing retried silently, every
-//! step written down.
+//! MQTT connection helpers for the workloads. They use short timeouts, never retry silently, and
+//! record each step in the history.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use crate::chaos::history::{Kind, Op};
 use crate::client::{Client, Connect, Packet};
 
 /// How long a client waits for a CONNACK, an acknowledgement or a PINGRESP.
-pub(super) const PATIENCE: Duration = Duration::from_millis(2_500);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// What came of waiting.
+/// The result of waiting for a packet.
 pub(super) enum Next {
     Packet(Packet),
     Nothing,
@@ -30,7 +30,8 @@ pub(super) fn next(client: &mut Client, limit: Duration) -> Next {
     }
 }
 
-/// Connects to a place and writes down how it went; gives whether the session was present.
+/// Connects to node `place` and records the result. Returns the client and the Session Present
+/// flag.
 pub(super) fn connect(
     arena: &Arena,
     connect: &Connect,
@@ -42,17 +43,17 @@ pub(super) fn connect(
         |kind: Kind, value: Value| arena.recorder.add(kind, proc, Op::Connect, "", value, node);
     note(Kind::Invoke, Value::Null);
     let port = arena.grid.mqtt_port(place);
-    let greeting = match &arena.grid.login {
+    let packet_bytes = match &arena.grid.login {
         Some((username, password)) => connect.clone().login(username, password).encode(),
         None => connect.encode(),
     };
     let opened = Client::open(port, connect.version)
-        .and_then(|mut client| client.send(&greeting).map(|()| client));
+        .and_then(|mut client| client.send(&packet_bytes).map(|()| client));
     let Ok(mut client) = opened else {
         note(Kind::Info, Value::Null);
         return None;
     };
-    match next(&mut client, PATIENCE) {
+    match next(&mut client, REPLY_TIMEOUT) {
         Next::Packet(Packet::ConnAck { session_present, code: 0, .. }) => {
             note(Kind::Ok, json!({"present": session_present, "persistent": persistent}));
             Some((client, session_present))
@@ -68,16 +69,16 @@ pub(super) fn connect(
     }
 }
 
-/// Writes down that a connection is gone or given up.
+/// Records that a client's connection was lost or closed.
 pub(super) fn gone(arena: &Arena, proc: &str, place: usize) {
     arena.recorder.add(Kind::Info, proc, Op::Disconnect, "", Value::Null, arena.name(place));
 }
 
-/// Whether a plain client gets through a place: connect, ping, and away.
+/// Whether a clean client can connect to `port`, get a successful CONNACK, and disconnect.
 pub(crate) fn ping(port: u16, client_id: &str) -> bool {
     let connect = Connect::new(client_id);
     let Ok(mut client) = Client::open(port, connect.version) else { return false };
     client.send(&connect.encode()).is_ok()
-        && matches!(next(&mut client, PATIENCE), Next::Packet(Packet::ConnAck { code: 0, .. }))
+        && matches!(next(&mut client, REPLY_TIMEOUT), Next::Packet(Packet::ConnAck { code: 0, .. }))
         && client.disconnect().is_ok()
 }

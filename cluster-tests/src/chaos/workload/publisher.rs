@@ -1,22 +1,22 @@
-//! A publisher: one message at a time, each with its number.
+//! A workload publisher, which sends numbered messages one at a time.
 //!
-//! One that keeps its session repeats what was not acknowledged, with the same packet id, on the
-//! same node (MQTT 5.0 §4.4). The others leave it at that: the outcome is unknown, and the next
-//! message goes through another node.
+//! A persistent publisher resends an unacknowledged message with the same packet ID on the same
+//! node (MQTT 5.0 §4.4). A clean one records the outcome as unknown and sends its next message
+//! through another node.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::peer::{Next, PATIENCE, connect, gone, next};
+use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
 use crate::client::{Client, Connect, Packet, Version, binary};
 
-/// MQTT 5.0 §2.4: what a server says to a PUBREL whose id it has finished with.
+/// The reason code for a PUBREL whose packet ID the server has already released (MQTT 5.0 §2.4).
 const PACKET_ID_NOT_FOUND: u8 = 0x92;
-/// Every so many retained messages one clears the topic.
+/// Every n-th retained message has an empty payload, which clears the topic.
 const CLEAR_EVERY: u64 = 7;
 
 /// One publisher of a workload.
@@ -31,14 +31,14 @@ pub(crate) struct Publisher {
     pub(super) pace: Duration,
     number: u64,
     connection: u64,
-    /// Sent and not acknowledged.
+    /// The message that has been sent but not yet acknowledged.
     open: Option<Open>,
 }
 
 struct Open {
     number: u64,
     topic: String,
-    /// PUBREC came.
+    /// Whether PUBREC has been received, so that PUBREL is the packet to resend.
     released: bool,
 }
 
@@ -83,30 +83,32 @@ impl Publisher {
             let place = self.places[self.at];
             let Some((mut client, present)) = connect(arena, &self.connect, place, self.persistent)
             else {
-                self.elsewhere();
+                self.switch_node();
                 thread::sleep(Duration::from_millis(150));
                 continue;
             };
             self.connection += 1;
-            if self.talk(arena, &mut client, present) {
+            if self.publish_all(arena, &mut client, present) {
                 let _ = client.disconnect();
                 return;
             }
             gone(arena, &self.connect.client_id, place);
-            self.elsewhere();
+            self.switch_node();
         }
         self.give_up(arena);
     }
 
-    /// One that keeps its session stays with its node: only that one knows its open packet ids.
-    fn elsewhere(&mut self) {
+    /// Switches to the next node. A persistent publisher stays, because only its node knows its
+    /// in-flight packet IDs.
+    fn switch_node(&mut self) {
         if !self.persistent {
             self.at = (self.at + 1) % self.places.len();
         }
     }
 
-    /// True: all is said. False: the connection is lost.
-    fn talk(&mut self, arena: &Arena, client: &mut Client, present: bool) -> bool {
+    /// Publishes on one connection. Returns true when the drain phase begins, or false if the
+    /// connection is lost.
+    fn publish_all(&mut self, arena: &Arena, client: &mut Client, present: bool) -> bool {
         if self.open.is_some() {
             if !(self.persistent && present) {
                 self.give_up(arena);
@@ -142,7 +144,8 @@ impl Publisher {
         self.retain && number.is_multiple_of(CLEAR_EVERY)
     }
 
-    /// Sends what is open and waits for its acknowledgement; false when the connection is lost.
+    /// Sends the in-flight message and waits for its acknowledgement. Returns false if the
+    /// connection is lost.
     fn finish(&mut self, arena: &Arena, client: &mut Client, dup: bool) -> bool {
         let Some(open) = &self.open else { return true };
         let sent = if open.released {
@@ -190,7 +193,7 @@ impl Publisher {
             return End::Done(0);
         }
         let id = packet_id(open.number);
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + REPLY_TIMEOUT;
         let mut first = 0;
         loop {
             let left = end.saturating_duration_since(Instant::now());
@@ -225,13 +228,13 @@ impl Publisher {
         arena.recorder.add(kind, proc, Op::Publish, &open.topic, value, node);
     }
 
-    /// Nobody will ever know.
+    /// Records the outcome of the in-flight message as unknown.
     fn give_up(&mut self, arena: &Arena) {
         self.ended(arena, Kind::Info, 0);
     }
 }
 
-/// Never 0.
+/// Maps a message number to a packet ID, which is never 0.
 fn packet_id(number: u64) -> u16 {
     (number % 65_535) as u16 + 1
 }

@@ -1,4 +1,4 @@
-//! Subscriptions that come and go all the time, of clean sessions.
+//! The `routes` workload: clean sessions that continuously subscribe and unsubscribe.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,12 +7,12 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::peer::{Next, PATIENCE, connect, gone, next};
+use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
 use crate::client::{Client, Connect, Packet, binary};
 
-/// Filters that one client uses.
+/// Number of distinct filters per client.
 const FILTERS: u32 = 40;
 const PACE: Duration = Duration::from_millis(60);
 
@@ -33,11 +33,12 @@ pub(super) fn run(arena: &Arena, number: usize) {
     }
 }
 
-/// Until the connection is lost or the run ends; quiet after the heal.
+/// Subscribes and unsubscribes at random until the connection is lost or the run ends. Stays idle
+/// once the faults have ended.
 fn churn(arena: &Arena, client: &mut Client, name: &str, place: usize, random: &mut StdRng) {
     let mut id: u16 = 0;
     while !arena.done() {
-        if arena.calm() {
+        if arena.healed() {
             match next(client, Duration::from_millis(500)) {
                 Next::Ended => return,
                 _ => continue,
@@ -50,7 +51,7 @@ fn churn(arena: &Arena, client: &mut Client, name: &str, place: usize, random: &
             arena.recorder.add(kind, name, op, &filter, value, arena.name(place));
         };
         note(Kind::Invoke, Value::Null);
-        if !asked(client, op, &filter, id) {
+        if !request(client, op, &filter, id) {
             note(Kind::Info, Value::Null);
             return;
         }
@@ -59,8 +60,8 @@ fn churn(arena: &Arena, client: &mut Client, name: &str, place: usize, random: &
     }
 }
 
-/// Whether it was answered well.
-fn asked(client: &mut Client, op: Op, filter: &str, id: u16) -> bool {
+/// Sends a SUBSCRIBE or UNSUBSCRIBE, and returns whether it was acknowledged successfully.
+fn request(client: &mut Client, op: Op, filter: &str, id: u16) -> bool {
     let mut body = id.to_be_bytes().to_vec();
     body.push(0);
     binary(&mut body, filter.as_bytes());
@@ -73,7 +74,7 @@ fn asked(client: &mut Client, op: Op, filter: &str, id: u16) -> bool {
     if client.send_packet(first, &body).is_err() {
         return false;
     }
-    let end = Instant::now() + 2 * PATIENCE;
+    let end = Instant::now() + 2 * REPLY_TIMEOUT;
     while Instant::now() < end {
         match next(client, Duration::from_millis(100)) {
             Next::Packet(Packet::SubAck { codes, .. }) => return codes == [0],

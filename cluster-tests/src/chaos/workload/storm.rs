@@ -1,4 +1,4 @@
-//! N17: many clients at once, each client id on two nodes.
+//! N17: a connection storm, in which each client ID connects to two nodes.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
@@ -6,14 +6,14 @@ use std::thread;
 use super::peer::ping;
 use crate::chaos::arena::Arena;
 
-/// Threads that connect at the same time.
+/// Number of threads that connect concurrently.
 const AT_ONCE: u32 = 20;
 
-/// Connects `clients` times, two nodes for each client id; gives how many got in.
+/// Makes `clients` connections, using each client ID on two nodes. Returns how many succeeded.
 #[must_use]
 pub(crate) fn storm(arena: &Arena, clients: u32) -> u32 {
     let places = arena.grid.in_cluster("a");
-    let (next, well) = (AtomicU32::new(0), AtomicU32::new(0));
+    let (next, connected) = (AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
         for _ in 0..AT_ONCE.min(clients) {
             scope.spawn(|| {
@@ -24,11 +24,11 @@ pub(crate) fn storm(arena: &Arena, clients: u32) -> u32 {
                     }
                     let place = places[number as usize % places.len()];
                     if ping(arena.grid.mqtt_port(place), &format!("storm-{}", number / 2)) {
-                        well.fetch_add(1, Ordering::Relaxed);
+                        connected.fetch_add(1, Ordering::Relaxed);
                     }
                 }
             });
         }
     });
-    well.into_inner()
+    connected.into_inner()
 }

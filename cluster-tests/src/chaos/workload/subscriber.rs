@@ -1,4 +1,5 @@
-//! A subscriber with a session that outlives its connections, and perhaps its node.
+//! A workload subscriber with a persistent session, which must survive reconnects and node
+//! failures.
 
 use std::collections::HashSet;
 use std::thread;
@@ -8,13 +9,13 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::peer::{Next, PATIENCE, connect, gone, next};
+use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
 use crate::client::{Client, Connect, Packet, Version, binary};
 
 const POLL: Duration = Duration::from_millis(100);
-/// After so long without a packet it asks whether the connection lives.
+/// Idle time after which the subscriber sends a PINGREQ.
 const QUIET: Duration = Duration::from_millis(1_500);
 
 /// One subscriber of a workload.
@@ -23,9 +24,9 @@ pub(crate) struct Subscriber {
     filter: (String, u8),
     places: Vec<usize>,
     at: usize,
-    /// Whether it leaves now and then and comes back through another node.
+    /// Whether the subscriber periodically disconnects and reconnects to another node.
     pub(super) moves: bool,
-    /// Whether it leaves now and then at all: what comes meanwhile lies in its session only.
+    /// Whether the subscriber periodically disconnects, so that messages are queued in its session.
     pub(super) rests: bool,
     subscribed: bool,
     next_id: u16,
@@ -63,7 +64,7 @@ impl Subscriber {
             let place = self.places[self.at];
             let Some((mut client, present)) = connect(arena, &self.connect, place, true) else {
                 thread::sleep(Duration::from_millis(200));
-                // A session that moves knocks elsewhere; others wait for their node.
+                // A subscriber that may move tries the next node. The others retry the same node.
                 self.step(arena);
                 continue;
             };
@@ -74,7 +75,7 @@ impl Subscriber {
             if (self.subscribed || self.subscribe(arena, &mut client))
                 && self.listen(arena, &mut client)
             {
-                // It left by itself; half of the time politely.
+                // The subscriber disconnects on purpose, half of the time with a DISCONNECT packet.
                 if self.random.random() {
                     let _ = client.disconnect();
                 }
@@ -95,7 +96,7 @@ impl Subscriber {
     }
 
     fn leaves(&self, arena: &Arena) -> bool {
-        if self.moves { arena.may_move() } else { self.rests && !arena.calm() }
+        if self.moves { arena.may_move() } else { self.rests && !arena.healed() }
     }
 
     fn subscribe(&mut self, arena: &Arena, client: &mut Client) -> bool {
@@ -113,7 +114,7 @@ impl Subscriber {
         }
         binary(&mut body, filter.as_bytes());
         body.push(qos);
-        let end = Instant::now() + 2 * PATIENCE;
+        let end = Instant::now() + 2 * REPLY_TIMEOUT;
         if client.send_packet(0x82, &body).is_err() {
             return false;
         }
@@ -129,7 +130,7 @@ impl Subscriber {
                     return false;
                 }
                 Next::Packet(packet) => {
-                    if !self.took(arena, client, &packet) {
+                    if !self.handle_packet(arena, client, &packet) {
                         break;
                     }
                 }
@@ -141,7 +142,8 @@ impl Subscriber {
         false
     }
 
-    /// True: it is time to leave. False: the connection is lost.
+    /// Receives messages. Returns true when it is time to disconnect, or false if the connection is
+    /// lost.
     fn listen(&mut self, arena: &Arena, client: &mut Client) -> bool {
         let stay = Duration::from_millis(self.random.random_range(1_500..5_000));
         let (begun, mut heard, mut asked) = (Instant::now(), Instant::now(), false);
@@ -152,11 +154,11 @@ impl Subscriber {
             match next(client, POLL) {
                 Next::Packet(packet) => {
                     (heard, asked) = (Instant::now(), false);
-                    if !self.took(arena, client, &packet) {
+                    if !self.handle_packet(arena, client, &packet) {
                         return false;
                     }
                 }
-                Next::Nothing if heard.elapsed() > QUIET + PATIENCE => return false,
+                Next::Nothing if heard.elapsed() > QUIET + REPLY_TIMEOUT => return false,
                 Next::Nothing if heard.elapsed() > QUIET && !asked => {
                     asked = true;
                     if client.send_packet(0xc0, &[]).is_err() {
@@ -169,11 +171,12 @@ impl Subscriber {
         }
     }
 
-    /// Acknowledges a message and writes it down; false when the connection is lost.
-    fn took(&mut self, arena: &Arena, client: &mut Client, packet: &Packet) -> bool {
+    /// Handles a packet: records and acknowledges a message. Returns false if the connection is
+    /// lost.
+    fn handle_packet(&mut self, arena: &Arena, client: &mut Client, packet: &Packet) -> bool {
         match packet {
             Packet::Publish { dup, qos, retain, topic, id, payload, .. } => {
-                // A repeat of what is not released yet is no new message (MQTT 5.0 §4.3.3).
+                // A resent QoS 2 PUBLISH before its PUBREL is not a new message (MQTT 5.0 §4.3.3).
                 let repeat = *qos == 2 && !self.held.insert(*id) && *dup;
                 if !repeat {
                     self.note(
@@ -199,7 +202,7 @@ impl Subscriber {
     }
 
     fn note(&self, arena: &Arena, topic: &str, payload: &[u8], mut value: Value) {
-        // A message that clears a retained value has no payload and so no number.
+        // A message that clears a retained value has no payload, so there is no number to record.
         let Ok(message) = serde_json::from_slice::<Value>(payload) else { return };
         value["p"] = message["p"].clone();
         value["s"] = message["s"].clone();

@@ -1,5 +1,6 @@
-//! Each node publishes to the home through `spanmq-forward`, which sends the next server all that is
-//! unanswered. The server recognises such repeats by its journal, as it does for QoS 2.
+//! Each node publishes to the home through `spanmq-forward`, which resends all unacknowledged
+//! messages to the next primary. The primary detects these duplicates from its journal, as it does
+//! for QoS 2.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
@@ -9,12 +10,13 @@ use spanmq_forward::{Answer, Command, Event, Item, Limits, Outcome, Receiver, Se
 
 use super::{Bug, Node, World};
 
-/// Unanswered messages of one publisher.
+/// Maximum number of unacknowledged messages per publisher.
 const WINDOW: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Record {
-    /// In the queue. It stays the same when cleaning writes the record again.
+    /// The message's position in the queue. It stays the same when journal cleaning rewrites the
+    /// record.
     place: u64,
     publisher: usize,
     pub(super) message: u64,
@@ -26,7 +28,7 @@ pub(super) struct Publisher {
     wire: Option<Wire>,
 }
 
-/// To the server of one epoch.
+/// A publisher's connection to the primary of one epoch.
 #[derive(Default)]
 struct Wire {
     epoch: u64,
@@ -34,7 +36,7 @@ struct Wire {
     answers: Vec<Answer>,
 }
 
-/// What a server knows of publishers. It ends with the epoch.
+/// The primary's receive state for all publishers. It is discarded when the epoch ends.
 #[derive(Default)]
 pub(super) struct Inbox {
     receivers: BTreeMap<usize, Receiver>,
@@ -42,7 +44,8 @@ pub(super) struct Inbox {
 }
 
 struct Unanswered {
-    /// The records before this one have to be confirmed.
+    /// The journal position up to which records must be confirmed before this message is
+    /// acknowledged.
     end: u64,
     publisher: usize,
     stream: u64,
@@ -61,7 +64,8 @@ impl Publisher {
         self.queue.handle(now, Event::Down);
     }
 
-    /// Dials, takes answers and publishes; yields what is acknowledged.
+    /// Connects if necessary, processes replies and publishes `message`. Returns the newly
+    /// acknowledged messages.
     fn step(&mut self, now: Instant, epoch: u64, message: Option<u64>) -> Vec<u64> {
         let mut commands = Vec::new();
         if self.wire.as_ref().is_none_or(|wire| wire.epoch != epoch) {
@@ -72,7 +76,7 @@ impl Publisher {
         commands.extend(self.queue.handle(now, Event::Answers(std::mem::take(&mut wire.answers))));
         commands.extend(self.queue.handle(now, Event::Tick));
         if let Some(lane) = message.filter(|_| self.queue.stats().waiting < WINDOW) {
-            // The lane stands for the message's id.
+            // The simulation uses the `lane` field to carry the message ID.
             let item = Item { lane, plain: true, acknowledged: true, ..Item::default() };
             let append =
                 Event::Append { item, token: Some(lane), elsewhere: false, from_link: false };
@@ -100,7 +104,7 @@ impl World {
         self.check(acknowledged.iter())
     }
 
-    /// The wire of a publisher, if it leads to the server on `at`.
+    /// The connection of `publisher`, if it leads to the primary on node `at`.
     fn wire(&mut self, publisher: usize, at: usize) -> Option<&mut Wire> {
         let epoch = self.nodes[at].serving.as_ref().map(|_| self.nodes[at].disk.history.epoch())?;
         self.nodes[publisher].publisher.wire.as_mut().filter(|wire| wire.epoch == epoch)

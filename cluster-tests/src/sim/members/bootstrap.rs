@@ -1,23 +1,24 @@
-//! A node bootstraps a cluster: the order of `init` (`raft/src/bootstrap.rs`).
+//! Simulates bootstrapping a cluster, with the same steps as `init` in `raft/src/bootstrap.rs`.
 
 use rand::Rng as _;
 use spanmq_membership::bootstrap_refusal;
 
 use super::group::Group;
-use super::node::{Greeted, Node, Task};
+use super::node::{HandshakeOutcome, Node, Task};
 use super::{Due, NAME, Planted, World};
 
 impl World {
-    /// `spanmq cluster init`, on a node that has no cluster. `--alone` only the very first time, and
-    /// while no other node is told to found one: it is the operator's word that there is none.
+    /// Simulates `spanmq cluster init` on a node that has no cluster. With `--alone` the operator
+    /// asserts that no cluster exists, so it is used only for the first init, and only while no
+    /// other init is pending.
     pub(super) fn init(&mut self, place: usize) {
-        let is_told = |due: &Due| matches!(due, Due::Step { task: Task::Found, .. });
+        let is_init = |due: &Due| matches!(due, Due::Step { task: Task::Found, .. });
         let founds = |node: &Node| node.process.as_ref().is_some_and(|p| p.founding.is_some());
         if self.nodes.iter().any(|node| node.process.as_ref().is_some_and(|p| p.alone)) {
             return;
         }
         let is_first_time = !self.first_inits
-            && !self.due.values().any(is_told)
+            && !self.due.values().any(is_init)
             && self.nodes.iter().all(|node| node.disk.cluster.is_none() && !founds(node));
         let alone = is_first_time && self.random.random_bool(0.5);
         let Node { run, process: Some(process), disk, .. } = &mut self.nodes[place] else { return };
@@ -38,15 +39,15 @@ impl World {
             let due = Due::Step { place, run: *run, task: Task::Found };
             return self.soon(due);
         }
-        // Whoever bootstraps one at the same time sees it.
+        // Announce the new cluster ID now, so that a node that bootstraps concurrently sees it.
         (process.busy, process.speaks_for) = (Some(Task::Found), Some(id));
         process.founding = Some((id, 0));
-        self.ask_around(place);
+        self.ask_next_seed(place);
     }
 
-    /// The next one that was named; when there is none left, the cluster is bootstrapped.
-    pub(super) fn ask_around(&mut self, place: usize) {
-        let asks_nobody = self.planted == Planted::AsksNobody;
+    /// Contacts the next node in `--join`. Bootstraps the cluster when all of them have been asked.
+    pub(super) fn ask_next_seed(&mut self, place: usize) {
+        let asks_nobody = self.planted == Planted::SkipsSeeds;
         let node = &mut self.nodes[place];
         let run = node.run;
         let Some((id, asked)) = node.process.as_ref().and_then(|process| process.founding) else {
@@ -54,7 +55,7 @@ impl World {
         };
         let next = node.others().nth(asked).filter(|_| !asks_nobody);
         if let Some(to) = next {
-            return self.soon(Due::Greet { place, run, task: Task::Found, to });
+            return self.soon(Due::Handshake { place, run, task: Task::Found, to });
         }
         if spanmq_membership::bootstrap(&mut node.disk.cluster, id, NAME) {
             self.soon(Due::Initialize { place, run });
@@ -63,7 +64,7 @@ impl World {
         }
     }
 
-    pub(super) fn heard(&mut self, place: usize, answer: &Greeted) {
+    pub(super) fn on_seed_status(&mut self, place: usize, answer: &HandshakeOutcome) {
         let alone = self.nodes[place].process.as_ref().is_some_and(|process| process.alone);
         if bootstrap_refusal(answer.to_founder(), alone).is_some() {
             return self.give_up(place);
@@ -72,7 +73,7 @@ impl World {
         if let Some((_, asked)) = process.and_then(|process| process.founding.as_mut()) {
             *asked += 1;
         }
-        self.ask_around(place);
+        self.ask_next_seed(place);
     }
 
     pub(super) fn give_up(&mut self, place: usize) {
@@ -81,7 +82,7 @@ impl World {
         process.speaks_for = disk.cluster.as_ref().map(|known| known.id);
     }
 
-    /// The first entries of a log. The node may die between them and the word that they are there.
+    /// Writes the first Raft log entries. The node may crash before it records that they exist.
     pub(super) fn initialize(&mut self, place: usize) {
         let node = &mut self.nodes[place];
         let (member, info) = (node.disk.node_id, node.info());

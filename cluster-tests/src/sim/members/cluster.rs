@@ -1,4 +1,4 @@
-//! What Raft and the operator do to the members of a cluster.
+//! Simulates the effects of Raft replication and of operator actions on cluster membership.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ impl World {
         self.nodes.iter().position(|node| node.disk.node_id == id)
     }
 
-    /// A voter that reaches a majority.
+    /// Picks the cluster's leader: the first running voter that can reach a majority.
     pub(super) fn leader(&self, cluster: ClusterId) -> Option<usize> {
         let group = self.groups.get(&cluster)?;
         let votes =
@@ -25,7 +25,8 @@ impl World {
         })
     }
 
-    /// The log comes to all members in reach; learners vote, and who was removed is told so.
+    /// Simulates a heartbeat round: replicates the log to all reachable members, promotes learners,
+    /// and notifies removed nodes.
     pub(super) fn beat(&mut self) {
         for process in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()) {
             process.has_lease = false;
@@ -64,7 +65,7 @@ impl World {
         self.dial();
     }
 
-    /// `spanmq cluster remove`. False: nobody could decide it.
+    /// Simulates `spanmq cluster remove`. Returns false if the removal was not committed.
     pub(super) fn remove(&mut self, cluster: ClusterId, member: NodeId) -> bool {
         let Some(leader) = self.leader(cluster) else { return false };
         let votes = |id: NodeId| {
@@ -73,22 +74,25 @@ impl World {
         };
         let Some(group) = self.groups.get(&cluster) else { return false };
         let is_first = group.members.get(&member).is_some_and(|info| info.addr == address(FIRST));
-        // The operator sees that it runs again, and what it says.
+        // The operator does not remove the first node while it is running again with a second
+        // cluster.
         if is_first && self.serves_second() {
             return false;
         }
         let mut after = group.clone();
-        // The voters that remain have to agree, too.
+        // The removal also needs a quorum of the remaining voters.
         let is_decided = after.remove(member) && after.has_quorum(votes);
         if is_decided {
-            // It comes back by `--join`, as it is told.
+            // The removed first node rejoins with `--join` instead of `--init`, as its error
+            // message advises.
             self.first_inits &= !is_first;
             self.groups.insert(cluster, after);
         }
         is_decided
     }
 
-    /// Damage stays on a minority (docs/dev/chaos.md).
+    /// Wipes the disk of a stopped node, unless that would cost its cluster the quorum
+    /// (docs/dev/chaos.md).
     pub(super) fn lose_disk(&mut self, place: usize) {
         let node = &self.nodes[place];
         let is_needed = node.disk.cluster.as_ref().is_some_and(|known| {
@@ -103,7 +107,7 @@ impl World {
             return;
         }
         if self.random.random_ratio(1, 4) {
-            // Only Raft's part of it.
+            // Lose only the Raft data, and keep the node's identity.
             self.nodes[place].disk.has_raft = false;
         } else {
             self.nodes[place].disk = empty_disk(&mut self.random);

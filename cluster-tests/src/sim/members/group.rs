@@ -1,15 +1,15 @@
-//! The Raft groups, as far as membership goes: what a majority of voters has agreed on.
+//! A model of a Raft group's committed membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use spanmq_membership::{JoinRequest, Learner, MembershipRefusal, NodeId, NodeInfo};
 
-/// As the product has it.
+/// The same limit on voters as in the broker.
 const VOTERS_MAX: usize = 5;
 
 pub(super) type ClusterId = [u8; 16];
 
-/// One cluster.
+/// The committed members and voters of one cluster.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Group {
     pub(super) members: BTreeMap<NodeId, NodeInfo>,
@@ -21,19 +21,19 @@ impl Group {
         Self { members: BTreeMap::from([(founder, info)]), voters: BTreeSet::from([founder]) }
     }
 
-    /// Whether those that `answer` can decide.
+    /// Whether the voters for which `answers` returns true form a majority.
     pub(super) fn has_quorum(&self, answers: impl Fn(NodeId) -> bool) -> bool {
         self.voters.iter().filter(|id| answers(**id)).count() > self.voters.len() / 2
     }
 
-    /// The leader decides whether a node is let in.
+    /// Makes the leader's decision on a join request, and adds the node if it is admitted.
     pub(super) fn admit(&mut self, request: &JoinRequest) -> Result<(), MembershipRefusal> {
         spanmq_membership::admit(&self.members, request)?;
         self.members.insert(request.node, request.info.clone());
         Ok(())
     }
 
-    /// False: it is the last one that votes.
+    /// Removes a member. Returns false and changes nothing if it is the last voter.
     pub(super) fn remove(&mut self, id: NodeId) -> bool {
         let is_last = self.voters.len() == 1 && self.voters.contains(&id);
         if !is_last {
@@ -43,7 +43,7 @@ impl Group {
         !is_last
     }
 
-    /// Lets one learner vote of those that have the log.
+    /// Promotes at most one caught-up learner to voter.
     pub(super) fn promote(&mut self, caught_up: impl Fn(NodeId) -> bool) {
         let learners = self.members.keys().filter(|id| !self.voters.contains(id));
         let learner = |id: &NodeId| {

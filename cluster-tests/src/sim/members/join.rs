@@ -1,4 +1,4 @@
-//! A node asks to join: the order of `ask_seeds` (`raft/src/join.rs`).
+//! Simulates joining a cluster, with the same steps as `ask_seeds` in `raft/src/join.rs`.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use rand::Rng as _;
 use spanmq_membership::{JoinAnswer, JoinAttempt, JoinRequest, Next, NotJoined};
 
 use super::group::ClusterId;
-use super::node::{Greeted, Node, Task, address, greet};
-use super::{ASK_TIMEOUT_MS, Due, LOG_PATIENCE_MS, NAME, Planted, ROUND_PAUSE_MS, World};
+use super::node::{HandshakeOutcome, Node, Task, address, handshake};
+use super::{ASK_TIMEOUT_MS, Due, LOG_TIMEOUT_MS, NAME, Planted, ROUND_PAUSE_MS, World};
 
 impl World {
-    /// `ask_seeds`: the next one, or a pause.
+    /// One step of `ask_seeds`: contacts the next seed node, or pauses between rounds.
     pub(super) fn ask(&mut self, place: usize) {
         let now = self.now();
         let Node { run, process: Some(process), disk, .. } = &mut self.nodes[place] else { return };
         let (run, task) = (*run, Task::Join);
         if spanmq_membership::is_member(disk.cluster.as_ref()) {
-            // `cluster init` has come meanwhile.
+            // Stop joining: `cluster init` has made the node a member in the meantime.
             process.asking = None;
         }
         let Some(asking) = &mut process.asking else { return };
@@ -26,20 +26,20 @@ impl World {
         match asking.next(now) {
             Ok(Next::Ask(seed)) => {
                 process.busy = Some(task);
-                let to = seed.parse().expect("addresses are places");
-                self.soon(Due::Greet { place, run, task, to });
+                let to = seed.parse().expect("an address is a node index");
+                self.soon(Due::Handshake { place, run, task, to });
             }
             Ok(Next::Pause { .. }) => self.after(ROUND_PAUSE_MS, Due::Step { place, run, task }),
-            // It is a member, and waits on for its log.
+            // The node is already admitted, so it keeps waiting for the Raft log.
             Err(NotJoined::Timeout { .. }) if process.is_member => {
                 process.asking = None;
-                self.after(LOG_PATIENCE_MS, Due::Log { place, run });
+                self.after(LOG_TIMEOUT_MS, Due::Log { place, run });
             }
             Err(_) => self.end(place),
         }
     }
 
-    pub(super) fn greeted(&mut self, place: usize, to: usize, answer: &Greeted) {
+    pub(super) fn greeted(&mut self, place: usize, to: usize, answer: &HandshakeOutcome) {
         let Node { run, process: Some(process), .. } = &mut self.nodes[place] else { return };
         let (run, task) = (*run, Task::Join);
         let Some(asking) = &mut process.asking else { return };
@@ -51,13 +51,13 @@ impl World {
         }
     }
 
-    /// A member takes the request to its leader.
+    /// The seed node `to` forwards the join request of node `place` to its leader.
     pub(super) fn asked(&mut self, place: usize, to: usize) {
         let node = &self.nodes[place];
         let run = node.run;
         let request = JoinRequest { node: node.disk.node_id, info: node.info() };
         let is_heard = self.reach(place, to)
-            && matches!(greet(node, &self.nodes[to]), Greeted::Welcome)
+            && matches!(handshake(node, &self.nodes[to]), HandshakeOutcome::Welcome)
             && self.nodes[to].disk.has_raft;
         let cluster = self.nodes[to].speaks_for().filter(|_| is_heard);
         let leader = cluster.and_then(|cluster| self.leader(cluster));
@@ -96,13 +96,14 @@ impl World {
                 spanmq_membership::adopt(&mut disk.cluster, cluster, NAME);
                 process.speaks_for = Some(cluster);
                 (process.asking, process.is_member) = (None, true);
-                self.after(LOG_PATIENCE_MS, Due::Log { place, run });
+                self.after(LOG_TIMEOUT_MS, Due::Log { place, run });
             }
             (Ok(_), _) => self.soon(Due::Step { place, run, task }),
             (Err(_), _) => self.end(place),
         }
     }
-    /// `announce`: who is removed before its log has come asks again, as after a restart.
+    /// Models `announce`: a node that was removed before it received the log asks to join again, as
+    /// after a restart.
     pub(super) fn await_log(&mut self, place: usize) {
         let now = self.now();
         let node = &mut self.nodes[place];
@@ -110,7 +111,7 @@ impl World {
         let Node { run, process: Some(process), disk, .. } = node else { return };
         let run = *run;
         if !disk.has_raft && process.asking.is_none() {
-            let limit = Some(Duration::from_millis(LOG_PATIENCE_MS));
+            let limit = Some(Duration::from_millis(LOG_TIMEOUT_MS));
             process.asking = Some(JoinAttempt::new(now, seeds, limit));
             self.soon(Due::Step { place, run, task: Task::Join });
         }

@@ -1,4 +1,5 @@
-//! What must hold after each event, and what must come about once nothing fails any more.
+//! The membership invariants checked after each event, and the final state required once faults
+//! stop.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +8,14 @@ use spanmq_membership::Stage;
 use super::group::ClusterId;
 use super::{World, empty_disk};
 
-/// Longer than all that a node waits for.
+/// Duration of a fault-free period. It is longer than every wait of a node.
 const QUIET_MS: u64 = 30_000;
 const BEAT_MS: u64 = 150;
-/// Rounds in which the operator tidies up and starts again what has ended.
+/// Number of rounds in which the operator cleans up and restarts stopped nodes.
 const ROUNDS: usize = 3;
 
 impl World {
-    /// P10.
+    /// Checks the membership invariants of P10: clusters neither split nor merge.
     pub(super) fn check(&mut self) -> Result<(), String> {
         let mut living = BTreeSet::new();
         for node in &self.nodes {
@@ -30,7 +31,7 @@ impl World {
             }
         }
         if living.difference(&self.seconds).count() > 1 {
-            return Err("two clusters were made of nodes that were named to each other".into());
+            return Err("nodes that list each other in --join formed two clusters".into());
         }
         let mut votes = BTreeSet::new();
         for group in self.groups.values() {
@@ -46,7 +47,7 @@ impl World {
         Ok(())
     }
 
-    /// Where each node stands, without who it is.
+    /// Encodes the state of all nodes, regardless of their identity, for counting distinct states.
     fn shape(&self, living: usize) -> u64 {
         let mut shapes: Vec<u64> = self
             .nodes
@@ -75,13 +76,14 @@ impl World {
         shapes.into_iter().fold(living as u64, |all, shape| all << 7 | shape)
     }
 
-    /// Everything works and the operator tidies up: then each node is a member, and nobody else.
-    pub(super) fn end_well(&mut self) -> Result<(), String> {
+    /// Stops all faults and lets the operator clean up. Then checks that every node is a running
+    /// member.
+    pub(super) fn check_convergence(&mut self) -> Result<(), String> {
         self.cut.clear();
         for _ in 0..ROUNDS {
             self.run_quietly()?;
             if self.serves_second() {
-                return Err("a first node that lost its disk serves a second cluster".into());
+                return Err("the first node lost its disk and serves a second cluster".into());
             }
             if self.groups.keys().all(|cluster| self.leader(*cluster).is_none()) {
                 self.init(0);
@@ -98,7 +100,7 @@ impl World {
         });
         match out {
             Some(node) => {
-                Err(format!("node {} is neither in nor out: {:?}", node.place, node.disk))
+                Err(format!("node {} is not a running member: {:?}", node.place, node.disk))
             }
             None => Ok(()),
         }
@@ -120,9 +122,10 @@ impl World {
         Ok(())
     }
 
-    /// Members without a node are removed, and nodes that cannot start begin anew.
+    /// The operator's cleanup: removes members that have no running node, and wipes nodes that
+    /// cannot start.
     fn tidy_up(&mut self) -> Result<(), String> {
-        // Who joined a second cluster belongs to nothing.
+        // Wipe the nodes that belong to an accidental second cluster.
         for node in &mut self.nodes {
             if node.disk.cluster.as_ref().is_some_and(|known| self.seconds.contains(&known.id)) {
                 (node.process, node.disk) = (None, empty_disk(&mut self.random));
@@ -144,7 +147,8 @@ impl World {
         }
         for node in self.nodes.iter_mut().filter(|node| node.process.is_none()) {
             let cluster = node.disk.cluster.as_ref();
-            // Refused at the handshake after it was let in: removed before its log came.
+            // A node that was admitted but removed before it received the log is refused at the
+            // handshake.
             let is_refused = cluster.is_some_and(|known| known.stage == Stage::Joining);
             let start = spanmq_membership::check_start(cluster, !node.disk.has_raft);
             if is_refused || start.is_err() {

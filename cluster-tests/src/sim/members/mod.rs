@@ -1,12 +1,13 @@
-//! Nodes that are told to make or to join a cluster, while they die, lose disks and messages.
+//! Simulates nodes that bootstrap or join a cluster while they crash and lose disks and messages.
 //!
-//! The decisions are those of `spanmq-membership` and the handshake of `spanmq-port`; their order is
-//! that of `raft/src/join.rs` and `bootstrap.rs`. Claimed (P10):
-//! - nodes that were named to each other never make two clusters, also with a true `--alone`;
-//! - the second cluster of a first node that starts with `--init` and has lost its disk ends when a
-//!   member of the first reaches it;
-//! - a node belongs to one cluster until its disk is emptied, and votes in one;
-//! - a name has one member; who asks ends in or out, and what is left over can be removed.
+//! The decisions come from `spanmq-membership` and the handshake from `spanmq-port`. The order of
+//! steps follows `raft/src/join.rs` and `bootstrap.rs`. Checked properties (P10):
+//! - Nodes that list each other in `--join` never form two clusters, even with a correct `--alone`.
+//! - If the first node loses its disk and restarts with `--init`, its second cluster stops as soon
+//!   as a member of the original cluster reaches it.
+//! - A node belongs to one cluster until its disk is wiped, and votes in only one.
+//! - Member names are unique. A join attempt leaves the node either a member or outside the
+//!   cluster, and leftover members can be removed.
 
 mod bootstrap;
 mod cluster;
@@ -25,44 +26,44 @@ use spanmq_membership::{JoinAnswer, JoinAttempt, JoinRequest, Resume, check_star
 
 use super::Trace;
 use group::{ClusterId, Group};
-use node::{Disk, Greeted, Node, Process, Task, address, greet};
+use node::{Disk, HandshakeOutcome, Node, Process, Task, address, handshake};
 
 const STEPS: usize = 500;
 const NAME: &str = "east";
 const ROUND_PAUSE_MS: u64 = 200;
-/// An answer that is lost is not waited for any longer.
+/// Timeout for a join request whose response is lost.
 const ASK_TIMEOUT_MS: u64 = 8_000;
-/// How long the log of a cluster may take to begin.
-const LOG_PATIENCE_MS: u64 = 10_000;
+/// How long an admitted node waits for the first Raft log entries.
+const LOG_TIMEOUT_MS: u64 = 10_000;
 
-/// What is on its way.
+/// A scheduled event or in-flight message.
 #[derive(Debug, Clone)]
 enum Due {
-    /// A task goes on.
+    /// The next step of a node's join or bootstrap task.
     Step {
         place: usize,
         run: u64,
         task: Task,
     },
-    Greet {
+    Handshake {
         place: usize,
         run: u64,
         task: Task,
         to: usize,
     },
-    Greeted {
+    HandshakeOutcome {
         place: usize,
         run: u64,
         task: Task,
         to: usize,
-        answer: Greeted,
+        answer: HandshakeOutcome,
     },
     Ask {
         place: usize,
         run: u64,
         to: usize,
     },
-    /// A member asks the leader once more for a node whose request it has.
+    /// A member resends a join request to the leader, which sees it as a late duplicate.
     Repeat {
         cluster: ClusterId,
         request: JoinRequest,
@@ -77,23 +78,23 @@ enum Due {
         place: usize,
         run: u64,
     },
-    /// The log should have begun by now.
+    /// An admitted node's timeout for receiving the Raft log expires.
     Log {
         place: usize,
         run: u64,
     },
 }
 
-/// A bug, to see whether it is found.
+/// A planted bug, to show that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Planted {
     Nothing,
-    /// A node bootstraps a cluster without asking those that were named to it.
-    AsksNobody,
-    /// The leader lets everybody in.
+    /// A node bootstraps a cluster without asking the nodes in its `--join` list.
+    SkipsSeeds,
+    /// The leader admits every join request without checking it.
     AdmitsAll,
-    /// A node that bootstraps a second cluster does not hear of the first.
-    HearsNobody,
+    /// A node that bootstraps a second cluster is never contacted by the original cluster.
+    MissesOriginal,
 }
 
 struct World {
@@ -105,21 +106,21 @@ struct World {
     order: u64,
     nodes: Vec<Node>,
     groups: BTreeMap<ClusterId, Group>,
-    /// Pairs that do not reach each other.
+    /// Pairs of nodes that are partitioned from each other.
     cut: BTreeSet<(usize, usize)>,
-    /// The cluster of each data directory that ever was.
+    /// The first cluster that each data directory belonged to, by instance ID.
     belonged: BTreeMap<[u8; 16], ClusterId>,
-    /// The unit of the first node says `--init`.
+    /// Whether the first node is configured to start with `--init`.
     first_inits: bool,
-    /// Clusters that it has bootstrapped beside another.
+    /// The accidental second clusters that the first node bootstrapped while another one existed.
     seconds: BTreeSet<ClusterId>,
     trace: Trace,
 }
 
-/// Runs one schedule.
+/// Simulates the schedule of `seed`.
 ///
 /// # Errors
-/// Which promise broke.
+/// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     run(seed, Planted::Nothing)
 }
@@ -130,7 +131,7 @@ fn run(seed: u64, planted: Planted) -> Result<Trace, String> {
         world.step();
         world.check()?;
     }
-    world.end_well()?;
+    world.check_convergence()?;
     Ok(world.trace)
 }
 
@@ -216,23 +217,23 @@ impl World {
             Due::Step { place, run, task: Task::Found } if self.runs(place, run) => {
                 self.found(place);
             }
-            Due::Greet { place, run, task, to } if self.runs(place, run) => {
+            Due::Handshake { place, run, task, to } if self.runs(place, run) => {
                 let answer = match self.reach(place, to) {
-                    true => greet(&self.nodes[place], &self.nodes[to]),
-                    false => Greeted::Silence,
+                    true => handshake(&self.nodes[place], &self.nodes[to]),
+                    false => HandshakeOutcome::Silence,
                 };
-                self.soon(Due::Greeted { place, run, task, to, answer });
+                self.soon(Due::HandshakeOutcome { place, run, task, to, answer });
             }
-            Due::Greeted { place, run, task, to, answer } if self.runs(place, run) => match task {
+            Due::HandshakeOutcome { place, run, task, to, answer } if self.runs(place, run) => match task {
                 Task::Join => self.greeted(place, to, &answer),
-                Task::Found => self.heard(place, &answer),
+                Task::Found => self.on_seed_status(place, &answer),
             },
             Due::Ask { place, run, to } if self.runs(place, run) => self.asked(place, to),
             Due::Repeat { cluster, request } => {
                 if self.leader(cluster).is_some()
                     && let Some(group) = self.groups.get_mut(&cluster)
                 {
-                    // Nobody waits for this answer.
+                    // Ignore the result: no node waits for the response to a duplicate request.
                     let _ = group.admit(&request);
                 }
             }
@@ -253,7 +254,7 @@ impl World {
         !self.cut.contains(&(one.min(other), one.max(other)))
     }
 
-    /// `spanmq start --join`, with everything that the disk says.
+    /// Simulates `spanmq start --join`, which resumes from the state on the node's disk.
     fn start(&mut self, place: usize) {
         let (now, limit) = (self.now(), Duration::from_secs(60));
         let limit = self.random.random_bool(0.5).then_some(limit);
@@ -282,7 +283,7 @@ impl World {
         self.nodes[place].process = Some(process);
     }
 
-    /// kill -9, or the end that a node makes by itself.
+    /// Stops the node's process, as after kill -9 or a voluntary exit.
     fn end(&mut self, place: usize) {
         self.nodes[place].process = None;
     }
@@ -302,20 +303,20 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_asks_nobody_is_found() {
-        let broken = finds(Planted::AsksNobody).expect("a bug");
+    fn bootstrap_without_asking_the_seeds_is_detected() {
+        let broken = finds(Planted::SkipsSeeds).expect("the bug is detected");
         assert!(broken.contains("two clusters"), "{broken}");
     }
 
     #[test]
-    fn a_first_node_that_hears_nobody_is_found() {
-        let broken = finds(Planted::HearsNobody).expect("a bug");
+    fn second_cluster_that_keeps_serving_is_detected() {
+        let broken = finds(Planted::MissesOriginal).expect("the bug is detected");
         assert!(broken.contains("serves a second cluster"), "{broken}");
     }
 
     #[test]
-    fn a_leader_that_lets_everybody_in_is_found() {
-        let broken = finds(Planted::AdmitsAll).expect("a bug");
+    fn leader_that_admits_duplicate_names_is_detected() {
+        let broken = finds(Planted::AdmitsAll).expect("the bug is detected");
         assert!(broken.contains("one name"), "{broken}");
     }
 }

@@ -1,4 +1,4 @@
-//! One node: what its disk says, what its process does, and what it says of itself.
+//! A simulated node: its disk, its process state and its side of the handshake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,44 +9,44 @@ use spanmq_port::{
 
 use super::group::{ClusterId, Group};
 
-/// What is left when the process ends.
+/// The persistent state of a node, which survives its process.
 #[derive(Debug, Clone)]
 pub(super) struct Disk {
     pub(super) node_id: NodeId,
     pub(super) instance: [u8; 16],
     pub(super) cluster: Option<ClusterIdentity>,
-    /// Raft has stored something.
+    /// Whether the disk holds any Raft data.
     pub(super) has_raft: bool,
 }
 
-/// What speaks to others for one cluster: only one at a time.
+/// A task that contacts other nodes to join or bootstrap a cluster. A node runs one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Task {
     Join,
     Found,
 }
 
-/// A run of the node.
+/// The in-memory state of a running node.
 #[derive(Debug, Default)]
 pub(super) struct Process {
     pub(super) speaks_for: Option<ClusterId>,
     pub(super) asking: Option<JoinAttempt>,
-    /// The cluster that it bootstraps, and how many it has asked.
+    /// While bootstrapping: the new cluster's ID, and the number of nodes asked so far.
     pub(super) founding: Option<(ClusterId, usize)>,
-    /// `--alone`.
+    /// Whether the bootstrap was started with `--alone`.
     pub(super) alone: bool,
     pub(super) busy: Option<Task>,
     pub(super) is_member: bool,
-    /// Whom its Raft log names, and who was in it before.
+    /// The members according to this node's Raft log. `removed` holds the former members.
     pub(super) members: BTreeMap<NodeId, NodeInfo>,
     pub(super) removed: BTreeSet<NodeId>,
     pub(super) voters: BTreeSet<NodeId>,
-    /// Its leader reaches it, and it lags in nothing.
+    /// Whether the leader reaches this node and the node is fully caught up.
     pub(super) has_lease: bool,
 }
 
 impl Process {
-    /// The log has come as far as the group is.
+    /// Catches up with the group's committed membership, and renews the lease.
     pub(super) fn follow(&mut self, group: &Group) {
         let fresh = &group.members;
         self.removed.extend(self.members.keys().filter(|id| !fresh.contains_key(id)));
@@ -71,7 +71,7 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     pub(super) run: u64,
     pub(super) process: Option<Process>,
-    /// `--join`: the addresses of these, its own among them.
+    /// The indexes of the nodes in this node's `--join` list, including its own.
     pub(super) named: Vec<usize>,
 }
 
@@ -81,7 +81,7 @@ impl Node {
         NodeInfo { name: format!("n{place}@h"), addr: address(place), instance }
     }
 
-    /// The places of the others that were named to it.
+    /// The indexes of the other nodes in this node's `--join` list.
     pub(super) fn others(&self) -> impl Iterator<Item = usize> {
         self.named.iter().copied().filter(|place| *place != self.place)
     }
@@ -90,7 +90,7 @@ impl Node {
         self.process.as_ref().and_then(|process| process.speaks_for)
     }
 
-    /// Whether its vote counts in `cluster`.
+    /// Whether the node is running with Raft data for `cluster`, so that its vote can count.
     pub(super) fn takes_part(&self, cluster: ClusterId) -> bool {
         self.disk.has_raft && self.speaks_for() == Some(cluster)
     }
@@ -113,36 +113,36 @@ pub(super) fn address(place: usize) -> String {
     place.to_string()
 }
 
-/// How a greeting ended.
+/// The outcome of a handshake, from the dialler's point of view.
 #[derive(Debug, Clone)]
-pub(super) enum Greeted {
+pub(super) enum HandshakeOutcome {
     Welcome,
-    /// We do not want to speak to it.
+    /// The dialler refused the acceptor.
     Refused(Refusal),
-    /// It does not want to speak to us.
+    /// The acceptor refused the dialler.
     RefusedByPeer(Refusal),
     Silence,
 }
 
-/// The handshake of `spanmq-port`: the dialler judges first.
-pub(super) fn greet(dialler: &Node, acceptor: &Node) -> Greeted {
+/// Simulates the handshake of `spanmq-port`, in which the dialler checks the other side first.
+pub(super) fn handshake(dialler: &Node, acceptor: &Node) -> HandshakeOutcome {
     let (Some(from), Some(to)) = (&dialler.process, &acceptor.process) else {
-        return Greeted::Silence;
+        return HandshakeOutcome::Silence;
     };
     let (ours, theirs) = (dialler.hello(Purpose::Join), acceptor.hello(Purpose::Join));
     let side = spanmq_port::Side::Dialler;
     if let Err(no) = spanmq_port::check(side, &ours, &theirs, from.knows(theirs.node_id.0)) {
-        return Greeted::Refused(no);
+        return HandshakeOutcome::Refused(no);
     }
     let side = spanmq_port::Side::Acceptor;
     match spanmq_port::check(side, &theirs, &ours, to.knows(ours.node_id.0)) {
-        Ok(_) => Greeted::Welcome,
-        Err(no) => Greeted::RefusedByPeer(no),
+        Ok(_) => HandshakeOutcome::Welcome,
+        Err(no) => HandshakeOutcome::RefusedByPeer(no),
     }
 }
 
-impl Greeted {
-    /// For who wants to join (`greeting`, `raft/src/join.rs`).
+impl HandshakeOutcome {
+    /// Converts the outcome for a joining node, as `raft/src/join.rs` does.
     pub(super) fn to_joiner(&self) -> Greeting {
         match self {
             Self::Welcome => Greeting::Welcome,
@@ -156,7 +156,7 @@ impl Greeted {
         }
     }
 
-    /// For who bootstraps a cluster (`seed_status`, `raft/src/bootstrap.rs`).
+    /// Converts the outcome for a bootstrapping node, as `raft/src/bootstrap.rs` does.
     pub(super) fn to_founder(&self) -> SeedStatus {
         match self {
             Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => SeedStatus::NoCluster,

@@ -1,5 +1,6 @@
-//! `--init` asks nobody, so a first node that has lost its disk bootstraps a second cluster. The members
-//! of the first one dial it and say whom they expect (`hear_of_older`, `raft/src/bootstrap.rs`).
+//! `--init` asks no other node, so a first node that has lost its disk bootstraps a second cluster.
+//! It detects this when members of the original cluster dial it and name the node that they expect
+//! (see `raft/src/bootstrap.rs`).
 
 use rand::Rng as _;
 use spanmq_membership::{NodeId, NodeInfo, Stage, is_current, is_duplicate};
@@ -9,11 +10,12 @@ use super::group::ClusterId;
 use super::node::Node;
 use super::{Due, NAME, Planted, World};
 
-/// The node whose unit says `--init`, where one does.
+/// The index of the node that starts with `--init`, in schedules that have one.
 pub(super) const FIRST: usize = 0;
 
 impl World {
-    /// The start of a blank node with `--init`.
+    /// Starts a node with an empty disk and `--init`, which bootstraps a cluster without asking
+    /// other nodes.
     pub(super) fn found_unasked(&mut self, place: usize) {
         let id: ClusterId = self.random.random();
         if !self.groups.is_empty() {
@@ -28,10 +30,11 @@ impl World {
         self.soon(Due::Initialize { place, run });
     }
 
-    /// Each member dials those that its log names.
+    /// Makes each member dial the members in its Raft log. A dialed node exits if it finds that it
+    /// runs a second cluster.
     pub(super) fn dial(&mut self) {
-        // Within one cluster there is nothing to hear.
-        if self.planted == Planted::HearsNobody || self.groups.len() < 2 {
+        // With only one cluster, there is no second cluster to detect.
+        if self.planted == Planted::MissesOriginal || self.groups.len() < 2 {
             return;
         }
         let expected = self.nodes.iter().flat_map(|node| {
@@ -43,8 +46,8 @@ impl World {
             members.map(|(id, info)| (node.place, *id, info.clone()))
         });
         for (from, id, info) in expected.collect::<Vec<_>>() {
-            let to: usize = info.addr.parse().expect("addresses are places");
-            if self.reach(from, to) && hears(&self.nodes[from], &self.nodes[to], (id, &info)) {
+            let to: usize = info.addr.parse().expect("an address is a node index");
+            if self.reach(from, to) && detects_second(&self.nodes[from], &self.nodes[to], (id, &info)) {
                 let node = &mut self.nodes[to];
                 if let Some(cluster) = &mut node.disk.cluster {
                     cluster.stage = Stage::Second;
@@ -64,8 +67,9 @@ impl World {
     }
 }
 
-/// Whether `to` learns of `from` that its cluster is a second one.
-fn hears(from: &Node, to: &Node, (id, info): (NodeId, &NodeInfo)) -> bool {
+/// Whether a connection from `from` makes `to` detect that its own cluster is an accidental second
+/// one.
+fn detects_second(from: &Node, to: &Node, (id, info): (NodeId, &NodeInfo)) -> bool {
     let Some(process) = &to.process else { return false };
     let (ours, theirs) = (to.hello(Purpose::Raft), from.hello(Purpose::Raft));
     let known = process.knows(from.disk.node_id);
