@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// How `spanmq cluster init --data-dir` reaches a node that waits: whoever can read the data folder
-/// owns the node.
+/// The API address and key with which `spanmq cluster init --data-dir` reaches a node that has no
+/// cluster yet. Read access to the data folder is enough to control that node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BootstrapKey {
     pub api: String,
@@ -20,11 +20,11 @@ impl BootstrapKey {
     }
 
     /// # Errors
-    /// When no node waits there.
+    /// If no node with this data folder is waiting for a cluster.
     pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Self> {
         let path = Self::path(data_dir);
         let text = std::fs::read(&path).with_context(|| {
-            format!("{}: no node with this data folder waits for a cluster", path.display())
+            format!("{}: no node with this data folder is waiting for a cluster", path.display())
         })?;
         Ok(serde_json::from_slice(&text)?)
     }

@@ -1,13 +1,13 @@
-//! Examples at the end of each help: commands have their own, and those that only group others show the
-//! first one of each.
+//! The examples at the end of each help text. Each command has its own; a command group shows the
+//! first example of each subcommand.
 
 use clap::Command;
 
-/// More would fill the screen.
+/// Maximum number of examples for a command group, so that its help fits on a screen.
 const SHOWN_MAX: usize = 8;
 const HEAD: &str = "Examples:";
 
-/// The same tree with examples everywhere.
+/// Adds examples to every command group in the tree that has none.
 pub(crate) fn complete(command: Command) -> Command {
     let command = command.mut_subcommands(complete);
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -20,7 +20,7 @@ pub(crate) fn complete(command: Command) -> Command {
     command.after_help(text.trim_end().to_owned())
 }
 
-/// The first line below the heading that runs this very command; some examples begin with a remark.
+/// The first example line that invokes this command, skipping remarks and other commands.
 fn first(command: &Command) -> Option<String> {
     let after = command.get_after_help()?.to_string();
     let (_, examples) = after.split_once(HEAD)?;

@@ -1,4 +1,4 @@
-//! How a command ends.
+//! Exit codes.
 
 /// Shown below the help of the whole program.
 pub(crate) const HELP: &str = "\
@@ -8,15 +8,15 @@ Exit codes: 0 ok, 1 failed, 2 wrong usage, 3 not found, 4 unreachable, 5 conditi
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     Ok = 0,
-    /// It was tried and did not work.
+    /// The operation was attempted and failed.
     Failed = 1,
-    /// The command line makes no sense. Also what clap exits with.
+    /// The arguments are invalid. clap uses the same code.
     Usage = 2,
-    /// What was named does not exist.
+    /// The named object does not exist.
     NotFound = 3,
-    /// Nobody answered.
+    /// The node or broker did not respond.
     Unreachable = 4,
-    /// `--wait` or a check: the answer came and was no.
+    /// A `--wait` condition was not met, or a check had a negative result.
     ConditionNotMet = 5,
 }
 

@@ -48,7 +48,7 @@ pub use spanmq_api_model::LinkSummary;
 pub use terminal::failure::Failure;
 pub use terminal::out::fail;
 
-/// A clustered MQTT broker whose heart is cluster linking.
+/// A clustered MQTT broker built around cluster linking.
 #[derive(Debug, clap::Parser)]
 #[command(name = "spanmq", version, after_help = exit::HELP, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -84,23 +84,23 @@ pub(crate) enum Command {
     Version(VersionArgs),
 }
 
-/// Loads a configuration and the files that it names, exactly as a start does.
+/// Loads a configuration and the files that it references, exactly as `spanmq start` does.
 pub type CheckConfig = fn(&Inputs) -> Result<Loaded, ConfigErrors>;
 
-/// What the binary contributes to the commands.
+/// The build information and entry points that the binary provides to the commands.
 pub struct Program {
-    /// The commit that it was built from.
+    /// The commit that the binary was built from.
     pub commit: &'static str,
     /// Runs a node.
     pub start: fn(StartArgs) -> Exit,
     pub check: CheckConfig,
-    /// Runs the demo. True: no acknowledged message was lost.
+    /// Runs the demo. Returns true if no acknowledged message was lost.
     pub demo: fn(&DemoArgs) -> anyhow::Result<bool>,
 }
 
 /// Runs the command line of this process. Help and usage errors end the process.
 pub fn run(program: &Program) -> Exit {
-    // clap takes only static text here.
+    // Leak the string, because clap accepts only a static one here.
     let version = format!("{} (commit {})", env!("CARGO_PKG_VERSION"), program.commit).leak();
     let matches = examples::complete(Cli::command()).version(&*version).get_matches();
     let done = match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
@@ -151,7 +151,7 @@ mod tests {
             let path = format!("{path} {}", command.get_name());
             let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(examples.contains("Examples:\n  "), "{path} has no examples");
-            assert!(command.get_about().is_some(), "{path} says nothing about itself");
+            assert!(command.get_about().is_some(), "{path} has no description");
             command.get_subcommands().for_each(|sub| visit(sub, &path));
         }
         visit(&examples::complete(Cli::command()), "");

@@ -5,7 +5,7 @@ use spanmq_sites::Invitation;
 
 pub const VARIABLE: &str = "SPANMQ_LINK_TOKEN";
 
-/// The variable holds a token, or `file://PATH` of one.
+/// Reads the invitation from `SPANMQ_LINK_TOKEN`, which holds a token or `file://PATH`.
 ///
 /// # Errors
 /// The file cannot be read, or the text is not a token.

@@ -1,5 +1,5 @@
-//! The MQTT 5.0 client of `spanmq pub`, `spanmq sub` and the demo: one connection, no second try.
-//! The packets are rumqttc's; its own loop reconnects for ever, which a command must not.
+//! The MQTT 5.0 client of `spanmq pub`, `spanmq sub` and the demo: one connection, without retries.
+//! It uses only rumqttc's packet codec, because rumqttc's event loop reconnects forever.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
@@ -22,28 +22,28 @@ use crate::terminal::out::printable;
 use crate::terminal::prompt::{SecretArg, secret_file};
 use crate::{Exit, trust};
 
-/// Seconds, where nobody says another.
+/// Default keep-alive interval in seconds.
 const KEEP_ALIVE: u16 = 30;
-/// Longest wait for whoever got DISCONNECT to close the connection.
+/// How long to wait for the broker to close the connection after DISCONNECT.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-/// What MQTT can express.
+/// The largest packet size that MQTT can encode.
 const PACKET_BYTES_MAX: u32 = 268_435_460;
 const READ_BYTES: usize = 16 * 1_024;
 
-/// Which broker, and as whom.
+/// The broker to connect to, and the credentials to use.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Broker")]
 pub(crate) struct BrokerArgs {
     /// Host of an MQTT listener
     #[arg(long, value_name = "HOST", default_value = "127.0.0.1")]
     pub host: String,
-    /// Port of the listener [default: 1883, with TLS 8883]
+    /// Port of the listener [default: 1883; 8883 with TLS]
     #[arg(short, long, value_name = "PORT")]
     pub port: Option<u16>,
     /// User name
     #[arg(short, long, value_name = "NAME", env = "SPANMQ_MQTT_USER")]
     pub user: Option<String>,
-    /// Password; better given as SPANMQ_MQTT_PASSWORD or as a file
+    /// Password; prefer SPANMQ_MQTT_PASSWORD or a password file
     #[arg(
         short = 'P',
         long,
@@ -56,17 +56,17 @@ pub(crate) struct BrokerArgs {
     /// File with the password
     #[arg(long, value_name = "FILE", conflicts_with = "password", requires = "user")]
     pub password_file: Option<PathBuf>,
-    /// Client id [default: one of its own for each run]
+    /// Client ID [default: a random one for each run]
     #[arg(short, long, value_name = "CLIENT_ID")]
     pub id: Option<String>,
-    /// Use TLS and trust the certificates of the system
+    /// Use TLS and trust the system's CAs
     #[arg(long)]
     pub tls: bool,
     /// Use TLS and trust this CA (PEM)
     #[arg(long, value_name = "FILE")]
     pub cafile: Option<PathBuf>,
-    /// The broker is told to give the connection up after one and a half times this silence; a
-    /// quiet client sends pings more often
+    /// Keep-alive interval; the broker closes the connection after 1.5 times this long without a
+    /// packet, so an idle client sends pings
     #[arg(
         short,
         long,
@@ -85,7 +85,7 @@ pub(crate) struct BrokerArgs {
     pub connect_timeout: Duration,
 }
 
-/// A quality of service from the command line.
+/// Converts a QoS level from the command line.
 pub(crate) fn qos(level: u8) -> QoS {
     match level {
         0 => QoS::AtMostOnce,
@@ -131,9 +131,9 @@ pub struct Connection {
     last_sent: Instant,
     ping_since: Option<Instant>,
     next_id: u16,
-    /// QoS 1 and 2 publishes that the broker takes at a time.
+    /// The broker's Receive Maximum: how many QoS 1 and 2 publishes may be unacknowledged.
     pub receive_max: u16,
-    /// Whether the broker had a session of this client.
+    /// Whether the broker had an existing session for this client.
     pub session_present: bool,
     packet_bytes_max: Option<u32>,
     place: String,
@@ -148,7 +148,7 @@ fn lost(place: &str, error: impl std::fmt::Display) -> Failure {
 fn dial(args: &BrokerArgs, place: &str, port: u16) -> Result<Stream, Failure> {
     let unreachable = |error: io::Error| lost(place, error);
     let addresses = (args.host.as_str(), port).to_socket_addrs().map_err(unreachable)?;
-    let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut last = io::Error::new(ErrorKind::NotFound, "the host name does not resolve to an address");
     for address in addresses {
         match TcpStream::connect_timeout(&address, args.connect_timeout) {
             Ok(socket) => {
@@ -177,7 +177,7 @@ fn secure(args: &BrokerArgs, socket: TcpStream) -> Result<Stream, Failure> {
 
 impl Connection {
     /// # Errors
-    /// When nobody listens, or the broker refuses.
+    /// If the broker is unreachable or refuses the connection.
     pub(crate) fn open(args: &BrokerArgs) -> Result<Self, Failure> {
         let tls = args.tls || args.cafile.is_some();
         let port = args.port.unwrap_or(if tls { 8_883 } else { 1_883 });
@@ -194,8 +194,8 @@ impl Connection {
         Self::begin(stream, place, connect, login, args.connect_timeout)
     }
 
-    /// A client whose session outlives the connection by `expiry` seconds, at a broker on this
-    /// machine that lets everybody in.
+    /// Connects anonymously to a broker on loopback, with a persistent session that expires after
+    /// `expiry` seconds.
     ///
     /// # Errors
     /// As `Connection::open`.
@@ -216,7 +216,7 @@ impl Connection {
         Self::begin(Stream::Plain(socket), place, connect, None, CLOSE_LIMIT)
     }
 
-    /// Sends CONNECT and waits for the answer.
+    /// Sends CONNECT and waits for CONNACK.
     fn begin(
         stream: Stream,
         place: String,
@@ -242,8 +242,8 @@ impl Connection {
         connection.send(&Packet::Connect(connect, None, login))?;
         match connection.receive(Some(Instant::now() + limit))? {
             Some(Packet::ConnAck(ack)) => connection.accepted(ack),
-            Some(_) => Err(connection.broken("the first packet is no CONNACK")),
-            None => Err(lost(&connection.place, "no CONNACK in time")),
+            Some(_) => Err(connection.broken("the first packet is not a CONNACK")),
+            None => Err(lost(&connection.place, "timed out waiting for CONNACK")),
         }
     }
 
@@ -254,12 +254,12 @@ impl Connection {
             let why = why.map(|why| format!(": {}", printable(why))).unwrap_or_default();
             let advice = match ack.code {
                 ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
-                    "; give --user with the right password. `spanmq users add NAME` makes a user"
+                    "; give --user with the right password. `spanmq users add NAME` creates a user"
                 }
-                ConnectReturnCode::ServerUnavailable => "; `spanmq cluster status` may tell why",
+                ConnectReturnCode::ServerUnavailable => "; `spanmq cluster status` may show why",
                 _ => "",
             };
-            let what = format!("{}: the broker refuses: {:?}{why}{advice}", self.place, ack.code);
+            let what = format!("{}: the broker refused the connection: {:?}{why}{advice}", self.place, ack.code);
             return Err(Failure::new(Exit::Failed, what));
         }
         let receive_max = properties.and_then(|properties| properties.receive_max);
@@ -269,7 +269,8 @@ impl Connection {
         Ok(self)
     }
 
-    /// What to do about a refusal of a topic, where there is something. `action`: publish or subscribe.
+    /// Advice to append when the broker rejects a topic, or an empty string. `action` is `publish`
+    /// or `subscribe`.
     pub(crate) fn advice(&self, reason: &str, action: &str, topic: &str) -> String {
         match reason {
             "NotAuthorized" => {
@@ -277,10 +278,10 @@ impl Connection {
                 if let Some(username) = &self.username {
                     words.extend(["--username", username]);
                 }
-                format!("; no access rule allows it: `{}` tells why", command(&words))
+                format!("; no access rule allows it: `{}` shows why", command(&words))
             }
             "QuotaExceeded" => {
-                "; a limit of the broker is reached: see the alarms of `spanmq cluster status`"
+                "; a broker limit was reached: see the alarms in `spanmq cluster status`"
                     .into()
             }
             _ => String::new(),
@@ -291,14 +292,14 @@ impl Connection {
         Failure::new(Exit::Failed, format!("{}: {what}", self.place))
     }
 
-    /// A packet id that is not in use, as long as fewer than all are.
+    /// The next packet ID. IDs wrap around from 65535 to 1.
     pub fn new_id(&mut self) -> u16 {
         self.next_id = if self.next_id == u16::MAX { 1 } else { self.next_id + 1 };
         self.next_id
     }
 
     /// # Errors
-    /// When the packet is larger than the broker takes, or the connection is lost.
+    /// If the packet exceeds the broker's maximum size, or the connection is lost.
     pub fn send(&mut self, packet: &Packet) -> Result<(), Failure> {
         self.outbox.clear();
         let written = packet.write(&mut self.outbox, self.packet_bytes_max);
@@ -307,7 +308,8 @@ impl Connection {
         self.stream.write_all(&self.outbox).map_err(|error| lost(&self.place, error))
     }
 
-    /// The next packet; none when the time is over. Pings while nothing else is sent.
+    /// Returns the next packet, or `None` once `until` has passed. Sends pings while the connection
+    /// is idle.
     ///
     /// # Errors
     /// When the connection is lost or the broker ends it.
@@ -331,7 +333,7 @@ impl Connection {
 
     fn ping(&mut self) -> Result<(), Failure> {
         if self.ping_since.is_some_and(|since| since.elapsed() >= self.keep_alive) {
-            return Err(lost(&self.place, "the broker does not answer any more"));
+            return Err(lost(&self.place, "the broker has stopped responding"));
         }
         if self.ping_since.is_none() && self.last_sent.elapsed() >= self.keep_alive / 2 {
             self.send(&Packet::PingReq(PingReq))?;
@@ -340,10 +342,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what comes, at most until a ping is due.
+    /// Reads available bytes, waiting at most until `until` or until a ping is due.
     fn fill(&mut self, until: Option<Instant>) -> Result<(), Failure> {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        // Zero would be for ever.
+        // Wait at least 1 ms, because zero is not a valid read timeout.
         let wait = left.unwrap_or(self.keep_alive);
         let wait = wait.clamp(Duration::from_millis(1), self.keep_alive / 2);
         let set = self.stream.socket().set_read_timeout(Some(wait));
@@ -365,17 +367,18 @@ impl Connection {
     fn ended(&self, end: &Disconnect) -> Failure {
         let why = end.properties.as_ref().and_then(|properties| properties.reason_string.clone());
         let why = why.map(|why| format!(": {}", printable(&why))).unwrap_or_default();
-        self.broken(&format!("the broker ends the connection: {:?}{why}", end.reason_code))
+        self.broken(&format!("the broker sent DISCONNECT: {:?}{why}", end.reason_code))
     }
 
-    /// Says goodbye and waits until the broker has read everything.
+    /// Sends DISCONNECT and waits until the broker closes the connection, so that it has read
+    /// everything.
     ///
     /// # Errors
-    /// When the connection is lost before.
+    /// If the connection is lost before DISCONNECT is sent.
     pub fn close(mut self) -> Result<(), Failure> {
         let end = Disconnect::new(DisconnectReasonCode::NormalDisconnection);
         self.send(&Packet::Disconnect(end))?;
-        // Whatever still comes does not matter; the end of the stream does.
+        // Discard any further packets and wait for the end of the stream.
         let _ = self.stream.socket().shutdown(Shutdown::Write);
         let until = Instant::now() + CLOSE_LIMIT;
         while Instant::now() < until && self.fill(Some(until)).is_ok() {

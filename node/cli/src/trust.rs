@@ -1,5 +1,5 @@
-//! Which certificates a client of the command line trusts: those of `--cacert`, else those of the
-//! system. There is no way to trust everybody.
+//! The certificates that the command line's TLS clients trust: those in `--cacert`, or else the
+//! system's. Verification cannot be disabled.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::terminal::failure::Failure;
 /// The certificates of a PEM file.
 ///
 /// # Errors
-/// When it cannot be read or holds none.
+/// If the file cannot be read or contains no certificate.
 pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     spanmq_tls::certificates(Source::File(path))
         .map_err(|error| Failure::new(Exit::Failed, error.to_string()))
@@ -28,10 +28,10 @@ fn roots(cacert: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Failure>
     }
 }
 
-/// What a TLS client of the command line is made with.
+/// Builds the TLS client configuration for the command line.
 ///
 /// # Errors
-/// When the file of `--cacert` is of no use.
+/// If the `--cacert` file is unreadable or invalid.
 pub(crate) fn client_config(cacert: Option<&Path>) -> Result<ClientConfig, Failure> {
     let failed =
         |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("TLS: {error}"));

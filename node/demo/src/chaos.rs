@@ -1,42 +1,43 @@
-//! `--chaos`: what is broken next, and when it is mended.
+//! The schedule of `--chaos`: which fault is injected next, and when it is repaired.
 
 use std::time::{Duration, Instant};
 
 use crate::layout::{NAMES, NODES, NodeIndex};
 use crate::model::Order;
 
-/// Something is broken so often, and mended half a period later.
+/// Interval between faults. Each fault is repaired after half of this time.
 const PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Chaos {
     next: Instant,
-    mend: Option<Order>,
+    repair: Option<Order>,
     cut_next: bool,
 }
 
 impl Chaos {
     /// The first fault comes half a period after the start.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { next: now + PERIOD / 2, mend: None, cut_next: false }
+        Self { next: now + PERIOD / 2, repair: None, cut_next: false }
     }
 
-    /// The order that is due: killed nodes, chosen by `random`, and cut links take turns.
+    /// Returns the fault or repair that is due. Faults alternate between killing a node, chosen by
+    /// `random`, and cutting the link.
     pub(crate) fn step(&mut self, now: Instant, random: usize) -> Option<Order> {
         if now < self.next {
             return None;
         }
         self.next = now + PERIOD / 2;
-        if let Some(mend) = self.mend.take() {
-            return Some(mend);
+        if let Some(repair) = self.repair.take() {
+            return Some(repair);
         }
         let place = NodeIndex { cluster: random % NAMES.len(), node: random / NAMES.len() % NODES };
-        let (fault, mend) = match self.cut_next {
+        let (fault, repair) = match self.cut_next {
             true => (Order::Cut(true), Order::Cut(false)),
             false => (Order::Kill(place), Order::Restart(place)),
         };
         self.cut_next = !self.cut_next;
-        self.mend = Some(mend);
+        self.repair = Some(repair);
         Some(fault)
     }
 }
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_is_mended_before_the_next_one() {
+    fn each_fault_is_repaired_before_the_next_one() {
         let t0 = Instant::now();
         let mut chaos = Chaos::new(t0);
         assert_eq!(chaos.step(t0, 1), None);
@@ -60,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_of_both_clusters_has_its_turn() {
+    fn every_node_of_both_clusters_can_be_killed() {
         let t0 = Instant::now();
         let mut seen = Vec::new();
         for random in 0..6 {

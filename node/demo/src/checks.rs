@@ -1,16 +1,16 @@
-//! Whether this machine can carry six nodes, before any of them is started.
+//! Checks that this machine has the resources for six nodes, before any of them is started.
 
 use std::path::Path;
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::statvfs::statvfs;
 
-/// Open files of one node with its stores, members and clients.
+/// File descriptors that one node needs for its stores, peers and clients.
 const DESCRIPTORS_MIN: u64 = 256;
 const DISK_MIN: u64 = 256 * 1_000_000;
 const MEMORY_MIN: u64 = 400 * 1_000_000;
 
-/// What the machine has; none: it does not tell.
+/// The machine's available resources. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default)]
 struct Machine {
     descriptors: Option<u64>,
@@ -19,7 +19,7 @@ struct Machine {
 }
 
 /// # Errors
-/// One sentence: what there is too little of, and what to do.
+/// A one-line message that names the scarce resource and what to do.
 pub(crate) fn machine(memory: Option<u64>) -> anyhow::Result<()> {
     let folder = std::env::temp_dir();
     let disk = statvfs(&folder).ok();
@@ -28,23 +28,23 @@ pub(crate) fn machine(memory: Option<u64>) -> anyhow::Result<()> {
         disk: disk.map(|disk| disk.blocks_available() * disk.fragment_size()),
         memory,
     };
-    machine.obstacle(&folder).map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+    machine.shortage(&folder).map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
 }
 
 impl Machine {
-    fn obstacle(self, folder: &Path) -> Option<String> {
+    fn shortage(self, folder: &Path) -> Option<String> {
         let lacks = |value: Option<u64>, min| value.filter(|value| *value < min);
         let mb = |bytes: u64| bytes / 1_000_000;
         if let Some(count) = lacks(self.descriptors, DESCRIPTORS_MIN) {
             return Some(format!(
-                "a process may open {count} files here and a node needs {DESCRIPTORS_MIN}: try \
-                 again after `ulimit -n 4096`"
+                "the open file limit is {count}, but a node needs {DESCRIPTORS_MIN}: try again \
+                 after `ulimit -n 4096`"
             ));
         }
         if let Some(bytes) = lacks(self.disk, DISK_MIN) {
             return Some(format!(
-                "{} has {} MB of free space and the demo needs {} MB: free some, or name another \
-                 folder in TMPDIR",
+                "{} has {} MB of free space and the demo needs {} MB: free some, or set TMPDIR \
+                 to another folder",
                 folder.display(),
                 mb(bytes),
                 mb(DISK_MIN)
@@ -52,7 +52,7 @@ impl Machine {
         }
         let bytes = lacks(self.memory, MEMORY_MIN)?;
         Some(format!(
-            "{} MB of memory are free and the demo needs {} MB: end something else first",
+            "{} MB of memory are free and the demo needs {} MB: stop other programs first",
             mb(bytes),
             mb(MEMORY_MIN)
         ))
@@ -64,20 +64,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_shortage_is_one_sentence_with_a_way_out() {
+    fn each_resource_shortage_is_reported_with_advice() {
         let enough = Machine {
             descriptors: Some(DESCRIPTORS_MIN),
             disk: Some(DISK_MIN),
             memory: Some(MEMORY_MIN),
         };
-        let obstacle = |machine: Machine| machine.obstacle(Path::new("/tmp"));
-        assert_eq!(obstacle(enough), None);
-        assert_eq!(obstacle(Machine::default()), None);
-        let why = obstacle(Machine { descriptors: Some(64), ..enough }).unwrap();
+        let shortage = |machine: Machine| machine.shortage(Path::new("/tmp"));
+        assert_eq!(shortage(enough), None);
+        assert_eq!(shortage(Machine::default()), None);
+        let why = shortage(Machine { descriptors: Some(64), ..enough }).unwrap();
         assert!(why.contains("64") && why.contains("ulimit"), "{why}");
-        let why = obstacle(Machine { disk: Some(5_000_000), ..enough }).unwrap();
+        let why = shortage(Machine { disk: Some(5_000_000), ..enough }).unwrap();
         assert!(why.contains("/tmp has 5 MB") && why.contains("TMPDIR"), "{why}");
-        let why = obstacle(Machine { memory: Some(99_000_000), ..enough }).unwrap();
+        let why = shortage(Machine { memory: Some(99_000_000), ..enough }).unwrap();
         assert!(why.contains("99 MB"), "{why}");
     }
 }

@@ -12,15 +12,16 @@ use crate::proxies::Proxies;
 use crate::rest::Rest;
 use crate::wait::Waiter;
 
-/// What crosses the link, both ways.
+/// The topic filters that are forwarded over the link, in both directions.
 const TOPICS: [&str; 1] = ["fleet/#"];
-/// Rules of both clusters: links may link, everybody may do everything else.
+/// The access rules of both clusters: link clients may use `$LINK/#`, and all clients may use all
+/// other topics.
 const ACL: &str = "\
 {allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.
 {allow, all, all, [\"#\"]}.
 ";
 
-/// What us-east knows of eu-west's wishes, by the node that is asked.
+/// The API path that lists the routes that a us-east node has learnt from eu-west.
 fn routes_path() -> String {
     format!("/cluster/links/link/{}/routes", NAMES[1])
 }
@@ -31,15 +32,15 @@ pub(crate) struct Clusters {
     proxies: Proxies,
     password: String,
     waiter: Waiter,
-    // Dropped last: the nodes' folders lie in it.
+    // Dropped last, because it contains the nodes' data folders.
     dir: tempfile::TempDir,
 }
 
 impl Clusters {
-    /// Nothing runs yet.
+    /// Creates the folder and the configuration files, without starting any node.
     pub(crate) fn new(waiter: Waiter) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("spanmq-demo-").tempdir();
-        let dir = dir.context("no temporary folder can be made")?;
+        let dir = dir.context("cannot create a temporary folder")?;
         let password = format!("demo-{:08x}", rand::random::<u32>());
         let folder = dir.path();
         fs::write(folder.join("keys"), format!("demo:{password}\n"))?;
@@ -57,7 +58,7 @@ impl Clusters {
         Ok(Self { nodes, proxies: Proxies::new()?, password, waiter, dir })
     }
 
-    /// The first node of each cluster, then all others at once.
+    /// Starts the first node of each cluster, then all other nodes in parallel.
     pub(crate) fn start(&mut self) -> anyhow::Result<Layout> {
         for cluster in &mut self.nodes {
             cluster[0].spawn()?;
@@ -87,23 +88,24 @@ impl Clusters {
         }
     }
 
-    /// Links the clusters both ways, over cables that can be cut.
+    /// Links the clusters both ways, through proxies that can cut the connections.
     ///
-    /// A half that finds no counterpart is refused and tries again seconds later. So that of eu-west,
-    /// whose wishes the first message waits for, begins when all of us-east knows the other one; and
-    /// that one is not waited for, so that it is not refused for long either.
+    /// A link without a counterpart is refused and retries only seconds later. The first message
+    /// needs the routes from eu-west's link, so that link is created once all us-east nodes know
+    /// their own link. The us-east link is created in a separate thread, so that its counterpart
+    /// follows quickly too.
     pub(crate) fn link(&self, layout: &Layout) -> anyhow::Result<()> {
         std::thread::scope(|scope| {
             let there = scope.spawn(|| self.half_link(layout, 0));
             for node in 0..NODES {
                 let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
-                self.waiter.until("the link is not known everywhere", || {
+                self.waiter.until("the link has not reached all nodes", || {
                     let known = there.is_finished() || rest.get(&routes_path()).is_ok();
                     Ok(known.then_some(()))
                 })?;
             }
             self.half_link(layout, 1)?;
-            there.join().map_err(|_| anyhow::anyhow!("a link was not made"))?
+            there.join().map_err(|_| anyhow::anyhow!("the thread that creates a link panicked"))?
         })
     }
 
@@ -111,7 +113,7 @@ impl Clusters {
         let remote = 1 - local;
         let mut servers = Vec::new();
         for port in layout.mqtt[remote] {
-            servers.push(format!("127.0.0.1:{}", self.proxies.lay(port)?));
+            servers.push(format!("127.0.0.1:{}", self.proxies.add_proxy(port)?));
         }
         let body = json!({
             "name": NAMES[remote],
@@ -122,10 +124,11 @@ impl Clusters {
             "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
         });
         let rest = Rest::new(layout, NodeIndex { cluster: local, node: 0 });
-        // PUT, as it may be repeated.
-        let (status, answer) = self.waiter.retry("the link is not made", || {
+        // Use PUT, because it is idempotent and the request may be retried.
+        let (status, answer) = self.waiter.retry("the link could not be created", || {
             let (status, answer) = rest.put("/cluster/links", &body)?;
-            // 408: the node stood still between accepting the connection and reading the request.
+            // Status 408 means that the node stalled between accepting the connection and reading
+            // the request.
             anyhow::ensure!(!matches!(status, 408 | 503), "{status} {answer}");
             Ok((status, answer))
         })?;
@@ -133,16 +136,16 @@ impl Clusters {
         Ok(())
     }
 
-    /// Waits until each node of us-east knows `count` filters that eu-west wants: what is published
-    /// earlier need not cross.
+    /// Waits until each us-east node has learnt `count` filters from eu-west. Messages published
+    /// before that might not be forwarded.
     pub(crate) fn wait_for_routes(&self, layout: &Layout, count: usize) -> anyhow::Result<()> {
         for node in 0..NODES {
             let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
-            self.waiter.retry("the subscriptions are not known to the other side", || {
+            self.waiter.retry("the subscriptions have not reached the other cluster", || {
                 let learnt = rest.get(&routes_path())?["learnt"].take();
                 let filters = learnt.as_array().into_iter().flatten();
                 let filters: BTreeSet<_> = filters.map(|route| route["topic"].as_str()).collect();
-                anyhow::ensure!(filters.len() >= count, "it has {} of {count}", filters.len());
+                anyhow::ensure!(filters.len() >= count, "it has {} of {count} routes", filters.len());
                 Ok(())
             })?;
         }
@@ -162,7 +165,7 @@ impl Clusters {
         Ok(())
     }
 
-    /// Those that do not run.
+    /// The nodes that are not running.
     pub(crate) fn killed(&self) -> Vec<NodeIndex> {
         let all = (0..NAMES.len()).flat_map(|c| (0..NODES).map(move |n| (c, n)));
         let all = all.map(|(cluster, node)| NodeIndex { cluster, node });
@@ -177,10 +180,10 @@ impl Clusters {
         self.proxies.thin(is_thin);
     }
 
-    /// Ends all nodes and removes everything that was made.
+    /// Stops all nodes and removes the temporary folder.
     ///
     /// # Errors
-    /// When something is left behind, and where.
+    /// If the folder cannot be removed.
     pub(crate) fn remove(mut self) -> anyhow::Result<()> {
         self.nodes.clear();
         let path = self.dir.path().to_owned();

@@ -1,5 +1,5 @@
-//! The thread that starts both clusters and does to them what it is told. Whatever it made is gone
-//! when it ends, also when somebody panics.
+//! The thread that starts both clusters and executes orders such as killing a node. It removes all
+//! processes and files when it ends, even after a panic.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -16,9 +16,9 @@ use crate::model::{Event, News, Order};
 use crate::traffic::{CLIENTS, Traffic};
 use crate::wait::Waiter;
 
-/// After the trucks have stopped, what is under way may take so long when everything is to arrive …
+/// How long a thorough finish waits for in-flight messages after publishing has stopped.
 const DRAIN: Duration = Duration::from_secs(20);
-/// … and so long when somebody just wants to leave.
+/// How long to wait for in-flight messages when the user quits.
 const DRAIN_BRIEFLY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Controller {
@@ -28,24 +28,24 @@ pub(crate) struct Controller {
 }
 
 impl Controller {
-    /// Starts everything; `tell` hears how far it is.
+    /// Starts the controller thread, which reports its progress to `sender`.
     pub(crate) fn start(
         rate: u32,
         ledger: Arc<Mutex<Ledger>>,
-        tell: Sender<Event>,
+        sender: Sender<Event>,
     ) -> anyhow::Result<Self> {
         let (orders, inbox) = channel();
         let waiter = Waiter::default();
-        let play = Running { rate, ledger, tell, waiter: waiter.clone() };
+        let running = Running { rate, ledger, sender, waiter: waiter.clone() };
         let thread = std::thread::Builder::new().name("demo-stage".into());
         let thread =
-            thread.spawn(move || play.run(&inbox)).context("the system refuses a thread")?;
+            thread.spawn(move || running.run(&inbox)).context("cannot start a thread")?;
         Ok(Self { orders: Some(orders), waiter, thread: Some(thread) })
     }
 
     pub(crate) fn order(&self, order: Order) {
         if let Some(orders) = &self.orders {
-            // Whoever has ended has said so.
+            // Ignore a send error: the controller thread has ended and has already reported why.
             let _ = orders.send(order);
         }
     }
@@ -64,52 +64,52 @@ impl Drop for Controller {
 struct Running {
     rate: u32,
     ledger: Arc<Mutex<Ledger>>,
-    tell: Sender<Event>,
+    sender: Sender<Event>,
     waiter: Waiter,
 }
 
 impl Running {
     fn run(&self, orders: &Receiver<Order>) {
         if let Err(error) = self.perform(orders) {
-            self.tell(News::Failed(format!("{error:#}")));
+            self.report(News::Failed(format!("{error:#}")));
         }
     }
 
-    fn tell(&self, news: News) {
-        let _ = self.tell.send(Event::News(news));
+    fn report(&self, news: News) {
+        let _ = self.sender.send(Event::News(news));
     }
 
     fn perform(&self, orders: &Receiver<Order>) -> anyhow::Result<()> {
         let mut clusters = Clusters::new(self.waiter.clone())?;
-        let played = self.play(&mut clusters, orders);
+        let result = self.run_demo(&mut clusters, orders);
         let removed = clusters.remove();
-        played.and(removed)
+        result.and(removed)
     }
 
-    fn play(&self, clusters: &mut Clusters, orders: &Receiver<Order>) -> anyhow::Result<()> {
-        self.tell(News::Step("starting two clusters of three nodes"));
+    fn run_demo(&self, clusters: &mut Clusters, orders: &Receiver<Order>) -> anyhow::Result<()> {
+        self.report(News::Step("starting two clusters of three nodes"));
         let layout = clusters.start()?;
-        self.tell(News::Formed(layout.clone()));
-        self.tell(News::Step("linking them"));
+        self.report(News::Formed(layout.clone()));
+        self.report(News::Step("linking them"));
         let mut traffic = Traffic::listen(&layout.mqtt[1], self.ledger.clone())?;
         clusters.link(&layout)?;
         clusters.wait_for_routes(&layout, usize::from(CLIENTS))?;
         traffic.publish(&layout.mqtt[0], self.rate)?;
-        self.tell(News::Ready);
+        self.report(News::Ready);
         while let Ok(order) = orders.recv() {
             match order {
                 Order::Kill(place) => {
                     clusters.kill(place);
-                    self.tell(News::Killed(place));
+                    self.report(News::Killed(place));
                 }
                 Order::Restart(place) => self.restart(clusters, place),
                 Order::Cut(cut) => {
                     clusters.cut(cut);
-                    self.tell(News::Cut(cut));
+                    self.report(News::Cut(cut));
                 }
                 Order::Thin(is_thin) => {
                     clusters.thin(is_thin);
-                    self.tell(News::Thin(is_thin));
+                    self.report(News::Thin(is_thin));
                 }
                 Order::Finish { thorough } => {
                     clusters.thin(false);
@@ -119,7 +119,7 @@ impl Running {
                     }
                     let limit = if thorough { DRAIN } else { DRAIN_BRIEFLY };
                     traffic.finish(limit, &self.waiter);
-                    self.tell(News::Finished);
+                    self.report(News::Finished);
                 }
             }
         }
@@ -128,9 +128,9 @@ impl Running {
 
     fn restart(&self, clusters: &mut Clusters, place: NodeIndex) {
         let news = match clusters.restart(place) {
-            Ok(()) => News::Back(place),
-            Err(error) => News::Away(place, format!("{error:#}")),
+            Ok(()) => News::Restarted(place),
+            Err(error) => News::RestartFailed(place, format!("{error:#}")),
         };
-        self.tell(news);
+        self.report(news);
     }
 }

@@ -1,7 +1,7 @@
-//! The keys of the demo, read from the terminal byte by byte.
+//! Reads the demo's key presses from the terminal, byte by byte.
 //!
-//! crossterm's reader goes on for ever when the terminal is gone, and may leave a key unread that
-//! comes with a new size of the window.
+//! crossterm's reader is not used: it loops forever once the terminal is closed, and may miss a key
+//! that arrives together with a window resize.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -14,11 +14,11 @@ use crate::model::{Event, Key};
 
 const ESCAPE: u8 = 0x1b;
 const CONTROL_C: u8 = 3;
-/// The pieces of one key come so close together, in milliseconds; ESC by itself is a key, too.
-const PIECES: u8 = 50;
+/// Milliseconds to wait for the rest of an escape sequence. After that, ESC counts as a key press.
+const ESCAPE_TIMEOUT_MS: u8 = 50;
 
-/// Tells the keys until nobody listens or the terminal is gone.
-pub(crate) fn tell_keys(tell: &Sender<Event>) -> io::Result<()> {
+/// Sends key events until the receiver is dropped or the terminal is closed.
+pub(crate) fn send_keys(sender: &Sender<Event>) -> io::Result<()> {
     let terminal: OwnedFd = io::stdin().as_fd().try_clone_to_owned()?;
     let mut terminal = File::from(terminal);
     let mut typed = Vec::new();
@@ -34,12 +34,12 @@ pub(crate) fn tell_keys(tell: &Sender<Event>) -> io::Result<()> {
         typed.extend_from_slice(piece.get(..count).unwrap_or_default());
         if typed.last() == Some(&ESCAPE) || typed.ends_with(b"\x1b[") {
             let mut more = [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)];
-            if poll(&mut more, PollTimeout::from(PIECES)).is_ok_and(|ready| ready > 0) {
+            if poll(&mut more, PollTimeout::from(ESCAPE_TIMEOUT_MS)).is_ok_and(|ready| ready > 0) {
                 continue;
             }
         }
         for event in events(&std::mem::take(&mut typed)) {
-            if tell.send(event).is_err() {
+            if sender.send(event).is_err() {
                 return Ok(());
             }
         }
@@ -52,7 +52,7 @@ fn events(mut typed: &[u8]) -> Vec<Event> {
         typed = rest;
         let key = match (*first, rest) {
             (ESCAPE, [b'[' | b'O', code @ ..]) => {
-                // Parameters, then one letter.
+                // An escape sequence has optional parameters, followed by one final byte.
                 let end = code.iter().position(|byte| (0x40..=0x7e).contains(byte));
                 let Some(end) = end else { break };
                 typed = code.get(end + 1..).unwrap_or_default();
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_arrows_and_control_c_are_keys_and_all_else_is_none() {
+    fn known_keys_become_events_and_other_input_is_ignored() {
         let keys =
             |typed| events(typed).iter().map(|event| format!("{event:?} ")).collect::<String>();
         assert_eq!(keys(b"\x1b[Bk"), "Key(Down) Key(Kill) ");

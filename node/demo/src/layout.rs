@@ -3,7 +3,7 @@
 pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
 pub(crate) const NODES: usize = 3;
 
-/// A node: its cluster and its place there, both from 0.
+/// Identifies a node by the index of its cluster and its index in that cluster, both from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 #[display("n{} of {}", node + 1, NAMES[*cluster])]
 pub(crate) struct NodeIndex {
@@ -11,12 +11,12 @@ pub(crate) struct NodeIndex {
     pub(crate) node: usize,
 }
 
-/// Ports and login, for those who want to look.
+/// The ports of all nodes and the login, which are shown to the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) mqtt: [[u16; NODES]; 2],
     pub(crate) api: [[u16; NODES]; 2],
-    /// Of the user `admin`, and of the API key `demo`.
+    /// The password of the user `admin`, which is also the secret of the API key `demo`.
     pub(crate) password: String,
 }
 

@@ -1,16 +1,16 @@
-//! Which messages were sent, acknowledged and have arrived. "Lost" and "duplicated" are counted
-//! here, without a guess: every message has a number.
+//! Tracks which messages were sent, acknowledged and received. Every message has a sequence number,
+//! so the counts of lost and duplicated messages are exact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// An acknowledged message that has not crossed after this time is overdue.
+/// An acknowledged message that has not arrived after this time is overdue.
 const OVERDUE: Duration = Duration::from_secs(10);
 
-/// Device, and number of its message.
+/// Identifies a message by its device and its sequence number.
 pub(crate) type Key = (u8, u64);
 
-/// Numbers that were seen, from 0; those without a gap take no memory.
+/// A set of sequence numbers. The contiguous range from 0 is stored as a single bound.
 #[derive(Debug, Default)]
 struct Seen {
     below: u64,
@@ -18,7 +18,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Whether it is new.
+    /// Adds a number, and returns whether it was new.
     fn insert(&mut self, number: u64) -> bool {
         if number < self.below || !self.above.insert(number) {
             return false;
@@ -34,18 +34,18 @@ impl Seen {
     }
 }
 
-/// What is shown of it.
+/// The message counters that the demo displays.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Numbers {
     pub(crate) published: u64,
     pub(crate) acknowledged: u64,
-    /// Different messages that have arrived.
+    /// Distinct messages that have arrived in the other cluster.
     pub(crate) crossed: u64,
-    /// Arrivals of what had arrived before.
+    /// Duplicate deliveries.
     pub(crate) duplicated: u64,
-    /// Acknowledged, and not there yet.
+    /// Messages that were acknowledged but have not arrived yet.
     pub(crate) waiting: u64,
-    /// Those of them that wait for longer than ten seconds.
+    /// The subset of `waiting` that was acknowledged more than ten seconds ago.
     pub(crate) overdue: u64,
 }
 
@@ -63,7 +63,7 @@ impl Ledger {
         self.numbers.published += 1;
     }
 
-    /// The node has taken the message over; from now on it must not get lost.
+    /// Records the broker's acknowledgement. From then on, the message must not be lost.
     pub(crate) fn acknowledged(&mut self, now: Instant, key: Key) {
         let (device, number) = key;
         if !self.acknowledged.entry(device).or_default().insert(number) {
@@ -95,7 +95,7 @@ impl Ledger {
         }
     }
 
-    /// How long messages took since the last call.
+    /// Returns the latencies of the messages that have arrived since the last call.
     pub(crate) fn take_latencies(&mut self) -> Vec<Duration> {
         std::mem::take(&mut self.latencies)
     }
@@ -108,7 +108,7 @@ mod tests {
     const LATENCY: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_message_waits_from_its_acknowledgement_until_it_arrives() {
+    fn acknowledged_message_is_pending_until_it_arrives() {
         let (mut ledger, t0) = (Ledger::default(), Instant::now());
         ledger.published();
         ledger.published();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_before_its_acknowledgement_never_waits() {
+    fn message_that_arrives_before_its_ack_is_never_pending() {
         let mut ledger = Ledger::default();
         ledger.arrived((0, 0), LATENCY);
         ledger.acknowledged(Instant::now(), (0, 0));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_arrival_is_a_duplicate_and_no_second_crossing() {
+    fn second_arrival_counts_only_as_a_duplicate() {
         let mut ledger = Ledger::default();
         for number in [3, 0, 3, 1, 2, 0, 2] {
             ledger.arrived((0, number), LATENCY);

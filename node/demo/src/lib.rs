@@ -1,8 +1,8 @@
-//! `spanmq demo`: two linked clusters of three nodes each on this machine, with trucks that publish
-//! in one and services that listen in the other.
+//! `spanmq demo`: two linked clusters of three nodes each on this machine. Simulated trucks publish
+//! in one cluster, and services subscribe in the other.
 //!
-//! `model` holds what is shown and decides what a key does; `controller` starts, kills and cuts;
-//! `ui` draws. This file is the loop between them.
+//! `model` holds the displayed state and handles keys, `controller` starts and kills nodes and cuts
+//! the link, and `ui` draws. This file contains the event loop that connects them.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod chaos;
@@ -38,11 +38,11 @@ use ledger::Ledger;
 use model::{Command, Event, Model, News, Phase};
 use ui::Ui;
 
-/// How often the picture is drawn anew.
-const PICTURE: Duration = Duration::from_millis(100);
-/// So many signals are enough.
+/// Interval between two redraws.
+const FRAME_PERIOD: Duration = Duration::from_millis(100);
+/// The number of signals after which the process exits immediately.
 const SIGNALS_MAX: u32 = 3;
-/// How long `--chaos` goes on by default.
+/// The default duration of `--chaos`.
 const CHAOS_SECONDS: u64 = 60;
 const NEXT_STEPS: &str = "
 Try next:
@@ -50,36 +50,36 @@ Try next:
   spanmq start --dev --init  a broker of your own on port 1883
   spanmq link add --help     link it to another one";
 
-/// Runs the demo. True: nothing that was acknowledged got lost.
+/// Runs the demo. Returns true if no acknowledged message was lost.
 ///
 /// # Errors
-/// In one sentence, what kept it from running; what it started is gone by then.
+/// A one-line reason why the demo could not run. All its nodes and files are removed by then.
 pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<bool> {
     #[cfg(feature = "testing")]
     let _points = fail::FailScenario::setup();
     let start = Instant::now();
     checks::machine(available_memory)?;
-    let (tell, events) = channel();
-    let mut ui = Ui::open(args.plain, &tell)?;
-    end_on_signal(tell.clone())?;
+    let (sender, events) = channel();
+    let mut ui = Ui::open(args.plain, &sender)?;
+    end_on_signal(sender.clone())?;
     let ledger = Arc::new(Mutex::new(Ledger::default()));
-    // Dropped before the face: what it started is gone before the terminal is given back.
-    let controller = Controller::start(args.rate, ledger.clone(), tell.clone())?;
+    // Dropped before the UI, so that the nodes are stopped before the terminal is restored.
+    let controller = Controller::start(args.rate, ledger.clone(), sender.clone())?;
     let seconds = args.seconds.or(args.chaos.then_some(CHAOS_SECONDS));
-    let mut show = Show {
+    let mut show = EventLoop {
         model: Model::new(start),
         controller,
         ledger,
-        tell,
+        sender,
         chaos: args.chaos.then(|| Chaos::new(start)),
         seconds: seconds.map(Duration::from_secs),
         ready: start,
     };
     let shown = show.run(&mut ui, &events);
-    let Show { model, controller, .. } = show;
+    let EventLoop { model, controller, .. } = show;
     drop(controller);
     drop(ui);
-    // What the stage said while it cleaned up.
+    // Pick up a failure that the controller reported during cleanup.
     let left = events.try_iter().find_map(|event| match event {
         Event::News(News::Failed(why)) => Some(why),
         _ => None,
@@ -87,44 +87,44 @@ pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<boo
     if let Some(why) = model.failure.clone().or(left) {
         anyhow::bail!(why);
     }
-    shown.context("nobody sees the demo any more")?;
+    shown.context("cannot write the demo's output")?;
     let (good, verdict) = model.verdict();
     if model.layout.is_some() {
-        // Nobody need read it.
+        // Ignore write errors, because standard output may be closed.
         let _ = writeln!(std::io::stdout(), "\n{verdict}\n{NEXT_STEPS}");
     }
     Ok(good)
 }
 
-struct Show {
+struct EventLoop {
     model: Model,
     controller: Controller,
     ledger: Arc<Mutex<Ledger>>,
-    tell: Sender<Event>,
+    sender: Sender<Event>,
     chaos: Option<Chaos>,
     seconds: Option<Duration>,
     /// When messages began to flow.
     ready: Instant,
 }
 
-impl Show {
+impl EventLoop {
     fn run(&mut self, ui: &mut Ui, events: &Receiver<Event>) -> std::io::Result<()> {
-        let mut next_picture = Instant::now();
+        let mut next_frame = Instant::now();
         loop {
-            let wait = next_picture.saturating_duration_since(Instant::now());
+            let wait = next_frame.saturating_duration_since(Instant::now());
             let command = events.recv_timeout(wait).ok().and_then(|event| self.handle(event));
             if command.is_some_and(|command| self.perform(command)) {
                 self.count();
                 return ui.show(&self.model, Instant::now());
             }
-            if Instant::now() >= next_picture {
+            if Instant::now() >= next_frame {
                 self.count();
                 let due = self.due();
                 if due.is_some_and(|command| self.perform(command)) {
                     return Ok(());
                 }
                 ui.show(&self.model, Instant::now())?;
-                next_picture = Instant::now() + PICTURE;
+                next_frame = Instant::now() + FRAME_PERIOD;
             }
         }
     }
@@ -133,8 +133,8 @@ impl Show {
         let now = Instant::now();
         match &event {
             Event::News(News::Formed(layout)) => {
-                if let Err(error) = observer::start(layout, &self.tell) {
-                    self.model.handle(now, Event::Told(format!("{error:#}")));
+                if let Err(error) = observer::start(layout, &self.sender) {
+                    self.model.handle(now, Event::Notice(format!("{error:#}")));
                 }
             }
             Event::News(News::Ready) => {
@@ -155,7 +155,7 @@ impl Show {
         self.model.handle(now, Event::Counted(numbers, latencies));
     }
 
-    /// What the clock asks for: the end, or the next fault.
+    /// The command that is due at this time: the end of the demo, or the next chaos step.
     fn due(&mut self) -> Option<Command> {
         if self.model.phase != Phase::Running {
             return None;
@@ -168,19 +168,19 @@ impl Show {
         self.model.order(now, order).map(Command::Order)
     }
 
-    /// True: the show is over.
+    /// Executes a command. Returns true if the demo is over.
     fn perform(&self, command: Command) -> bool {
         match command {
             Command::Order(order) => self.controller.order(order),
-            Command::Browse(url) => browse(url, self.tell.clone()),
+            Command::Browse(url) => browse(url, self.sender.clone()),
             Command::End => return true,
         }
         false
     }
 }
 
-/// Opens a browser where there is a desktop, and says so where there is none.
-fn browse(url: String, tell: Sender<Event>) {
+/// Opens the URL in a browser. Without a desktop, asks the user to open it instead.
+fn browse(url: String, sender: Sender<Event>) {
     std::thread::spawn(move || {
         let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| is_set(name));
@@ -190,16 +190,17 @@ fn browse(url: String, tell: Sender<Event>) {
         let opened = (desktop || cfg!(target_os = "macos"))
             && command.status().is_ok_and(|status| status.success());
         let text = match opened {
-            true => format!("{url} is open in your browser; the login stands below"),
-            false => format!("no browser here: open {url} with the login below"),
+            true => format!("{url} is open in your browser; the login is shown below"),
+            false => format!("no browser available: open {url} with the login below"),
         };
-        let _ = tell.send(Event::Told(text));
+        let _ = sender.send(Event::Notice(text));
     });
 }
 
-/// Ctrl-C, SIGTERM and a closed terminal end the demo in order; a second one, without waiting for
-/// messages under way; a third one ends this process whatever it does, and the nodes with it.
-fn end_on_signal(tell: Sender<Event>) -> anyhow::Result<()> {
+/// Handles Ctrl-C, SIGTERM and SIGHUP. The first signal ends the demo cleanly, and the second skips
+/// the wait for in-flight messages. The third exits the process immediately, which also stops the
+/// nodes.
+fn end_on_signal(sender: Sender<Event>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let thread = std::thread::Builder::new().name("demo-signals".into());
     let watch = move || {
@@ -215,13 +216,13 @@ fn end_on_signal(tell: Sender<Event>) -> anyhow::Result<()> {
                     _ = terminate.recv() => {}
                     _ = hangup.recv() => {}
                 }
-                if count == SIGNALS_MAX || tell.send(Event::Signal).is_err() {
+                if count == SIGNALS_MAX || sender.send(Event::Signal).is_err() {
                     let _ = ratatui::try_restore();
                     std::process::exit(1);
                 }
             }
         });
     };
-    thread.spawn(watch).context("the system refuses a thread")?;
+    thread.spawn(watch).context("cannot start a thread")?;
     Ok(())
 }

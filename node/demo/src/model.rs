@@ -1,5 +1,5 @@
-//! What the demo shows, and what a key or a piece of news makes of it. No I/O and no clock: the
-//! screen and the plain lines are drawn from this, and its commands are performed by others.
+//! The demo's displayed state, and how key presses and controller reports change it. It does no I/O
+//! and reads no clock: the UI renders it, and the caller executes its commands.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -8,28 +8,28 @@ use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::ledger::Numbers;
 use crate::proxies::THIN_KB_PER_S;
 
-/// Rates are those of the last second; so many of them are kept for the curves.
+/// The number of per-second rate samples kept for the charts.
 const SECONDS_KEPT: usize = 240;
-/// Latencies of this time make the percentiles.
+/// The time window over which latency percentiles are computed.
 const LATENCY_WINDOW: Duration = Duration::from_secs(5);
 const LINES_KEPT: usize = 100;
-/// What waits for longer than the ledger's limit is lost only when everything has been whole for so
-/// long; until then it waits for something that is killed or cut.
+/// Overdue messages count as lost only after nodes and link have been healthy for this long. Until
+/// then, they may just be delayed by a killed node or a cut link.
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// What reaches the model.
+/// An input to the model.
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
     News(News),
-    /// How a cluster sees itself.
+    /// The status that the cluster with this index reports through its API.
     Seen(usize, ClusterView),
-    /// What the ledger says; comes several times a second.
+    /// The ledger's counters and new latencies. Sent several times per second.
     Counted(Numbers, Vec<Duration>),
     Key(Key),
     /// Ctrl-C, SIGTERM, a closed terminal.
     Signal,
-    /// What somebody else wants to have said.
-    Told(String),
+    /// A line of text to add to the event log.
+    Notice(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,13 +46,13 @@ pub(crate) enum Key {
     Quit,
 }
 
-/// What the model wants done.
+/// An action that the model asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Command {
     Order(Order),
-    /// Shows this address in a browser.
+    /// Opens this URL in a browser.
     Browse(String),
-    /// Leaves the show.
+    /// Exits the demo.
     End,
 }
 
@@ -63,15 +63,15 @@ pub(crate) enum Phase {
     Ending,
 }
 
-/// A cluster in the words of its own API.
+/// A cluster's status, as reported by its API.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClusterView {
     pub(crate) leader: Option<usize>,
     /// Resident bytes of each node.
     pub(crate) memory: [Option<u64>; NODES],
-    /// State of its link to the other cluster.
+    /// The status of the cluster's link to the other cluster.
     pub(crate) link: String,
-    /// Filters that the other cluster wants.
+    /// The number of routes learnt from the other cluster.
     pub(crate) routes: u64,
 }
 
@@ -82,7 +82,7 @@ pub(crate) enum NodeState {
     Returning,
 }
 
-/// Latencies of one look at the ledger.
+/// A batch of latencies, with the time at which it was taken from the ledger.
 type Latencies = (Instant, Vec<Duration>);
 
 #[derive(Debug)]
@@ -96,18 +96,18 @@ pub(crate) struct Model {
     pub(crate) is_thin: bool,
     pub(crate) selected: NodeIndex,
     pub(crate) numbers: Numbers,
-    /// Published and crossed, second by second.
+    /// The rates of published and delivered messages, one sample per second.
     pub(crate) rates: VecDeque<(u64, u64)>,
-    /// What happened, and when.
+    /// The event log, with each entry's time since the start.
     pub(crate) lines: VecDeque<(Duration, String)>,
-    /// Lines that were ever written; the plain output prints the new ones.
+    /// The total number of log lines so far. The plain output uses it to print only new lines.
     pub(crate) lines_written: usize,
     pub(crate) failure: Option<String>,
-    /// Whether every message is waited for at the end.
+    /// Whether the demo waits for all messages before it ends.
     pub(crate) thorough: bool,
     latencies: VecDeque<Latencies>,
     second: (Instant, Numbers),
-    whole_since: Option<Instant>,
+    healthy_since: Option<Instant>,
 }
 
 impl Model {
@@ -129,25 +129,25 @@ impl Model {
             thorough: false,
             latencies: VecDeque::new(),
             second: (now, Numbers::default()),
-            whole_since: None,
+            healthy_since: None,
         }
     }
 
-    /// Takes an event in and says what is to be done.
+    /// Applies an event, and returns the command to execute, if any.
     pub(crate) fn handle(&mut self, now: Instant, event: Event) -> Option<Command> {
         match event {
-            Event::News(news) => return self.hear(now, news),
+            Event::News(news) => return self.handle_news(now, news),
             Event::Seen(cluster, view) => self.views[cluster] = view,
             Event::Counted(numbers, latencies) => self.count(now, numbers, latencies),
             Event::Key(Key::Quit) | Event::Signal => return Some(self.leave(false)),
             Event::Key(key) if self.phase == Phase::Running => return self.press(now, key),
             Event::Key(_) => {}
-            Event::Told(text) => self.say(now, text),
+            Event::Notice(text) => self.log(now, text),
         }
         None
     }
 
-    /// The end of the show: at once when it has not begun or is ending already.
+    /// Begins to shut the demo down. Exits immediately if it is still starting or already ending.
     pub(crate) fn leave(&mut self, thorough: bool) -> Command {
         if self.phase != Phase::Running {
             return Command::End;
@@ -184,7 +184,7 @@ impl Model {
         self.order(now, order).map(Command::Order)
     }
 
-    /// Notes an order that changes something; none for one that would not.
+    /// Records and returns an order, or returns `None` if the order would change nothing.
     pub(crate) fn order(&mut self, now: Instant, order: Order) -> Option<Order> {
         match order {
             Order::Kill(place) if self.state(place) != NodeState::Running => return None,
@@ -192,14 +192,14 @@ impl Model {
             Order::Cut(cut) if cut == self.is_cut => return None,
             Order::Restart(place) => {
                 *self.state_mut(place) = NodeState::Returning;
-                self.say(now, format!("starting {place} again"));
+                self.log(now, format!("restarting {place}"));
             }
             _ => {}
         }
         Some(order)
     }
 
-    /// The selected node, if it is dead, else any other that is.
+    /// The selected node if it is killed, or else any other killed node.
     fn first_killed(&self) -> Option<NodeIndex> {
         let all = (0..NAMES.len()).flat_map(|c| (0..NODES).map(move |n| (c, n)));
         let all = all.map(|(cluster, node)| NodeIndex { cluster, node });
@@ -221,40 +221,40 @@ impl Model {
         &mut self.nodes[place.cluster][place.node]
     }
 
-    fn hear(&mut self, now: Instant, news: News) -> Option<Command> {
+    fn handle_news(&mut self, now: Instant, news: News) -> Option<Command> {
         match news {
             News::Step(step) => {
                 if matches!(self.phase, Phase::Starting(_)) {
                     self.phase = Phase::Starting(step);
                 }
-                self.say(now, step.to_owned());
+                self.log(now, step.to_owned());
             }
             News::Formed(layout) => self.layout = Some(layout),
             News::Ready => {
                 self.phase = Phase::Running;
-                self.say(now, "linked both ways; trucks publish, services listen".to_owned());
+                self.log(now, "linked both ways; trucks publish, services listen".to_owned());
             }
             News::Killed(place) => {
                 *self.state_mut(place) = NodeState::Killed;
-                self.say(now, format!("kill -9 {place}"));
+                self.log(now, format!("kill -9 {place}"));
             }
-            News::Back(place) => {
+            News::Restarted(place) => {
                 *self.state_mut(place) = NodeState::Running;
-                self.say(now, format!("{place} is back"));
+                self.log(now, format!("{place} is back"));
             }
-            News::Away(place, why) => {
+            News::RestartFailed(place, why) => {
                 *self.state_mut(place) = NodeState::Killed;
-                self.say(now, format!("{place} does not come back: {why}"));
+                self.log(now, format!("{place} failed to restart: {why}"));
             }
             News::Cut(cut) => {
                 self.is_cut = cut;
-                let what = if cut { "the link is cut" } else { "the link is whole again" };
-                self.say(now, what.to_owned());
+                let what = if cut { "the link is cut" } else { "the link is restored" };
+                self.log(now, what.to_owned());
             }
             News::Thin(is_thin) => {
                 self.is_thin = is_thin;
-                let thin = format!("the line carries {THIN_KB_PER_S} kB/s; the rest waits on disk");
-                self.say(now, if is_thin { thin } else { "the line is fast again".to_owned() });
+                let thin = format!("the link is limited to {THIN_KB_PER_S} kB/s; the backlog goes to disk");
+                self.log(now, if is_thin { thin } else { "the link is at full speed again".to_owned() });
             }
             News::Finished => return Some(Command::End),
             News::Failed(why) => {
@@ -262,12 +262,12 @@ impl Model {
                 return Some(Command::End);
             }
         }
-        let whole = !self.is_cut && !self.is_thin && self.first_killed().is_none();
-        self.whole_since = whole.then(|| self.whole_since.unwrap_or(now));
+        let is_healthy = !self.is_cut && !self.is_thin && self.first_killed().is_none();
+        self.healthy_since = is_healthy.then(|| self.healthy_since.unwrap_or(now));
         None
     }
 
-    fn say(&mut self, now: Instant, text: String) {
+    fn log(&mut self, now: Instant, text: String) {
         self.lines.push_back((now.saturating_duration_since(self.started), text));
         self.lines_written += 1;
         if self.lines.len() > LINES_KEPT {
@@ -278,7 +278,7 @@ impl Model {
     fn count(&mut self, now: Instant, numbers: Numbers, latencies: Vec<Duration>) {
         if self.numbers.crossed == 0 && numbers.crossed > 0 {
             let after = now.saturating_duration_since(self.started).as_secs_f64();
-            self.say(now, format!("the first message has crossed, {after:.1} s after the start"));
+            self.log(now, format!("the first message has crossed, {after:.1} s after the start"));
         }
         self.numbers = numbers;
         self.latencies.push_back((now, latencies));
@@ -302,13 +302,13 @@ impl Model {
         }
     }
 
-    /// Acknowledged messages that will not come any more, as far as can be told.
+    /// The number of acknowledged messages that are presumed lost.
     pub(crate) fn lost(&self, now: Instant) -> u64 {
         let settled = |since| now.saturating_duration_since(since) > SETTLED;
-        if self.whole_since.is_some_and(settled) { self.numbers.overdue } else { 0 }
+        if self.healthy_since.is_some_and(settled) { self.numbers.overdue } else { 0 }
     }
 
-    /// Half and 99 % of the messages of the last seconds took no longer than this.
+    /// The p50 and p99 latencies within the latency window.
     pub(crate) fn percentiles(&self) -> Option<[Duration; 2]> {
         let mut all: Vec<Duration> =
             self.latencies.iter().flat_map(|(_, some)| some).copied().collect();
@@ -317,14 +317,14 @@ impl Model {
         Some([50, 99].map(|percent| all[(all.len() * percent / 100).min(last)]))
     }
 
-    /// What the whole run has shown. False: an acknowledged message got lost.
+    /// Whether the run succeeded (no acknowledged message was lost), and a summary line.
     pub(crate) fn verdict(&self) -> (bool, String) {
         let Numbers { published, acknowledged, crossed, duplicated, waiting, .. } = self.numbers;
         let words = match (waiting, self.thorough) {
             (0, _) => "nothing that was acknowledged got lost".to_owned(),
             (lost, true) => format!("{lost} acknowledged messages did NOT arrive"),
             (some, false) => {
-                format!("{some} acknowledged ones were still held for what was killed, cut or busy")
+                format!("{some} acknowledged messages were still queued because of a fault or load")
             }
         };
         let text = format!(
@@ -339,38 +339,38 @@ impl Model {
 #[path = "model_tests.rs"]
 pub(crate) mod tests;
 
-/// What to do.
+/// An instruction for the controller thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     Kill(NodeIndex),
     Restart(NodeIndex),
     /// Cuts (true) or heals the link.
     Cut(bool),
-    /// Limits the bandwidth of the link (true), or ends that.
+    /// Limits the bandwidth of the link (true), or removes the limit.
     Thin(bool),
-    /// Ends the traffic. `thorough`: heals everything first and waits for every message.
+    /// Stops the traffic. With `thorough`, repairs all faults first and waits for every message.
     Finish {
         thorough: bool,
     },
 }
 
-/// What has happened.
+/// A report from the controller thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum News {
-    /// It goes on with this.
+    /// The startup step that begins now.
     Step(&'static str),
-    /// Both clusters are there.
+    /// Both clusters have formed.
     Formed(Layout),
-    /// Messages flow.
+    /// The link is up and the trucks are publishing.
     Ready,
     Killed(NodeIndex),
-    Back(NodeIndex),
-    /// A node does not come back, and why.
-    Away(NodeIndex, String),
+    Restarted(NodeIndex),
+    /// A node failed to restart, with the reason.
+    RestartFailed(NodeIndex, String),
     Cut(bool),
     Thin(bool),
     /// The traffic has ended.
     Finished,
-    /// It cannot go on.
+    /// A fatal error has ended the demo.
     Failed(String),
 }

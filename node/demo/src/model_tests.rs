@@ -20,7 +20,7 @@ fn numbers(published: u64, crossed: u64) -> Numbers {
 }
 
 #[test]
-fn a_node_is_killed_once_and_started_again_once() {
+fn repeated_kill_and_restart_keys_are_ignored() {
     let t0 = Instant::now();
     let mut model = running(t0);
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), None);
@@ -29,12 +29,12 @@ fn a_node_is_killed_once_and_started_again_once() {
     assert_eq!(model.handle(t0, Event::Key(Key::Kill)), kill);
     model.handle(t0, Event::News(News::Killed(N2)));
     assert_eq!(model.handle(t0, Event::Key(Key::Kill)), None);
-    // The selection has moved on: the dead node is found all the same.
+    // Restart finds the killed node even though another node is selected.
     model.handle(t0, Event::Key(Key::Up));
     let restart = Some(Command::Order(Order::Restart(N2)));
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), restart);
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), None);
-    model.handle(t0, Event::News(News::Away(N2, "its port is taken".into())));
+    model.handle(t0, Event::News(News::RestartFailed(N2, "its port is taken".into())));
     assert!(model.lines.back().unwrap().1.contains("its port is taken"));
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), restart);
 }
@@ -50,7 +50,7 @@ fn the_selection_stays_within_the_clusters() {
 }
 
 #[test]
-fn the_link_is_cut_and_healed_once_each() {
+fn redundant_cut_and_heal_keys_are_ignored() {
     let t0 = Instant::now();
     let mut model = running(t0);
     assert_eq!(model.handle(t0, Event::Key(Key::Heal)), None);
@@ -63,7 +63,7 @@ fn the_link_is_cut_and_healed_once_each() {
 }
 
 #[test]
-fn quitting_waits_for_the_traffic_and_the_second_time_for_nothing() {
+fn first_quit_drains_traffic_and_second_exits_immediately() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let finish = Some(Command::Order(Order::Finish { thorough: false }));
@@ -74,7 +74,7 @@ fn quitting_waits_for_the_traffic_and_the_second_time_for_nothing() {
 }
 
 #[test]
-fn what_is_overdue_is_lost_only_when_nothing_is_broken() {
+fn overdue_messages_count_as_lost_only_without_faults() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let overdue = Numbers { waiting: 5, overdue: 5, ..numbers(10, 5) };
@@ -82,13 +82,13 @@ fn what_is_overdue_is_lost_only_when_nothing_is_broken() {
     let later = t0 + SETTLED * 3;
     model.handle(later, Event::Counted(overdue, Vec::new()));
     assert_eq!(model.lost(later), 0);
-    model.handle(later, Event::News(News::Back(N1)));
+    model.handle(later, Event::News(News::Restarted(N1)));
     assert_eq!(model.lost(later + SETTLED / 2), 0);
     assert_eq!(model.lost(later + SETTLED * 2), 5);
 }
 
 #[test]
-fn rates_are_those_of_a_second_and_latencies_those_of_a_few() {
+fn rates_are_per_second_and_old_latencies_expire() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let ms = Duration::from_millis;
@@ -104,7 +104,7 @@ fn rates_are_those_of_a_second_and_latencies_those_of_a_few() {
 }
 
 #[test]
-fn only_a_thorough_end_calls_what_is_missing_lost() {
+fn missing_messages_fail_the_run_only_after_a_thorough_finish() {
     let t0 = Instant::now();
     for thorough in [false, true] {
         let mut model = running(t0);
@@ -118,7 +118,7 @@ fn only_a_thorough_end_calls_what_is_missing_lost() {
 }
 
 #[test]
-fn the_dashboard_is_that_of_a_node_that_runs() {
+fn dashboard_key_opens_a_running_node() {
     let t0 = Instant::now();
     let mut model = running(t0);
     model.handle(t0, Event::News(News::Killed(N1)));
@@ -127,7 +127,7 @@ fn the_dashboard_is_that_of_a_node_that_runs() {
 }
 
 #[test]
-fn a_thin_line_ends_with_its_key_or_with_healing() {
+fn throttle_key_or_heal_key_removes_the_bandwidth_limit() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let order = |is_thin| Some(Command::Order(Order::Thin(is_thin)));

@@ -28,15 +28,15 @@ pub(crate) struct DemoNode {
     config: PathBuf,
     name: String,
     cluster: &'static str,
-    /// The first node of its cluster, if this is another one.
+    /// The cluster address to join. `None` for the first node of a cluster.
     pub(crate) join: Option<String>,
-    /// Those of its first run; it keeps them, as a real one would.
+    /// The addresses from the node's first run. A restart reuses them, as in a real deployment.
     pub(crate) addresses: Option<Addresses>,
     child: Option<Child>,
 }
 
 impl DemoNode {
-    /// The `number`th of `cluster`, from 1. Nothing runs yet.
+    /// Defines node `number` (from 1) of `cluster`, without starting it.
     pub(crate) fn new(folder: &Path, cluster: &'static str, number: usize) -> Self {
         let name = format!("n{number}@127.0.0.1");
         let dir = folder.join(cluster).join(&name);
@@ -62,12 +62,12 @@ impl DemoNode {
             .arg(&self.config)
             .arg("--data-dir")
             .arg(self.dir.join("data"))
-            // Ctrl-C is for the demo, which then ends its nodes in order.
+            // A separate process group keeps Ctrl-C from the nodes; the demo stops them itself.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log);
-        // What is set for another broker is not for these.
+        // Do not inherit SpanMQ settings from the environment, which are meant for another broker.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(spanmq_config::is_for_spanmq) {
                 command.env_remove(name);
@@ -77,26 +77,26 @@ impl DemoNode {
             Some(seed) => command.args(["--join", seed]),
             None => command.arg("--init"),
         };
-        self.child = Some(command.spawn().context("a node cannot be started")?);
+        self.child = Some(command.spawn().context("cannot start a node")?);
         Ok(())
     }
 
-    /// Waits until it serves clients.
+    /// Waits until the node serves clients, and returns its addresses.
     pub(crate) fn wait_ready(&mut self, waiter: &Waiter) -> anyhow::Result<&Addresses> {
         let file = self.dir.join("data/addresses.json");
-        let what = format!("{} of {} does not get ready", self.name, self.cluster);
+        let what = format!("{} of {} is not ready", self.name, self.cluster);
         let addresses = waiter.until(&what, || {
             if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
                 self.child = None;
-                bail!("{} of {} ended ({status}): {}", self.name, self.cluster, self.last_words());
+                bail!("{} of {} exited ({status}): {}", self.name, self.cluster, self.last_log_line());
             }
             Ok(serde_json::from_slice(&fs::read(&file).unwrap_or_default()).ok())
         })?;
         Ok(self.addresses.insert(addresses))
     }
 
-    /// What it said last, without the word "error".
-    fn last_words(&self) -> String {
+    /// The last non-empty line of the node's log, without an `error: ` prefix.
+    fn last_log_line(&self) -> String {
         let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         let line = log.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
         line.strip_prefix("error: ").unwrap_or(line).to_owned()
@@ -106,7 +106,7 @@ impl DemoNode {
         self.child.is_some()
     }
 
-    /// `kill -9`.
+    /// Kills the process with SIGKILL and reaps it.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();

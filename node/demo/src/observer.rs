@@ -1,4 +1,4 @@
-//! Asks the clusters how they are, as a dashboard would.
+//! Polls the status of both clusters through their APIs, as a dashboard would.
 
 use std::sync::mpsc::Sender;
 use std::time::Duration;
@@ -13,27 +13,27 @@ use crate::rest::Rest;
 
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// One thread for each cluster, until nobody listens any more.
-pub(crate) fn start(layout: &Layout, tell: &Sender<Event>) -> anyhow::Result<()> {
+/// Starts one polling thread per cluster. The threads end when the receiver is dropped.
+pub(crate) fn start(layout: &Layout, sender: &Sender<Event>) -> anyhow::Result<()> {
     for cluster in 0..NAMES.len() {
-        let (rest, tell) = (Rest::new(layout, NodeIndex { cluster, node: 0 }), tell.clone());
+        let (rest, sender) = (Rest::new(layout, NodeIndex { cluster, node: 0 }), sender.clone());
         let thread = std::thread::Builder::new().name("demo-observer".into());
         let watch = move || {
             loop {
-                // A cluster that does not answer is shown as it was.
-                let view = look(&rest, cluster);
-                if view.is_ok_and(|view| tell.send(Event::Seen(cluster, view)).is_err()) {
+                // If the cluster does not respond, its last status stays on display.
+                let view = fetch_view(&rest, cluster);
+                if view.is_ok_and(|view| sender.send(Event::Seen(cluster, view)).is_err()) {
                     return;
                 }
                 std::thread::sleep(PERIOD);
             }
         };
-        thread.spawn(watch).context("the system refuses a thread")?;
+        thread.spawn(watch).context("cannot start a thread")?;
     }
     Ok(())
 }
 
-fn look(rest: &Rest, cluster: usize) -> anyhow::Result<ClusterView> {
+fn fetch_view(rest: &Rest, cluster: usize) -> anyhow::Result<ClusterView> {
     let nodes = rest.get("/nodes")?;
     let link = rest.get(&format!("/cluster/links/{}", NAMES[1 - cluster]))?;
     Ok(view(&nodes, &link))
@@ -65,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_view_is_made_of_the_api_s_answers() {
+    fn cluster_view_is_built_from_api_responses() {
         let nodes = json!([
             {"node": "n2@127.0.0.1", "role": "leader", "memory_used": 7},
             {"node": "n1@127.0.0.1", "role": "follower"},

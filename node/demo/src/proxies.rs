@@ -1,6 +1,6 @@
-//! The cables between the clusters: each MQTT port of a node as the other cluster sees it. Cutting
-//! them ends every connection and lets no new one through, as a broken line does. A thin line is shared by
-//! all connections.
+//! TCP proxies between the clusters, one for each node's MQTT port. Cutting them closes all
+//! connections and rejects new ones, like a broken network link. In "thin" mode, all connections
+//! share one bandwidth limit.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(crate) const THIN_KB_PER_S: u32 = 5;
-/// Bytes that cross a thin line at a time.
+/// The chunk size in which bytes are forwarded while the bandwidth is limited.
 const PACKET_BYTES: usize = 500;
-/// Small, so that a sender notices a thin line.
+/// Kept small, so that a bandwidth limit causes backpressure on the sender.
 const RECEIVE_BUFFER_BYTES: u32 = 16 * 1024;
 
-/// While the line is thin: when it is free for the next packet.
+/// The time at which the next chunk may be sent. `None` while the bandwidth is not limited.
 type ThinLine = Arc<Mutex<Option<Instant>>>;
 
 pub(crate) struct Proxies {
     cut: watch::Sender<bool>,
     thin: ThinLine,
-    // Ends all connections when it is dropped.
+    // Dropping the runtime closes all proxied connections.
     runtime: tokio::runtime::Runtime,
 }
 
@@ -36,12 +36,12 @@ impl Proxies {
             .thread_name("demo-cables")
             .enable_all()
             .build()
-            .context("the system refuses a thread")?;
+            .context("cannot start a thread")?;
         Ok(Self { cut: watch::Sender::new(false), thin: ThinLine::default(), runtime })
     }
 
-    /// A new port that leads to `port`.
-    pub(crate) fn lay(&self, port: u16) -> anyhow::Result<u16> {
+    /// Starts a proxy to `port`, and returns the port that the proxy listens on.
+    pub(crate) fn add_proxy(&self, port: u16) -> anyhow::Result<u16> {
         let near = self.runtime.block_on(async {
             let socket = TcpSocket::new_v4()?;
             socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
@@ -54,12 +54,12 @@ impl Proxies {
         self.runtime.spawn(async move {
             loop {
                 let Ok((stream, _)) = near.accept().await else {
-                    // Out of descriptors: others may close some.
+                    // Probably out of file descriptors, so wait for some to be closed.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 };
                 if !*cut.borrow() {
-                    tokio::spawn(carry(
+                    tokio::spawn(forward(
                         stream,
                         (Ipv4Addr::LOCALHOST, port).into(),
                         cut.clone(),
@@ -80,7 +80,7 @@ impl Proxies {
     }
 }
 
-async fn carry(
+async fn forward(
     mut near: TcpStream,
     to: SocketAddr,
     mut cut: watch::Receiver<bool>,
@@ -141,9 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_ends_connections_and_healing_lets_new_ones_through() {
+    fn cut_closes_connections_and_heal_allows_new_ones() {
         let proxies = Proxies::new().unwrap();
-        let port = proxies.lay(echo()).unwrap();
+        let port = proxies.add_proxy(echo()).unwrap();
         let dial = || std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
         let mut byte = [0];
         let mut open = dial();
@@ -160,9 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn a_thin_line_takes_its_time_and_loses_nothing() {
+    fn bandwidth_limit_delays_data_without_loss() {
         let proxies = Proxies::new().unwrap();
-        let port = proxies.lay(echo()).unwrap();
+        let port = proxies.add_proxy(echo()).unwrap();
         let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
         proxies.thin(true);
         let (start, mut back) = (Instant::now(), [0; 1_200]);

@@ -1,4 +1,4 @@
-//! Questions to the management API of a cluster, by whichever node answers.
+//! A client for a cluster's management API that falls back to other nodes for reads.
 
 use std::time::Duration;
 
@@ -8,9 +8,10 @@ use serde_json::Value;
 
 use crate::layout::{Layout, NodeIndex};
 
-/// Then the next node is asked. Nodes that ask each other wait for 5 s.
+/// Timeout of a read, after which the next node is tried. Queries between nodes time out after 5 s.
 const READ_LIMIT: Duration = Duration::from_secs(6);
-/// A node answers a change only after its link has connected, and after it has asked the others.
+/// Timeout of a link change. A node responds only after the link has connected and it has queried
+/// its peers.
 const CHANGE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Rest {
@@ -20,12 +21,12 @@ pub(crate) struct Rest {
 }
 
 impl Rest {
-    /// Asks this node first, then the others of its cluster.
+    /// Creates a client that tries `first` before the other nodes of its cluster.
     pub(crate) fn new(layout: &Layout, first: NodeIndex) -> Self {
         let login = STANDARD.encode(format!("demo:{}", layout.password));
         let agent = ureq::Agent::config_builder()
             .timeout_global(Some(READ_LIMIT))
-            // The nodes are on this machine, whatever proxy the environment names.
+            // The nodes are on loopback, so ignore any proxy set in the environment.
             .proxy(None)
             .http_status_as_error(false)
             .build()
@@ -35,7 +36,7 @@ impl Rest {
         Self { agent, authorization: format!("Basic {login}"), ports }
     }
 
-    /// The first answer that a node gives.
+    /// Sends a GET to each node in turn, and returns the first response.
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<Value> {
         let mut failure = anyhow::anyhow!("no node");
         for port in &self.ports {
@@ -53,7 +54,7 @@ impl Rest {
         Err(failure)
     }
 
-    /// Status and text, from the first node.
+    /// Sends a PUT to the first node, and returns the status and body.
     pub(crate) fn put(&self, path: &str, body: &Value) -> anyhow::Result<(u16, String)> {
         let url = format!("http://127.0.0.1:{}/api/v5{path}", self.ports[0]);
         let request = self.agent.put(url).header("authorization", &self.authorization);

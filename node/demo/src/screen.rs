@@ -1,4 +1,4 @@
-//! The model as a picture of characters.
+//! Renders the model as a full-screen terminal UI.
 
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,12 @@ use crate::proxies::THIN_KB_PER_S;
 /// The smallest terminal that shows everything.
 const WIDTH_MIN: u16 = 80;
 const HEIGHT_MIN: u16 = 22;
-/// Room of the links between the clusters.
+/// Width of the column that shows the links between the clusters.
 const LINKS_WIDTH: u16 = 20;
-/// Words and numbers before a curve.
+/// Width of the label and counters to the left of a rate chart.
 const RATE_WIDTH: u16 = 34;
 
-/// Why nothing can be shown, if so.
+/// Returns an error message if the terminal is too small.
 pub(crate) fn too_small(width: u16, height: u16) -> Option<String> {
     (width < WIDTH_MIN || height < HEIGHT_MIN).then(|| {
         format!(
@@ -66,7 +66,7 @@ fn draw_title(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant) {
     let state = match model.phase {
         Phase::Starting(step) => format!("{step} … {time} "),
         Phase::Running => format!("{time} "),
-        Phase::Ending => "waiting for what is under way; q: leave now ".to_owned(),
+        Phase::Ending => "waiting for messages under way; q: quit now ".to_owned(),
     };
     frame.render_widget(Paragraph::new(state).alignment(Alignment::Right), area);
 }
@@ -163,7 +163,7 @@ fn draw_messages(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant)
     );
 }
 
-/// The curve grows from the left and then moves on.
+/// Draws a rate chart, which fills from the left and then scrolls.
 fn draw_rate(
     frame: &mut Frame<'_>,
     area: Rect,
@@ -183,8 +183,8 @@ fn draw_rate(
 }
 
 fn draw_lines(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let room = usize::from(area.height.saturating_sub(2));
-    let from = model.lines.len().saturating_sub(room);
+    let visible = usize::from(area.height.saturating_sub(2));
+    let from = model.lines.len().saturating_sub(visible);
     let line = |(at, text): &(Duration, String)| {
         Line::from(vec![format!(" {:>5}  ", clock(*at)).dim(), text.clone().into()])
     };
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_is_promised_fits_into_a_small_terminal() {
+    fn all_information_fits_the_minimum_terminal_size() {
         let t0 = Instant::now();
         let now = t0 + Duration::from_secs(75);
         let mut model = running(t0);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_link_and_a_small_terminal_are_told_in_words() {
+    fn screen_shows_a_cut_link_and_a_too_small_terminal() {
         let t0 = Instant::now();
         let mut model = running(t0);
         model.handle(t0, Event::News(News::Cut(true)));

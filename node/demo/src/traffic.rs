@@ -1,6 +1,6 @@
-//! Trucks that publish in us-east, services that listen in eu-west, one for each truck. Their
-//! sessions last, and who loses its node goes on at the next one: a killed node must not cost a
-//! message.
+//! The demo's MQTT clients: trucks that publish in us-east, and one service per truck that
+//! subscribes in eu-west. They use persistent sessions and reconnect to the next node, so killing a
+//! node must not lose a message.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::ledger::Ledger;
 use crate::wait::Waiter;
 use spanmq_cli::{Failure, MqttConnection};
 
-/// Trucks, and services.
+/// The number of trucks, which is also the number of services.
 pub(crate) const CLIENTS: u8 = 3;
-/// Sessions outlive every pause of a demo, in seconds.
+/// Session expiry in seconds, long enough to outlast any outage in the demo.
 const SESSION_EXPIRY: u32 = 3_600;
-/// Unacknowledged messages of one truck.
-const OPEN_MAX: usize = 32;
-/// How soon a client tries the next node.
-const NEXT_NODE: Duration = Duration::from_millis(50);
-/// How often a waiting client looks whether it should end.
-const LOOK: Duration = Duration::from_millis(100);
+/// Maximum number of unacknowledged messages per truck.
+const IN_FLIGHT_MAX: usize = 32;
+/// Delay before a client tries the next node.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// How often a waiting client checks whether it should stop.
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 struct Shared {
     ledger: Arc<Mutex<Ledger>>,
@@ -46,7 +46,7 @@ impl Shared {
     }
 }
 
-/// All clients. Dropping it ends them.
+/// All trucks and services. Dropping this value stops their threads.
 pub(crate) struct Traffic {
     shared: Arc<Shared>,
     trucks: Vec<JoinHandle<()>>,
@@ -54,7 +54,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Lets the services subscribe at the nodes with these MQTT ports.
+    /// Starts the services, which subscribe at the nodes with these MQTT ports.
     pub(crate) fn listen(ports: &[u16], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<Self> {
         let (publishing, running) = (AtomicBool::new(true), AtomicBool::new(true));
         let shared = Arc::new(Shared { ledger, publishing, running });
@@ -66,7 +66,7 @@ impl Traffic {
         Ok(traffic)
     }
 
-    /// Lets the trucks publish, `rate` messages a second in all.
+    /// Starts the trucks, which together publish `rate` messages per second.
     pub(crate) fn publish(&mut self, ports: &[u16], rate: u32) -> anyhow::Result<()> {
         let pause = Duration::from_secs(1) * u32::from(CLIENTS) / rate;
         for number in 0..CLIENTS {
@@ -77,8 +77,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// Stops publishing and waits until everything acknowledged has arrived, at most `limit`, and not
-    /// when the demo is to end at once.
+    /// Stops publishing and waits up to `limit` for all acknowledged messages to arrive. Returns
+    /// early if `waiter` is cancelled.
     pub(crate) fn finish(&self, limit: Duration, waiter: &Waiter) {
         self.shared.publishing.store(false, Ordering::Relaxed);
         let start = Instant::now();
@@ -103,7 +103,7 @@ impl Drop for Traffic {
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(body);
-    thread.context("the system refuses a thread")
+    thread.context("cannot start a thread")
 }
 
 fn micros() -> u64 {
@@ -111,8 +111,8 @@ fn micros() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A message that the broker has not taken over yet.
-struct Open {
+/// A message that the broker has not acknowledged yet.
+struct InFlight {
     id: u16,
     number: u64,
     payload: String,
@@ -124,9 +124,9 @@ struct Truck {
     pause: Duration,
     next: u64,
     last_id: u16,
-    /// In the order of sending.
-    open: Vec<Open>,
-    /// Numbers that the broker has refused: they are sent again.
+    /// Unacknowledged messages, in the order in which they were sent.
+    open: Vec<InFlight>,
+    /// Sequence numbers of the messages that the broker rejected. They are sent again.
     refused: VecDeque<u64>,
 }
 
@@ -139,9 +139,9 @@ impl Truck {
                 return;
             }
             let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
-            // Whatever ends a connection: the next node may do better.
+            // After any connection error, try the next node.
             if connection.and_then(|c| self.work(shared, c)).is_err() {
-                std::thread::sleep(NEXT_NODE);
+                std::thread::sleep(RECONNECT_DELAY);
             }
         }
     }
@@ -150,7 +150,7 @@ impl Truck {
         for open in &self.open {
             connection.send(&self.packet(open, connection.session_present))?;
         }
-        let open_max = OPEN_MAX.min(usize::from(connection.receive_max));
+        let open_max = IN_FLIGHT_MAX.min(usize::from(connection.receive_max));
         let mut due = Instant::now();
         while shared.is_running() {
             let publishing = shared.is_publishing() || !self.refused.is_empty();
@@ -162,11 +162,11 @@ impl Truck {
                 let packet = self.packet(&open, false);
                 self.open.push(open);
                 connection.send(&packet)?;
-                // Who was held up does not catch up.
-                due = (due + self.pause).max(Instant::now().checked_sub(LOOK).unwrap_or(due));
+                // After a stall, skip the missed send times instead of catching up in a burst.
+                due = (due + self.pause).max(Instant::now().checked_sub(POLL_PERIOD).unwrap_or(due));
             }
-            let look = Instant::now() + LOOK;
-            let until = if self.open.len() < open_max { due.min(look) } else { look };
+            let next_poll = Instant::now() + POLL_PERIOD;
+            let until = if self.open.len() < open_max { due.min(next_poll) } else { next_poll };
             if let Some(Packet::PubAck(ack)) = connection.receive(Some(until))? {
                 self.settle(shared, &ack);
             }
@@ -174,7 +174,7 @@ impl Truck {
         connection.close()
     }
 
-    fn compose(&mut self, shared: &Shared) -> Open {
+    fn compose(&mut self, shared: &Shared) -> InFlight {
         let number = self.refused.pop_front().unwrap_or_else(|| {
             shared.ledger.lock().published();
             self.next += 1;
@@ -187,10 +187,10 @@ impl Truck {
             }
         }
         let payload = format!("{} {number} {}", self.number, micros());
-        Open { id: self.last_id, number, payload }
+        InFlight { id: self.last_id, number, payload }
     }
 
-    fn packet(&self, open: &Open, repeated: bool) -> Packet {
+    fn packet(&self, open: &InFlight, repeated: bool) -> Packet {
         let topic = format!("fleet/truck-{}/position", self.number);
         let mut publish = Publish::new(topic, QoS::AtLeastOnce, open.payload.clone(), None);
         (publish.pkid, publish.dup) = (open.id, repeated);
@@ -220,7 +220,7 @@ fn serve(shared: &Shared, ports: &[u16], number: u8) {
         let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
         let listened = connection.and_then(|c| listen(shared, c, number, &mut subscribed));
         if listened.is_err() || !subscribed {
-            std::thread::sleep(NEXT_NODE);
+            std::thread::sleep(RECONNECT_DELAY);
         }
     }
 }
@@ -238,7 +238,7 @@ fn listen(
         connection.send(&Packet::Subscribe(subscribe))?;
     }
     while shared.is_running() {
-        match connection.receive(Some(Instant::now() + LOOK))? {
+        match connection.receive(Some(Instant::now() + POLL_PERIOD))? {
             Some(Packet::SubAck(ack)) => {
                 *subscribed = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
                 if !*subscribed {
@@ -286,7 +286,7 @@ mod tests {
         let (connect, subscribe, disconnect) = (1, 8, 14);
         let server = TcpListener::bind("127.0.0.1:0")?;
         let traffic = Traffic::listen(&[server.local_addr()?.port()], Arc::default())?;
-        // One more than there are services, so at least one of them has come back.
+        // Accept one more connection than there are services, so that at least one is a reconnect.
         for stream in server.incoming().take(usize::from(CLIENTS) + 1) {
             let mut stream = stream?;
             stream.set_read_timeout(Some(Duration::from_secs(120)))?;
@@ -296,7 +296,7 @@ mod tests {
             stream.write_all(&[0x90, 4, 0, 1, 0, 0x80])?;
             assert_eq!(read_packet(&mut stream)?, disconnect);
         }
-        // First, or the services would wait for its answer before they end.
+        // Close the listener first, or the services would wait for a CONNACK before they stop.
         drop(server);
         drop(traffic);
         Ok(())

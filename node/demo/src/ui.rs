@@ -1,4 +1,4 @@
-//! Where the demo is seen: on a whole screen with keys, or as plain lines.
+//! The demo's output: a full-screen UI with key input, or plain lines.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::mpsc::Sender;
@@ -8,12 +8,12 @@ use anyhow::Context as _;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::terminal;
 
-use crate::keys::tell_keys;
+use crate::keys::send_keys;
 use crate::ledger::Numbers;
 use crate::model::{Event, Model, Phase};
 use crate::screen;
 
-/// Pause between two lines.
+/// Interval between two status lines in plain mode.
 const LINE: Duration = Duration::from_secs(1);
 const HEADER: &str =
     " time  published  acknowledged   crossed  under way  duplicates   p50 ms   p99 ms";
@@ -23,7 +23,7 @@ pub(crate) enum Ui {
     Plain(Plain),
 }
 
-/// What was printed already.
+/// The state of plain mode: how many log lines were printed, and when the last status line was.
 #[derive(Default)]
 pub(crate) struct Plain {
     lines: usize,
@@ -31,11 +31,11 @@ pub(crate) struct Plain {
 }
 
 impl Ui {
-    /// Takes the terminal, unless there is none or lines are wanted.
+    /// Opens the full-screen UI, or plain mode if `plain` is set or there is no terminal.
     ///
     /// # Errors
-    /// When the terminal is too small or refuses.
-    pub(crate) fn open(plain: bool, tell: &Sender<Event>) -> anyhow::Result<Self> {
+    /// If the terminal is too small or cannot be initialised.
+    pub(crate) fn open(plain: bool, sender: &Sender<Event>) -> anyhow::Result<Self> {
         if plain || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
             return Ok(Self::Plain(Plain::default()));
         }
@@ -43,20 +43,21 @@ impl Ui {
         if let Some(why) = screen::too_small(width, height) {
             anyhow::bail!(why);
         }
-        // From here on a panic gives the terminal back before it says anything.
+        // This installs a panic hook that restores the terminal before the panic message is
+        // printed.
         let ui = Self::Screen(Box::new(ratatui::try_init()?));
-        let tell = tell.clone();
+        let sender = sender.clone();
         let thread = std::thread::Builder::new().name("demo-keys".into());
         let listen = move || {
-            let _ = tell_keys(&tell);
-            let _ = tell.send(Event::Signal);
+            let _ = send_keys(&sender);
+            let _ = sender.send(Event::Signal);
         };
-        thread.spawn(listen).context("the system refuses a thread")?;
+        thread.spawn(listen).context("cannot start a thread")?;
         Ok(ui)
     }
 
     /// # Errors
-    /// When nobody sees it any more.
+    /// If the terminal or standard output has been closed.
     pub(crate) fn show(&mut self, model: &Model, now: Instant) -> io::Result<()> {
         match self {
             Self::Screen(terminal) => {
@@ -75,7 +76,7 @@ impl Ui {
 impl Drop for Ui {
     fn drop(&mut self) {
         if matches!(self, Self::Screen(_)) {
-            // It may be gone.
+            // Ignore errors, because the terminal may have been closed.
             let _ = ratatui::try_restore();
         }
     }
@@ -123,7 +124,7 @@ mod tests {
     use crate::model::tests::running;
 
     #[test]
-    fn the_columns_of_a_line_stand_below_their_heads() {
+    fn status_line_columns_align_with_the_header() {
         let now = Instant::now();
         let mut model = running(now);
         let latencies = vec![Duration::from_micros(1_500)];

@@ -1,4 +1,4 @@
-//! Waiting that ends when the demo does.
+//! Polling loops that are cancelled when the demo ends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,20 +6,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-/// Everything that is waited for may take so long on a busy machine.
+/// Timeout of every wait, generous enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The pause between two looks grows with the wait, as looking costs a busy machine time too.
+/// Minimum and maximum poll interval. The interval grows during a wait, to reduce load on a busy
+/// machine.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
-/// Shared by everybody who waits; [`Waiter::end`] makes all of them give up.
+/// A cancellation flag shared by all waits; [`Waiter::end`] cancels them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Waiter(Arc<AtomicBool>);
 
 impl Waiter {
-    /// Asks again until there is a value.
+    /// Polls `probe` until it returns a value.
     ///
     /// # Errors
-    /// Those of `probe`; `what` when it takes too long, or when the demo ends.
+    /// An error of `probe`, a timeout described by `what`, or cancellation because the demo ends.
     pub(crate) fn until<T>(
         &self,
         what: &str,
@@ -31,7 +32,7 @@ impl Waiter {
                 return Ok(value);
             }
             if self.is_over() {
-                bail!("ended before it had begun");
+                bail!("the demo was stopped during startup");
             }
             if start.elapsed() > LIMIT {
                 bail!("{what} after {LIMIT:?}");
@@ -40,7 +41,8 @@ impl Waiter {
         }
     }
 
-    /// Asks again until `probe` succeeds: on a busy machine, nodes answer late or elect anew.
+    /// Retries until `probe` succeeds. On a busy machine, nodes may respond late or elect a new
+    /// leader.
     ///
     /// # Errors
     /// As [`Waiter::until`], with the last error of `probe`.

@@ -1,4 +1,4 @@
-//! The management API as the command line uses it.
+//! The command line's HTTP client for the management API.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,60 +21,61 @@ use crate::terminal::out::printable;
 use crate::terminal::progress::Progress;
 use crate::{Exit, trust};
 
-/// Largest answer that is read.
-const ANSWER_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
-/// What a path segment holds as it is: letters, digits and what RFC 3986 calls unreserved.
+/// Maximum size of a response body.
+const RESPONSE_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
+/// Bytes to percent-encode in a path segment: all except the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// Pause between two looks of `--wait`.
+/// Interval between two polls for `--wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
-/// The least that a change or test of a link is waited for. The node gives the remote up to 10 s, twice
-/// for an invitation, and then 5 s to members that are silent.
-const LINK_LIMIT: Duration = Duration::from_secs(30);
+/// Minimum timeout for changing or testing a link. The node waits up to 10 s for the remote (twice
+/// for an invitation), and then 5 s for unresponsive members.
+const LINK_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-pub(crate) type Answer = Result<Value, Failure>;
+pub(crate) type ApiResult = Result<Value, Failure>;
 
-/// One node, asked as one caller.
+/// An authenticated client for the management API of one node.
 pub(crate) struct Client {
     agent: ureq::Agent,
     base: String,
     authorization: String,
     timeout: Duration,
-    told_stale: Cell<bool>,
+    warned_stale: Cell<bool>,
 }
 
 impl Client {
     /// Whether the node is reached at a loopback address.
     pub(crate) fn is_local(&self) -> bool {
-        reach(&self.base).is_ok_and(|way| way.stays_here)
+        parse_endpoint(&self.base).is_ok_and(|endpoint| endpoint.on_loopback)
     }
 
-    /// Logs in where the arguments or the context name a user.
+    /// Creates a client from the arguments and the context. Logs in if the credentials are a
+    /// user's.
     ///
     /// # Errors
-    /// Without credentials, with wrong ones, or when nobody answers.
+    /// If credentials are missing or wrong, or the node is unreachable.
     pub(crate) fn new(args: &RemoteArgs) -> Result<Self, Failure> {
         Self::at(&Target::of(args)?, args.timeout)
     }
 
-    /// The same for changing or testing links.
+    /// Creates a client whose timeout is long enough for changing or testing links.
     ///
     /// # Errors
     /// As [`Client::new`].
     pub(crate) fn for_links(target: &Target, args: &RemoteArgs) -> Result<Self, Failure> {
-        Self::at(target, args.timeout.max(LINK_LIMIT))
+        Self::at(target, args.timeout.max(LINK_TIMEOUT_MIN))
     }
 
-    /// The same for a cluster that is known already.
+    /// Creates a client for an already resolved target.
     ///
     /// # Errors
     /// As [`Client::new`].
     pub(crate) fn at(target: &Target, timeout: Duration) -> Result<Self, Failure> {
         let base = target.api.trim_end_matches('/');
-        let way = reach(base)?;
-        if !way.encrypted && !way.stays_here {
-            out::warning(None, format!("{base}: credentials travel in clear; use https"));
+        let endpoint = parse_endpoint(base)?;
+        if !endpoint.encrypted && !endpoint.on_loopback {
+            out::warning(None, format!("{base}: credentials are sent unencrypted; use https"));
         }
-        let trusted = match way.encrypted {
+        let trusted = match endpoint.encrypted {
             true => Some(Arc::new(trust::client_config(target.cacert.as_deref())?)),
             false => None,
         };
@@ -82,8 +83,8 @@ impl Client {
             .timeout_global(Some(timeout))
             .max_redirects(0)
             .http_status_as_error(false);
-        if way.stays_here {
-            // To the proxy of `http_proxy`, 127.0.0.1 is another machine.
+        if endpoint.on_loopback {
+            // Bypass `http_proxy`: the proxy would resolve 127.0.0.1 to its own machine.
             config = config.proxy(None);
         }
         let agent = match trusted {
@@ -96,12 +97,12 @@ impl Client {
         };
         let base = format!("{base}/api/v5");
         let authorization = String::new();
-        let mut client = Self { agent, base, authorization, timeout, told_stale: Cell::new(false) };
-        client.authorization = client.identify(target)?;
+        let mut client = Self { agent, base, authorization, timeout, warned_stale: Cell::new(false) };
+        client.authorization = client.authenticate(target)?;
         Ok(client)
     }
 
-    fn identify(&self, target: &Target) -> Result<String, Failure> {
+    fn authenticate(&self, target: &Target) -> Result<String, Failure> {
         match target.credentials.as_ref().ok_or_else(|| Failure::no_credentials(&target.api))? {
             Credentials::Key { key, secret } => {
                 let pair = format!("{key}:{}", secret.reveal());
@@ -115,38 +116,38 @@ impl Client {
         }
     }
 
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> ApiResult {
         let request = self.agent.get(format!("{}{path}", self.base));
-        self.answer(request.header("authorization", &self.authorization).call())
+        self.read_response(request.header("authorization", &self.authorization).call())
     }
 
-    /// With query parameters, escaped; those without a value are left out.
-    pub(crate) fn get_query(&self, path: &str, query: &Query<'_>) -> Answer {
+    /// Sends a GET with escaped query parameters, omitting those without a value.
+    pub(crate) fn get_query(&self, path: &str, query: &Query<'_>) -> ApiResult {
         let given = query.iter().filter_map(|(name, value)| Some((*name, (*value)?)));
         let request = self.agent.get(format!("{}{path}", self.base)).query_pairs(given);
-        self.answer(request.header("authorization", &self.authorization).call())
+        self.read_response(request.header("authorization", &self.authorization).call())
     }
 
-    pub(crate) fn put(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) fn put(&self, path: &str, body: &Value) -> ApiResult {
         let request = self.agent.put(format!("{}{path}", self.base));
-        self.answer(request.header("authorization", &self.authorization).send_json(body))
+        self.read_response(request.header("authorization", &self.authorization).send_json(body))
     }
 
-    /// A change of what still has this revision.
-    pub(crate) fn put_if(&self, path: &str, body: &Value, revision: u64) -> Answer {
+    /// Sends a PUT that succeeds only if the resource still has this revision.
+    pub(crate) fn put_if(&self, path: &str, body: &Value, revision: u64) -> ApiResult {
         let request = self.agent.put(format!("{}{path}", self.base));
         let request = request.header("if-match", format!("\"{revision}\""));
-        self.answer(request.header("authorization", &self.authorization).send_json(body))
+        self.read_response(request.header("authorization", &self.authorization).send_json(body))
     }
 
-    /// A deletion of what still has this revision.
-    pub(crate) fn delete_if(&self, path: &str, revision: u64) -> Answer {
+    /// Sends a DELETE that succeeds only if the resource still has this revision.
+    pub(crate) fn delete_if(&self, path: &str, revision: u64) -> ApiResult {
         let request = self.agent.delete(format!("{}{path}", self.base));
         let request = request.header("if-match", format!("\"{revision}\""));
-        self.answer(request.header("authorization", &self.authorization).call())
+        self.read_response(request.header("authorization", &self.authorization).call())
     }
 
-    /// An answer that goes on and on.
+    /// Opens a streaming response, whose body has no time or size limit.
     pub(crate) fn stream(&self, path: &str) -> Result<ureq::BodyReader<'static>, Failure> {
         let request = self.agent.get(format!("{}{path}", self.base));
         let limit = Some(self.timeout);
@@ -163,7 +164,7 @@ impl Client {
         Err(refusal(status, &serde_json::from_str(&text).unwrap_or(Value::Null)))
     }
 
-    /// How far the clock of this node is from ours, to either side.
+    /// Returns the absolute offset between the node's clock and the local clock.
     pub(crate) fn date(&self) -> Result<Duration, Failure> {
         let began = SystemTime::now();
         let answer = self.agent.get(format!("{}/livez", self.base)).call();
@@ -179,33 +180,33 @@ impl Client {
     fn unreachable(&self, error: &ureq::Error) -> Failure {
         let what = match error {
             ureq::Error::Timeout(_) => {
-                format!("no answer within {}", humantime::format_duration(self.timeout))
+                format!("no response within {}", humantime::format_duration(self.timeout))
             }
             other => other.to_string(),
         };
         Failure::new(Exit::Unreachable, format!("{}: {what}; is a node running there?", self.base))
     }
 
-    pub(crate) fn post(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) fn post(&self, path: &str, body: &Value) -> ApiResult {
         let request = self.agent.post(format!("{}{path}", self.base));
-        self.answer(request.header("authorization", &self.authorization).send_json(body))
+        self.read_response(request.header("authorization", &self.authorization).send_json(body))
     }
 
-    pub(crate) fn delete(&self, path: &str) -> Answer {
+    pub(crate) fn delete(&self, path: &str) -> ApiResult {
         let request = self.agent.delete(format!("{}{path}", self.base));
-        self.answer(request.header("authorization", &self.authorization).call())
+        self.read_response(request.header("authorization", &self.authorization).call())
     }
 
-    /// Says once that what a node without a majority shows may be old.
-    fn tell_stale(&self, response: &ureq::http::Response<ureq::Body>) {
+    /// Warns, at most once, that a node without a quorum may return stale data.
+    fn warn_if_stale(&self, response: &ureq::http::Response<ureq::Body>) {
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let (revision, age) = (header("x-spanmq-stale"), header("x-spanmq-stale-seconds"));
-        if let (Some(revision), Some(age), false) = (revision, age, self.told_stale.replace(true)) {
+        if let (Some(revision), Some(age), false) = (revision, age, self.warned_stale.replace(true)) {
             out::warning(
                 None,
                 format!(
-                    "this node sees no majority of its cluster: it shows what it knew {} s ago (revision \
-                     {})",
+                    "this node cannot reach a majority of its cluster; its data is from {} s ago \
+                     (revision {})",
                     printable(age),
                     printable(revision)
                 ),
@@ -213,14 +214,14 @@ impl Client {
         }
     }
 
-    fn answer(&self, got: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Answer {
+    fn read_response(&self, got: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> ApiResult {
         let mut response = got.map_err(|error| self.unreachable(&error))?;
-        self.tell_stale(&response);
+        self.warn_if_stale(&response);
         let status = response.status().as_u16();
         let text = response
             .body_mut()
             .with_config()
-            .limit(ANSWER_BYTES_MAX)
+            .limit(RESPONSE_BYTES_MAX)
             .read_to_string()
             .map_err(|error| self.unreachable(&error))?;
         let body: Value = serde_json::from_str(&text).unwrap_or(Value::Null);
@@ -238,29 +239,29 @@ fn refusal(status: u16, body: &Value) -> Failure {
         _ => Exit::Failed,
     };
     let failure = Failure::new(exit, format!("{} (HTTP {status})", plain(message)));
-    Failure { passes: status == 503, status, ..failure }
+    Failure { is_transient: status == 503, status, ..failure }
 }
 
-/// How an address is reached.
+/// The transport properties of an API URL.
 #[derive(Debug, PartialEq, Eq)]
-struct Reach {
+struct Endpoint {
     encrypted: bool,
-    /// It is one of this machine's own.
-    stays_here: bool,
+    /// Whether the host is a loopback address.
+    on_loopback: bool,
 }
 
-fn reach(base: &str) -> Result<Reach, Failure> {
+fn parse_endpoint(base: &str) -> Result<Endpoint, Failure> {
     let Some((scheme @ ("http" | "https"), rest)) = base.split_once("://") else {
         let what = format!(
-            "{base}: an address such as http://127.0.0.1:18083 or https://mqtt.example:18084 is needed"
+            "{base}: a URL such as http://127.0.0.1:18083 or https://mqtt.example:18084 is needed"
         );
         return Err(Failure::new(Exit::Usage, what));
     };
-    let stays_here = is_loopback(rest.split('/').next().unwrap_or_default());
-    Ok(Reach { encrypted: scheme == "https", stays_here })
+    let on_loopback = is_loopback(rest.split('/').next().unwrap_or_default());
+    Ok(Endpoint { encrypted: scheme == "https", on_loopback })
 }
 
-/// Whether `HOST[:PORT]` names the machine that dials it.
+/// Whether `HOST[:PORT]` is a loopback address or `localhost`.
 pub(crate) fn is_loopback(address: &str) -> bool {
     let host = match address.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -270,57 +271,57 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }
 
-/// A name as one segment of a path.
+/// Percent-encodes a name for use as one URL path segment.
 pub(crate) fn segment(name: &str) -> String {
     utf8_percent_encode(name, SEGMENT).to_string()
 }
 
-/// Looks again and again, as one caller, until `met` says yes or the time of `--timeout` is over;
-/// gives the last look, and whether it was met.
+/// Polls with one client until `met` returns true or `--timeout` expires. Returns the last response
+/// and whether it met the condition.
 ///
 /// # Errors
-/// What will not pass at once, all else when the time is over.
+/// A permanent error is returned at once, a transient one only after the timeout.
 pub(crate) fn wait_for(
     args: &RemoteArgs,
-    look: impl Fn(&Client) -> Answer,
+    poll: impl Fn(&Client) -> ApiResult,
     met: impl Fn(&Value) -> bool,
 ) -> Result<(Value, bool), Failure> {
     let until = Instant::now() + args.timeout;
     let mut client = None;
     let mut progress = Progress::new();
     loop {
-        let looked = match &client {
-            Some(client) => look(client),
-            None => Client::new(args).and_then(|new| look(client.insert(new))),
+        let polled = match &client {
+            Some(client) => poll(client),
+            None => Client::new(args).and_then(|new| poll(client.insert(new))),
         };
         let over = Instant::now() >= until;
-        match looked {
+        match polled {
             Ok(seen) if over || met(&seen) => {
                 let met = met(&seen);
                 return Ok((seen, met));
             }
-            Err(failure) if over || !failure.passes => return Err(failure),
-            seen => progress.tell(|| waiting(&seen, until)),
+            Err(failure) if over || !failure.is_transient => return Err(failure),
+            seen => progress.update(|| waiting(&seen, until)),
         }
         sleep(POLL_PERIOD);
     }
 }
 
-/// What is seen while it is not yet as wanted.
-fn waiting(seen: &Answer, until: Instant) -> String {
+/// The progress line that is shown while the condition is not met yet.
+fn waiting(seen: &ApiResult, until: Instant) -> String {
     let left = until.saturating_duration_since(Instant::now()).as_secs();
     let seen = match seen {
         Ok(seen) => match (seen["status"].as_str(), seen["nodes"].as_array()) {
-            (Some(_), _) => format!("it is {}", spanmq_api_model::LinkSummary::of(seen).status),
+            (Some(_), _) => format!("the link is {}", spanmq_api_model::LinkSummary::of(seen).status),
             (None, Some(nodes)) => {
                 let runs = nodes.iter().filter(|node| node["node_status"] == "running").count();
-                format!("{runs} of {} nodes run", nodes.len())
+                format!("{runs} of {} nodes are running", nodes.len())
             }
-            (None, None) => "not yet".to_owned(),
+            (None, None) => "the condition is not met yet".to_owned(),
         },
         Err(failure) => failure.to_string(),
     };
-    format!("waiting, for {left} s more: {seen}")
+    format!("waiting up to {left} s more: {seen}")
 }
 
 /// Query parameters; those without a value are left out.
@@ -331,21 +332,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_of_this_machine_count_as_here() {
-        let way = |base| reach(base).unwrap();
+    fn only_loopback_addresses_count_as_local() {
+        let endpoint = |base| parse_endpoint(base).unwrap();
         for here in ["http://127.0.0.1:18083", "http://localhost", "http://[::1]:18083/x"] {
-            assert_eq!(way(here), Reach { encrypted: false, stays_here: true }, "{here}");
+            assert_eq!(endpoint(here), Endpoint { encrypted: false, on_loopback: true }, "{here}");
         }
         for there in ["http://10.0.0.1:18083", "http://localhost.example", "http://[2001:db8::1]"] {
-            assert_eq!(way(there), Reach { encrypted: false, stays_here: false }, "{there}");
+            assert_eq!(endpoint(there), Endpoint { encrypted: false, on_loopback: false }, "{there}");
         }
-        assert_eq!(way("https://h"), Reach { encrypted: true, stays_here: false });
-        assert_eq!(way("https://localhost"), Reach { encrypted: true, stays_here: true });
-        assert_eq!(reach("h:18083").unwrap_err().exit, Exit::Usage);
+        assert_eq!(endpoint("https://h"), Endpoint { encrypted: true, on_loopback: false });
+        assert_eq!(endpoint("https://localhost"), Endpoint { encrypted: true, on_loopback: true });
+        assert_eq!(parse_endpoint("h:18083").unwrap_err().exit, Exit::Usage);
     }
 
     #[test]
-    fn a_name_is_one_segment_whatever_it_holds() {
+    fn segment_escapes_reserved_characters() {
         assert_eq!(segment("a/b c?#%ü"), "a%2Fb%20c%3F%23%25%C3%BC");
         assert_eq!(segment("truck-7_x.y~"), "truck-7_x.y~");
     }

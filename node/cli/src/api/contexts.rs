@@ -1,5 +1,5 @@
-//! The file of contexts: clusters by name, with the credentials for each. Only its owner may read
-//! it; whoever else could is told before anything is sent.
+//! The contexts file: named clusters with their credentials. Only its owner may read it. If other
+//! users have access, commands fail before they send anything.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
@@ -15,7 +15,7 @@ use crate::terminal::failure::Failure;
 
 const VERSION: u32 = 1;
 
-/// What the file holds.
+/// The contents of the contexts file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contexts {
     pub(crate) current: Option<String>,
@@ -32,7 +32,7 @@ struct Stored {
     context: BTreeMap<String, StoredContext>,
 }
 
-/// No `Debug`: it holds secrets as texts.
+/// Does not derive `Debug`, because it holds secrets as plain strings.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct StoredContext {
@@ -49,26 +49,27 @@ struct StoredContext {
     password: Option<String>,
 }
 
-/// `$XDG_CONFIG_HOME/spanmq/contexts.toml`, else below `~/.config`.
+/// The path of the contexts file: `$XDG_CONFIG_HOME/spanmq/contexts.toml`, or else under
+/// `~/.config`.
 ///
 /// # Errors
-/// Without either variable.
+/// If neither `XDG_CONFIG_HOME` nor `HOME` is set.
 pub(crate) fn path() -> Result<PathBuf, Failure> {
     let folder = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     // A relative XDG folder is to be ignored (XDG Base Directory Specification).
     let config = folder("XDG_CONFIG_HOME").filter(|folder| folder.is_absolute());
     let config = config.or_else(|| Some(folder("HOME")?.join(".config")));
     let config = config.ok_or_else(|| {
-        Failure::new(Exit::Failed, "contexts need a folder: set HOME or XDG_CONFIG_HOME")
+        Failure::new(Exit::Failed, "cannot locate the contexts file: set HOME or XDG_CONFIG_HOME")
     })?;
     Ok(config.join("spanmq").join("contexts.toml"))
 }
 
 impl Contexts {
-    /// The file, or nothing where there is none.
+    /// Loads the contexts file. A missing file yields no contexts.
     ///
     /// # Errors
-    /// When it cannot be read or understood, or others can read it.
+    /// If the file cannot be read or parsed, or other users have access to it.
     pub(crate) fn load() -> Result<Self, Failure> {
         match path() {
             Ok(path) => Self::load_from(&path),
@@ -86,19 +87,20 @@ impl Contexts {
         let mode = mode.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             let what =
-                format!("others can read its secrets (mode {mode:03o}); run `chmod 600` on it");
+                format!("other users can access this file, which holds secrets (mode {mode:03o}); \
+                     run `chmod 600` on it");
             return Err(bad(what));
         }
         Self::parse(&text).map_err(bad)
     }
 
     /// # Errors
-    /// What is wrong, without any value of the text.
+    /// A description of the problem that quotes no value from `text`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         // The parser's whole message quotes the line, which may hold a secret.
         let stored: Stored = toml::from_str(text).map_err(|error| error.message().to_owned())?;
         if stored.version != VERSION {
-            return Err(format!("version {} is not known; this is {VERSION}", stored.version));
+            return Err(format!("unsupported file version {}; this build reads version {VERSION}", stored.version));
         }
         let by_name = stored.context.into_iter();
         Ok(Self {
@@ -109,7 +111,7 @@ impl Contexts {
         })
     }
 
-    /// Writes the file, whole or not at all, for its owner's eyes only.
+    /// Writes the file atomically, with mode 0600.
     ///
     /// # Errors
     /// When the folder cannot be written.
@@ -128,7 +130,7 @@ impl Contexts {
         let context = self.by_name.iter().map(|(name, target)| (name.clone(), target.into()));
         let stored =
             Stored { version: VERSION, current: self.current.clone(), context: context.collect() };
-        let text = toml::to_string(&stored).expect("the keys are texts");
+        let text = toml::to_string(&stored).expect("all keys are strings");
         // A temporary file is made with mode 0600.
         let mut file = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
         file.write_all(text.as_bytes()).map_err(failed)?;
@@ -138,23 +140,23 @@ impl Contexts {
     }
 
     /// # Errors
-    /// When there is none of this name.
+    /// If no context has this name.
     pub(crate) fn target(&self, name: &str) -> Result<Target, Failure> {
         self.by_name.get(name).cloned().ok_or_else(|| {
             let known: Vec<_> = self.by_name.keys().map(String::as_str).collect();
             let known = match known.as_slice() {
-                [] => "there are none; `spanmq context add NAME --api URL --user admin` makes one"
+                [] => "create one with `spanmq context add NAME --api URL --user admin`"
                     .to_owned(),
-                known => format!("there are {}", known.join(", ")),
+                known => format!("available contexts: {}", known.join(", ")),
             };
             Failure::new(Exit::NotFound, format!("context {name:?} does not exist; {known}"))
         })
     }
 
-    /// That of `context use`, if any.
+    /// The target of the context selected with `context use`, if any.
     ///
     /// # Errors
-    /// When it is not there any more.
+    /// If the selected context no longer exists.
     pub(crate) fn current_target(&self) -> Result<Option<Target>, Failure> {
         self.current.as_deref().map(|name| self.target(name)).transpose()
     }
@@ -201,19 +203,19 @@ impl From<&Target> for StoredContext {
 
 impl Target {
     /// # Errors
-    /// When what was given contradicts itself, or names a context that is not there.
+    /// If the arguments contradict each other or name an unknown context.
     pub(crate) fn of(args: &RemoteArgs) -> Result<Self, Failure> {
         Self::from(args, &Contexts::load()?)
     }
 
-    /// Flags and environment win over the context. An address that is given leaves the context of
-    /// `context use` out altogether, so that its credentials never go to another cluster.
+    /// Flags and environment variables override the context. With an explicit address, the context
+    /// selected by `context use` is ignored, so that its credentials never go to another cluster.
     pub(super) fn from(args: &RemoteArgs, contexts: &Contexts) -> Result<Self, Failure> {
         let given = args.credentials()?;
         let context = match (&args.context, &args.api) {
             (Some(_), Some(_)) => {
-                let what = "--api and --context (or SPANMQ_API and SPANMQ_CONTEXT) both say which \
-                            cluster is meant; leave one out";
+                let what = "--api and --context (or SPANMQ_API and SPANMQ_CONTEXT) both select a \
+                     cluster; use only one of them";
                 return Err(Failure::new(Exit::Usage, what));
             }
             (Some(name), None) => Some(contexts.target(name)?),
@@ -230,7 +232,7 @@ impl Target {
         Ok(target)
     }
 
-    /// The password, where this user asks.
+    /// The password, if the credentials are those of `user`.
     pub(crate) fn password_of(&self, user: &str) -> Option<&Secret> {
         match &self.credentials {
             Some(Credentials::User { name, password }) if name == user => Some(password),
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_file_reads_back_and_is_for_its_owner_only() {
+    fn contexts_file_round_trips_and_must_be_private() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("spanmq/contexts.toml");
         contexts().store_to(&path).unwrap();
@@ -273,15 +275,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_without_the_secrets() {
+    fn parse_errors_do_not_reveal_secrets() {
         for bad in [
             "version = 2\n",
             "version = 1\n[context.a]\napi = \"x\"\napi_secret = \"s3cret\"\n",
             "version = 1\n[context.a]\napi = 5 \"s3cret\"\n",
             "version = 1\n[context.a]\napi_secre = \"s3cret\"\n",
         ] {
-            let said = Contexts::parse(bad).unwrap_err();
-            assert!(!said.contains("s3cret") && !said.is_empty(), "{said}");
+            let problem = Contexts::parse(bad).unwrap_err();
+            assert!(!problem.contains("s3cret") && !problem.is_empty(), "{problem}");
         }
         assert!(!format!("{:?}", contexts()).contains("s3cret"));
     }

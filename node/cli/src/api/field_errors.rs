@@ -1,8 +1,10 @@
-//! What the server says of a link's fields, in people's form: it comes as JSON text.
+//! Turns the API's validation errors for link fields, which arrive as JSON text, into
+//! readable text.
 
 use serde_json::Value;
 
-/// One sentence of a message, whatever its form.
+/// Formats an error message as one line. A message that is not a JSON array or object is returned
+/// unchanged.
 pub(crate) fn plain(message: &str) -> String {
     let faults = match serde_json::from_str(message) {
         Ok(Value::Array(faults)) => faults,
@@ -12,13 +14,14 @@ pub(crate) fn plain(message: &str) -> String {
     faults.iter().map(sentence).collect::<Vec<_>>().join("; ")
 }
 
-/// The place, what is wrong there, and all that is said besides. Not the value: it may be a secret.
+/// Formats one error: the field's path, the reason and any details. Omits the value, which may be a
+/// secret.
 fn sentence(fault: &Value) -> String {
     let place = fault["path"].as_str().map(|path| path.trim_start_matches("root"));
     let place = place.map(|path| path.trim_start_matches('.')).filter(|path| !path.is_empty());
     let place = place.map(|path| format!("{path}: ")).unwrap_or_default();
-    let said = |key: &str| !matches!(key, "kind" | "path" | "reason" | "value");
-    let more = fault.as_object().into_iter().flatten().filter(|(key, _)| said(key));
+    let is_detail = |key: &str| !matches!(key, "kind" | "path" | "reason" | "value");
+    let more = fault.as_object().into_iter().flatten().filter(|(key, _)| is_detail(key));
     let more = more.map(|(key, value)| named(key, value)).collect::<Vec<_>>().join("; ");
     match (&fault["reason"], more.as_str()) {
         (Value::Null, more) => format!("{place}{more}"),
@@ -31,17 +34,17 @@ fn named(key: &str, value: &Value) -> String {
     match key {
         "reason" => words(value),
         "unknown" => format!("unknown: {}", list(value)),
-        "unmatched" => format!("there are also: {}", list(value)),
+        "unmatched" => format!("other valid fields: {}", list(value)),
         key => format!("{}: {}", key.replace('_', " "), text(value)),
     }
 }
 
-/// Names that come as `a,b`.
+/// Reformats a list of names from `a,b` to `a, b`.
 fn list(names: &Value) -> String {
     names.as_str().unwrap_or_default().replace(',', ", ")
 }
 
-/// A reason is a sentence, a machine word such as `required_field`, or has parts.
+/// Formats a reason, which is a sentence, a code such as `required_field`, or a JSON structure.
 fn words(reason: &Value) -> String {
     match reason {
         Value::String(word) if !word.contains(' ') => word.replace('_', " "),
@@ -49,7 +52,7 @@ fn words(reason: &Value) -> String {
     }
 }
 
-/// What people have written stays as it is.
+/// Formats a JSON value. Strings stay unchanged, because they may be user input.
 fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -68,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_of_a_field_is_told_with_its_name() {
+    fn field_errors_are_formatted_with_their_path() {
         for (fault, text) in [
             (
                 json!({ "kind": "validation_error", "path": "cluster.links.2",
                         "reason": "unknown_fields", "unknown": "pass_word", "unmatched": "a,b_c" }),
-                "cluster.links.2: unknown fields (unknown: pass_word; there are also: a, b_c)",
+                "cluster.links.2: unknown fields (unknown: pass_word; other valid fields: a, b_c)",
             ),
             (json!({ "path": "root.name", "reason": "required_field" }), "name: required field"),
             (

@@ -1,5 +1,5 @@
-//! HTTPS for the command line. ureq brings its own, which refuses a self-signed certificate also where
-//! it is the one that is trusted.
+//! HTTPS for the command line. The TLS connector of ureq is not used, because it rejects a
+//! self-signed certificate even if that certificate is explicitly trusted.
 
 use std::io::{self, Read as _, Write as _};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use ureq::unversioned::transport::{
     TransportAdapter,
 };
 
-/// Encrypts the connections that need it.
+/// A ureq connector that adds TLS to connections for `https` URLs.
 #[derive(Debug)]
 pub(crate) struct Https(pub(crate) Arc<ClientConfig>);
 
@@ -34,7 +34,7 @@ impl<In: Transport> Connector<In> for Https {
         let mut socket = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
         socket.set_timeout(details.timeout);
         let mut stream = StreamOwned::new(connection, socket);
-        stream.conn.complete_io(&mut stream.sock).map_err(in_words)?;
+        stream.conn.complete_io(&mut stream.sock).map_err(explain_tls_error)?;
         let (input, output) =
             (details.config.input_buffer_size(), details.config.output_buffer_size());
         let buffers = LazyBuffers::new(input, output);
@@ -42,10 +42,10 @@ impl<In: Transport> Connector<In> for Https {
     }
 }
 
-fn in_words(error: io::Error) -> io::Error {
+fn explain_tls_error(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(inner @ rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            let text = format!("{}; name it by --cacert", spanmq_tls::explain(inner));
+            let text = format!("{}; pass the CA certificate with --cacert", spanmq_tls::explain(inner));
             io::Error::new(error.kind(), text)
         }
         Some(inner) => io::Error::new(error.kind(), spanmq_tls::explain(inner)),
@@ -53,7 +53,7 @@ fn in_words(error: io::Error) -> io::Error {
     }
 }
 
-/// A connection behind its handshake.
+/// A TLS connection whose handshake is complete.
 #[derive(derive_more::Debug)]
 #[debug("Encrypted")]
 pub(crate) struct Encrypted {

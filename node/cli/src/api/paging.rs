@@ -10,13 +10,13 @@ use crate::terminal::out;
 use crate::terminal::out::Format;
 use crate::terminal::table::{cell, items, table};
 
-/// Rows asked for at a time.
+/// Maximum number of rows per request.
 const PAGE_ROWS_MAX: usize = 1_000;
 
 /// How much of a list to show.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct PagingArgs {
-    /// Show at most so many rows
+    /// Maximum number of rows to show
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub limit: usize,
     /// Show all rows
@@ -27,7 +27,7 @@ pub(crate) struct PagingArgs {
 /// Follows the cursor of a list until there are enough rows.
 ///
 /// # Errors
-/// When a page is refused or nobody answers.
+/// If a request is refused or the node is unreachable.
 pub(crate) fn fetch(
     client: &Client,
     path: &str,
@@ -57,7 +57,7 @@ pub(crate) fn fetch(
     }
 }
 
-/// The arguments of one list, carried out and printed.
+/// Fetches a list and prints it in the requested output format.
 ///
 /// # Errors
 /// As [`fetch`].
@@ -77,7 +77,8 @@ pub(crate) fn list(
     }
     let printed = table(header, items(&page["data"]).iter().map(row));
     if page["meta"]["hasnext"] == true {
-        out::notice("there are more rows; --limit N or --all shows them, a filter finds one");
+        out::notice("there are more rows; use --limit N or --all to see them, or narrow the list with a \
+             filter");
     }
     Ok(printed)
 }

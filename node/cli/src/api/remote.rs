@@ -1,4 +1,4 @@
-//! What all commands that talk to a running node have in common.
+//! Connection arguments shared by all commands that talk to a running node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::Format;
 use crate::terminal::prompt::SecretArg;
 
-/// Where a node listens that nobody set otherwise.
+/// The default address of the management API.
 pub(crate) const DEFAULT_API: &str = "http://127.0.0.1:18083";
 
-/// Which node to ask, and as whom.
+/// The node to connect to, and the credentials to use.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct RemoteArgs {
-    /// Address of the management API [default: that of the context, else http://127.0.0.1:18083]
+    /// URL of the management API [default: from the context, or else http://127.0.0.1:18083]
     #[arg(long, value_name = "URL", env = "SPANMQ_API", global = true)]
     pub api: Option<String>,
-    /// Use the cluster of this name from `spanmq context ls` [default: that of `context use`]
+    /// Context to use, see `spanmq context ls` [default: the one selected with `context use`]
     #[arg(long, value_name = "NAME", env = "SPANMQ_CONTEXT", global = true)]
     pub context: Option<String>,
-    /// CA (PEM) that the certificate of an https address comes from [default: those of the system]
+    /// CA certificate (PEM) for verifying an https URL [default: the system's CAs]
     #[arg(long, value_name = "FILE", env = "SPANMQ_CACERT", global = true)]
     pub cacert: Option<PathBuf>,
     /// API key
     #[arg(long, value_name = "KEY", env = "SPANMQ_API_KEY", global = true)]
     pub api_key: Option<String>,
-    /// Secret of the API key; better given as SPANMQ_API_SECRET
+    /// Secret of the API key; prefer setting SPANMQ_API_SECRET
     #[arg(
         long,
         value_name = "SECRET",
@@ -39,7 +39,7 @@ pub(crate) struct RemoteArgs {
         global = true
     )]
     pub api_secret: Option<SecretArg>,
-    /// User of the web UI, instead of an API key
+    /// Web UI user to log in as, instead of using an API key
     #[arg(
         long,
         value_name = "NAME",
@@ -48,7 +48,7 @@ pub(crate) struct RemoteArgs {
         global = true
     )]
     pub user: Option<String>,
-    /// Password of the user; better given as SPANMQ_PASSWORD
+    /// Password of the user; prefer setting SPANMQ_PASSWORD
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -57,7 +57,8 @@ pub(crate) struct RemoteArgs {
         global = true
     )]
     pub password: Option<SecretArg>,
-    /// How long to wait for an answer, or for what --wait names; a change or test of a link gets at least 30s
+    /// How long to wait for a response, or for the --wait condition; at least 30s when changing or
+    /// testing a link
     #[arg(
         long,
         value_name = "TIME",
@@ -66,7 +67,7 @@ pub(crate) struct RemoteArgs {
         global = true
     )]
     pub timeout: Duration,
-    /// How to print the answer
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
@@ -78,7 +79,7 @@ pub(crate) enum Credentials {
     User { name: String, password: Secret },
 }
 
-/// Which cluster is asked, and as whom: what flags, environment and contexts come to.
+/// The API address and credentials, resolved from flags, environment variables and contexts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) api: String,
@@ -87,10 +88,10 @@ pub(crate) struct Target {
 }
 
 impl RemoteArgs {
-    /// Those of flags and environment.
+    /// The credentials given by flags or environment variables.
     ///
     /// # Errors
-    /// When one half is missing.
+    /// If a key lacks its secret, or a user lacks a password.
     pub(crate) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
         let usage = |what: &str| Failure::new(Exit::Usage, what);
         if let Some(key) = &self.api_key {
@@ -109,8 +110,8 @@ impl RemoteArgs {
 }
 
 impl RemoteArgs {
-    /// The same of the cluster that the present command asks. Secrets are not repeated: whoever gave
-    /// them by flags does so again.
+    /// Formats a suggested `spanmq` command for the same cluster as the current command.
+    /// Credentials are omitted, so a user who passed them as flags must add them again.
     pub(crate) fn command(&self, words: &[&str]) -> String {
         let cacert = self.cacert.as_ref().map(|file| file.to_string_lossy().into_owned());
         let given = [
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_context_of_context_use_counts_until_something_else_is_given() {
+    fn current_context_applies_unless_flags_override_it() {
         let east = target("").unwrap();
         assert_eq!((east.api.as_str(), east.credentials), ("https://east", key("k")));
         let west = target("--context west --api-key w --api-secret s").unwrap();

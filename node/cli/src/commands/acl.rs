@@ -12,10 +12,11 @@ use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
 
-/// Shows the access rules and changes those of the cluster.
+/// Shows, changes and tests access rules.
 ///
-/// All nodes ask the cluster's rules first, then those of their own files (`authorization.sources`), and
-/// `authorization.no_match` at last; the first rule that matches decides.
+/// Each node checks the cluster's rules first, then the rules in its own files
+/// (`authorization.sources`). The first matching rule decides. If none matches,
+/// `authorization.no_match` applies.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AclArgs {
     #[command(subcommand)]
@@ -34,7 +35,7 @@ pub(crate) enum AclCommand {
     Check(CheckArgs),
 }
 
-/// Shows the rules in force, in the order in which they are asked.
+/// Shows the active rules in the order in which they are checked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,20 +43,20 @@ Examples:
   spanmq acl ls -o json")]
 pub(crate) struct LsArgs {}
 
-/// Replaces the cluster's rules by those of a file; they apply on all nodes at once.
+/// Replaces the cluster's rules with the rules in a file, effective immediately on all nodes.
 ///
-/// The language is that of acl.conf. Subscriptions that the new rules forbid end.
+/// The file uses the syntax of acl.conf. Subscriptions that the new rules deny are removed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq acl set rules.conf
   echo '{allow, {user, \"ann\"}, all, [\"fleet/#\"]}.' | spanmq acl set -")]
 pub(crate) struct SetArgs {
-    /// File of rules; `-` is standard input
+    /// Rule file; `-` reads standard input
     pub file: PathBuf,
 }
 
-/// Removes the cluster's rules; those of the nodes' files stay.
+/// Removes the cluster's rules; the rules in the nodes' files remain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -66,7 +67,7 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
-/// What the client would do.
+/// The client operation to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Action {
@@ -74,18 +75,19 @@ pub(crate) enum Action {
     Subscribe,
 }
 
-/// Says whether a client may do something, and which rule decides; exits with 5 if it may not.
+/// Checks whether a client may publish or subscribe, and shows the deciding rule; exits with 5 if
+/// denied.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq acl check publish fleet/7/position --client truck-7
   spanmq acl check subscribe 'fleet/#' --client ops --username ann --ip 10.0.0.9")]
 pub(crate) struct CheckArgs {
-    /// What the client would do
+    /// Operation to check
     pub action: Action,
     /// Topic, or topic filter of a subscription
     pub topic: String,
-    /// Client id
+    /// Client ID
     #[arg(long, value_name = "CLIENT_ID")]
     pub client: String,
     /// User name
@@ -94,16 +96,16 @@ pub(crate) struct CheckArgs {
     /// Address of the client
     #[arg(long, value_name = "IP")]
     pub ip: Option<std::net::IpAddr>,
-    /// Common name of its certificate
+    /// Common name of the client's certificate
     #[arg(long, value_name = "NAME")]
     pub common_name: Option<String>,
-    /// Listener it comes in by, such as ssl:default
+    /// Listener that the client connects to, such as ssl:default
     #[arg(long, value_name = "NAME")]
     pub listener: Option<String>,
     /// QoS
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=2))]
     pub qos: u8,
-    /// The message would be retained
+    /// Check a message with the retain flag set
     #[arg(long)]
     pub retain: bool,
 }
@@ -127,18 +129,18 @@ fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let text = super::link::settings::read(&args.file)?;
     let nodes = Client::new(remote)?.put("/authorization/rules", &json!({ "text": text }))?;
     let printed = show(&nodes, remote.output);
-    out::notice("these rules count on all nodes now");
+    out::notice("these rules now apply on all nodes");
     Ok(printed)
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, "Remove the cluster's access rules?", "nothing was changed")?;
     Client::new(remote)?.delete("/authorization/rules")?;
-    out::notice("only the rules of the nodes' files count now");
+    out::notice("the cluster's rules were removed; only the nodes' rule files apply now");
     Ok(Exit::Ok)
 }
 
-/// Nodes with the same rules are shown together.
+/// Prints the rules of all nodes, grouping nodes that have the same rules.
 fn show(nodes: &Value, format: Format) -> Exit {
     if format != Format::Table {
         return out::document(nodes, format);
@@ -200,9 +202,9 @@ fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         }
         "rule" => format!("rule {}:{}", cell(&decision["file"]), decision["line"]),
         "superuser" => "superusers are exempt from the rules".to_owned(),
-        "reserved" => "the topic is reserved, such as for links".to_owned(),
+        "reserved" => "the topic is reserved, for example for links".to_owned(),
         "no_match" => "no rule matches; authorization.no_match decides".to_owned(),
-        "malformed" => "this is no topic or filter".to_owned(),
+        "malformed" => "this is not a valid topic or topic filter".to_owned(),
         other => other.to_owned(),
     };
     let word = if allowed { "allow" } else { "deny" };

@@ -16,48 +16,51 @@ use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items, table};
 use file::{Backup, VERSION, Writer};
 
-/// Records sent at a time, far below the largest body that nodes take.
-const RECORDS_AT_A_TIME: usize = 200;
-/// Messages are sent by length, with room for what stands around them.
-const MESSAGE_BYTES_AT_A_TIME: usize = 512 * 1_024;
-/// Most that nodes take in one request. Users of the web UI come in one, because their logins end.
+/// Records per request. This stays far below the nodes' limit on the body size.
+const BATCH_RECORDS_MAX: usize = 200;
+/// Message bytes per request. This leaves space for the surrounding JSON.
+const BATCH_BYTES_MAX: usize = 512 * 1_024;
+/// Maximum number of records that a node accepts in one request. All web UI users must fit into one
+/// request, because restoring them ends their logins.
 const WEB_USERS_MAX: usize = 500;
 
 /// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
 /// the cluster's access rules and description, and retained messages.
 ///
-/// The file holds the passwords and keys of links in clear and the hashed passwords of users: it is made
-/// with mode 0600, keep it like a key. Not in it: sessions, which are their clients' and end with their
-/// cluster; what is in files of the nodes (spanmq.conf, acl.conf, users and keys to begin with, passwords
-/// given as file://PATH). Log in as a user of the web UI (SPANMQ_USER, SPANMQ_PASSWORD); API keys may
-/// not do this.
+/// The file contains link passwords and keys in plain text, and the password hashes of users. It is
+/// created with mode 0600; protect it like a private key.
+///
+/// It does not contain client sessions or anything in the nodes' own files (spanmq.conf, acl.conf,
+/// bootstrap files for users and keys, passwords given as file://PATH).
+///
+/// Log in as a web UI user (SPANMQ_USER, SPANMQ_PASSWORD); API keys cannot make backups.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq backup cluster.backup
   spanmq backup - --context east | age -r KEY > cluster.backup.age")]
 pub(crate) struct BackupArgs {
-    /// The file; `-` is standard output
+    /// Backup file to write; `-` writes to standard output
     pub file: PathBuf,
-    /// Replace the file when it exists
+    /// Overwrite the file if it exists
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
     pub remote: RemoteArgs,
 }
 
-/// Brings back what `spanmq backup` wrote, such as into a new cluster.
+/// Restores a file written by `spanmq backup`, for example into a new cluster.
 ///
-/// What exists under the same name is replaced, everything else stays. Links that come back bring the
-/// certificates with them that were files of the old nodes. Users of the web UI come last; log in with
-/// their restored passwords from then on.
+/// Existing items with the same name are replaced; everything else is kept. Restored links include
+/// the certificates that were files on the old nodes. Web UI users are restored last; afterwards,
+/// log in with their restored passwords.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq restore cluster.backup --dry-run
   spanmq restore cluster.backup --yes")]
 pub(crate) struct RestoreArgs {
-    /// The file
+    /// Backup file to read
     pub file: PathBuf,
     /// Only show what would be done
     #[arg(long)]
@@ -84,7 +87,7 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
         if !got.is_empty() {
             file.add(&json!({ "retained": got }))?;
         }
-        progress.tell(|| format!("{messages} retained messages"));
+        progress.update(|| format!("{messages} retained messages"));
         if cursor.is_null() {
             break;
         }
@@ -97,7 +100,7 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
             out::warning(
                 None,
                 format!(
-                    "link {}: the {} {} is not in the backup: the node that was asked cannot read it",
+                    "link {}: the {} {} is not in the backup: the queried node cannot read it",
                     cell(link),
                     cell(field),
                     cell(path)
@@ -107,8 +110,8 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
     }
     if args.file.as_os_str() != "-" {
         out::notice(format!(
-            "{}: {} links, {} users, keys and rules, {messages} retained messages; it holds secrets \
-             (mode 0600)",
+            "{}: {} links, {} users, keys and rules, {messages} retained messages; the file \
+             contains secrets (mode 0600)",
             args.file.display(),
             items(&document["links"]).len(),
             items(&document["records"]).len()
@@ -132,8 +135,8 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let (web, others) = changed_records(document, &present);
     if web.len() > WEB_USERS_MAX {
         let what = format!(
-            "{}: {} users of the web UI would change, {WEB_USERS_MAX} at most can; nothing was changed. \
-             Leave some out of the file",
+            "{}: the restore would change {} web UI users, but the limit is {WEB_USERS_MAX}; \
+             nothing was changed. Remove some from the file",
             args.file.display(),
             web.len()
         );
@@ -141,15 +144,15 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     }
     let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
     let question =
-        format!("Replace what this cluster has of the same names ({replaced} of {})?", steps.len());
+        format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
     restore_links(&client, document, &present, &mut progress)?;
     restore_description(&client, document, &present)?;
-    for (done, records) in others.chunks(RECORDS_AT_A_TIME).enumerate() {
+    for (done, records) in others.chunks(BATCH_RECORDS_MAX).enumerate() {
         import(&client, "records", records)?;
         progress
-            .tell(|| format!("{} of {} users and keys", done * RECORDS_AT_A_TIME, others.len()));
+            .update(|| format!("{} of {} users and keys", done * BATCH_RECORDS_MAX, others.len()));
     }
     let too_long = restore_messages(&client, &backup, &mut progress)?;
     import(&client, "records", &web)?;
@@ -157,17 +160,17 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let printed = show(&steps, args.remote.output);
     if too_long > 0 {
         let what = format!(
-            "everything is back but {too_long} retained messages, which are longer than \
-             `dashboard.max_body_size` of this cluster allows: raise it, and restore again"
+            "restored everything except {too_long} retained messages that exceed this cluster's \
+             `dashboard.max_body_size`; raise it and restore again"
         );
         return Err(Failure::new(Exit::Failed, what));
     }
     let links = args.remote.command(&["link", "ls"]);
-    out::notice(format!("restored; `{links}` tells how the links are"));
+    out::notice(format!("restored; check the links with `{links}`"));
     Ok(printed)
 }
 
-/// Gives the number of messages that were too long for one request.
+/// Restores the retained messages. Returns how many were too large for a single request.
 fn restore_messages(
     client: &Client,
     backup: &Backup,
@@ -176,27 +179,27 @@ fn restore_messages(
     let (mut done, mut too_long) = (0, 0);
     for part in backup.parts()? {
         let part = part?;
-        for some in by_length(items(&part["retained"])) {
+        for some in batches_by_size(items(&part["retained"])) {
             match import(client, "retained", &some) {
                 Err(failure) if failure.is_too_large() && some.len() == 1 => too_long += 1,
                 other => other?,
             }
             done += some.len();
-            progress.tell(|| format!("{done} of {} retained messages", backup.messages));
+            progress.update(|| format!("{done} of {} retained messages", backup.messages));
         }
     }
     Ok(too_long)
 }
 
-/// Messages in groups that fit into a request; one that is longer comes alone.
-fn by_length(messages: &[Value]) -> Vec<Vec<&Value>> {
+/// Splits messages into groups that fit into one request. An oversized message gets its own group.
+fn batches_by_size(messages: &[Value]) -> Vec<Vec<&Value>> {
     let mut groups: Vec<Vec<&Value>> = Vec::new();
     let mut bytes = usize::MAX;
     for message in messages {
         let length = message["secret_message"].as_str().map_or(0, str::len);
         bytes = bytes.saturating_add(length);
         match groups.last_mut() {
-            Some(group) if bytes <= MESSAGE_BYTES_AT_A_TIME && group.len() < RECORDS_AT_A_TIME => {
+            Some(group) if bytes <= BATCH_BYTES_MAX && group.len() < BATCH_RECORDS_MAX => {
                 group.push(message);
             }
             _ => {
@@ -216,10 +219,10 @@ fn restore_description(client: &Client, document: &Value, present: &Value) -> Re
     client.put("/cluster", &json!({ "description": wanted })).map(drop)
 }
 
-/// What happens to each link and record, in the order of the file.
+/// The action for each link and record of the backup, in file order.
 fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
     let links = items(&wanted["links"]).iter().map(|link| {
-        let found = items(&present["links"]).iter().find(|there| there["name"] == link["name"]);
+        let found = items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
         (action(link, found), format!("link {}", cell(&link["name"])))
     });
     let records = items(&wanted["records"]).iter().map(|record| {
@@ -232,7 +235,7 @@ fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
 }
 
 fn same_record<'a>(record: &Value, present: &'a Value) -> Option<&'a Value> {
-    let same = |there: &&Value| there["kind"] == record["kind"] && there["name"] == record["name"];
+    let same = |existing: &&Value| existing["kind"] == record["kind"] && existing["name"] == record["name"];
     items(&present["records"]).iter().find(same)
 }
 
@@ -259,13 +262,13 @@ fn restore_links(
 ) -> Result<(), Failure> {
     for link in items(&document["links"]) {
         let name = link["name"].as_str().unwrap_or_default();
-        let found = items(&present["links"]).iter().find(|there| there["name"] == link["name"]);
+        let found = items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
         if action(link, found) == "unchanged" {
             continue;
         }
-        progress.tell(|| format!("link {name}"));
+        progress.update(|| format!("link {name}"));
         let mut body = link.clone();
-        // The nodes of this cluster may not have the files.
+        // Send the certificates inline, because this cluster's nodes may not have the files.
         for file in items(&document["certificates"]) {
             if file["link"] == link["name"] && file["secret_pem"].is_string() {
                 body["ssl"][file["field"].as_str().unwrap_or_default()] =
@@ -288,8 +291,8 @@ fn restore_links(
     Ok(())
 }
 
-/// What differs from what is there: users of the web UI, and all others. The former come last and
-/// together: their logins end, also the one that restores.
+/// Returns the new or changed records as (web UI users, all others). Web UI users must be restored
+/// last and in one request, because that ends their logins, including the one used for the restore.
 fn changed_records<'a>(document: &'a Value, present: &Value) -> (Vec<&'a Value>, Vec<&'a Value>) {
     let records = items(&document["records"]).iter();
     let changed =
@@ -322,13 +325,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_tells_what_is_new_what_is_replaced_and_what_is_there() {
+    fn plan_distinguishes_new_replaced_and_unchanged_items() {
         let link = |name: &str, pool: u8| json!({ "name": name, "pool_size": pool });
         let key = |text: &str| json!({ "kind": "api_key", "name": "k", "secret_record": text });
         let wanted = json!({ "links": [link("a", 1), link("b", 1)], "records": [key("x")] });
-        let mut there = link("a", 1);
-        there["ps_actor_incarnation"] = json!(4);
-        let present = json!({ "links": [there], "records": [key("y")] });
+        let mut existing = link("a", 1);
+        existing["ps_actor_incarnation"] = json!(4);
+        let present = json!({ "links": [existing], "records": [key("y")] });
         let steps = plan(&wanted, &present);
         let actions: Vec<_> = steps.iter().map(|(action, _)| *action).collect();
         assert_eq!(actions, ["unchanged", "create", "replace"]);
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn users_of_the_web_ui_are_brought_back_apart_from_all_others() {
+    fn web_ui_users_are_restored_separately() {
         let record =
             |kind: &str, name: &str| json!({ "kind": kind, "name": name, "secret_record": "x" });
         let records =
@@ -348,14 +351,14 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_sent_by_length_and_a_long_one_alone() {
+    fn messages_are_batched_by_size_and_oversized_ones_sent_alone() {
         let message = |length: usize| json!({ "secret_message": "x".repeat(length) });
-        let half = MESSAGE_BYTES_AT_A_TIME / 2;
+        let half = BATCH_BYTES_MAX / 2;
         let messages = [half, half, 1, 3 * half, 1].map(message);
-        let groups: Vec<usize> = by_length(&messages).iter().map(Vec::len).collect();
+        let groups: Vec<usize> = batches_by_size(&messages).iter().map(Vec::len).collect();
         assert_eq!(groups, [2, 1, 1, 1]);
-        let many = vec![message(1); RECORDS_AT_A_TIME + 1];
-        assert_eq!(by_length(&many).len(), 2);
-        assert!(by_length(&[]).is_empty());
+        let many = vec![message(1); BATCH_RECORDS_MAX + 1];
+        assert_eq!(batches_by_size(&many).len(), 2);
+        assert!(batches_by_size(&[]).is_empty());
     }
 }

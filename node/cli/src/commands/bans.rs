@@ -13,7 +13,7 @@ use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells};
 
-/// Keeps clients from connecting to any node.
+/// Manages bans, which prevent clients from connecting to any node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BansArgs {
     #[command(subcommand)]
@@ -36,15 +36,15 @@ enum BansCommand {
 #[value(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 enum Kind {
-    /// A client id
+    /// A client ID
     Clientid,
     /// A user name
     Username,
     /// An IP address
     Peerhost,
-    /// A regular expression that is found in client ids
+    /// A regular expression that matches any part of a client ID
     ClientidRe,
-    /// A regular expression that is found in user names
+    /// A regular expression that matches any part of a user name
     UsernameRe,
     /// A network, such as 10.0.0.0/8
     PeerhostNet,
@@ -52,28 +52,28 @@ enum Kind {
 
 #[derive(Debug, clap::Args)]
 struct Target {
-    /// What is compared
+    /// Type of the ban
     #[arg(value_name = "AS")]
     kind: Kind,
-    /// The name, address, expression or network
+    /// Client ID, user name, address, regular expression or network to match
     who: String,
 }
 
-/// Lists the bans that hold.
+/// Lists active bans.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq bans ls
   spanmq bans ls truck- --all -o json")]
 struct LsArgs {
-    /// Only bans whose name, address or expression contains this
+    /// Only bans whose name, address or expression contains this text
     #[arg(value_name = "TEXT")]
     like: Option<String>,
     #[command(flatten)]
     paging: PagingArgs,
 }
 
-/// Bans clients on all nodes, and ends their connections. Their sessions stay.
+/// Bans clients on all nodes and disconnects them. Their sessions are kept.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -82,10 +82,10 @@ Examples:
 struct AddArgs {
     #[command(flatten)]
     target: Target,
-    /// How long it holds [default: until it is removed]
+    /// Duration of the ban [default: until it is removed]
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     length: Option<Duration>,
-    /// Why, for whoever reads the list
+    /// Reason to show in the list of bans
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

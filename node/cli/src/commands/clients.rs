@@ -12,7 +12,7 @@ use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells, fields, items};
 
-/// Looks at clients and disconnects them.
+/// Inspects and disconnects clients.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClientsArgs {
     #[command(subcommand)]
@@ -35,11 +35,11 @@ pub(crate) enum ClientsCommand {
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum State {
     Connected,
-    /// Its session waits for it.
+    /// The client is offline, but its session still exists.
     Disconnected,
 }
 
-/// Lists clients and waiting sessions of all nodes, by client id.
+/// Lists the connected clients and offline sessions of all nodes, sorted by client ID.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -47,7 +47,7 @@ Examples:
   spanmq clients ls truck- --state connected --node n1@10.0.0.1
   spanmq clients ls --all -o json")]
 pub(crate) struct LsArgs {
-    /// Only client ids that contain this
+    /// Only client IDs that contain this text
     #[arg(value_name = "TEXT")]
     pub like: Option<String>,
     /// Only this user name
@@ -66,13 +66,13 @@ pub(crate) struct LsArgs {
 #[derive(Debug, Clone, Copy, clap::ValueEnum, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 enum Measure {
-    /// Received and sent on the present connection
+    /// Messages received and sent on the current connection
     Messages,
-    /// Received and sent on the present connection
+    /// Bytes received and sent on the current connection
     Bytes,
     /// Messages for the client that were dropped
     Drops,
-    /// In the last five to ten minutes
+    /// Reconnects in the last five to ten minutes
     Reconnects,
 }
 
@@ -83,10 +83,10 @@ Examples:
   spanmq clients top
   spanmq clients top --by reconnects --limit 5")]
 pub(crate) struct TopArgs {
-    /// What to sort by
+    /// Measure to sort by
     #[arg(long, value_enum, default_value_t = Measure::Messages)]
     by: Measure,
-    /// Show at most so many rows
+    /// Maximum number of rows to show
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     limit: u16,
     /// Only clients of this node
@@ -100,22 +100,22 @@ pub(crate) struct TopArgs {
 Examples:
   spanmq clients show truck-7")]
 pub(crate) struct ShowArgs {
-    /// Client id
+    /// Client ID
     #[arg(value_name = "CLIENT_ID")]
     pub client: String,
 }
 
-/// Disconnects a client and ends its session, with the messages that wait for it.
+/// Disconnects a client and deletes its session, including its queued messages.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq clients kick truck-7 --yes
   spanmq clients kick truck-7 --keep-session")]
 pub(crate) struct KickArgs {
-    /// Client id
+    /// Client ID
     #[arg(value_name = "CLIENT_ID")]
     pub client: String,
-    /// Only disconnect it; a persistent session stays with its messages
+    /// Only disconnect the client; keep a persistent session and its messages
     #[arg(long)]
     pub keep_session: bool,
     /// Do not ask for confirmation
@@ -151,7 +151,7 @@ fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         row.push(cell(&client["node"]));
         row.push(address(client));
         row.push(cell(&client["subscriptions_cnt"]));
-        row.push(waiting(client).to_string());
+        row.push(queued(client).to_string());
         row
     })
 }
@@ -185,8 +185,8 @@ fn address(client: &Value) -> String {
     }
 }
 
-/// Messages that wait for it, in memory and in the store.
-fn waiting(client: &Value) -> u64 {
+/// The number of messages queued for the client, in memory and in the session store.
+fn queued(client: &Value) -> u64 {
     let count = |name: &str| client[name].as_u64().unwrap_or(0);
     count("mqueue_len") + count("spilled_cnt")
 }
@@ -210,7 +210,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         None => cell(&client["node"]),
     };
     let expiry = match client["expiry_interval"].as_u64() {
-        Some(seconds) => format!("{seconds} s after its connection"),
+        Some(seconds) => format!("{seconds} s after disconnecting"),
         None => "never".to_owned(),
     };
     fields([
@@ -224,7 +224,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         ("connected at", cell(&client["connected_at"])),
         ("keep-alive", format!("{} s", client["keepalive"])),
         ("session ends", expiry),
-        ("waiting", format!("{} ({} in flight)", waiting(&client), client["inflight_cnt"])),
+        ("waiting", format!("{} ({} in flight)", queued(&client), client["inflight_cnt"])),
     ]);
     let subscriptions = items(&client["subscriptions"]);
     if subscriptions.is_empty() {
@@ -235,7 +235,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question =
-        format!("Disconnect {:?} and delete its session with what waits for it?", args.client);
+        format!("Disconnect {:?} and delete its session and queued messages?", args.client);
     confirm(args.keep_session || args.yes, &question, "not disconnected")?;
     let purge = if args.keep_session { "false" } else { "true" };
     let path = format!("/clients/{}?purge={purge}", segment(&args.client));

@@ -1,4 +1,4 @@
-//! `spanmq cluster status | remove | transfer-leader`, and the way to its other commands.
+//! `spanmq cluster status | remove | transfer-leader`, and dispatch to the other subcommands.
 
 pub(crate) mod bootstrap;
 pub(crate) mod drain;
@@ -18,7 +18,7 @@ use bootstrap::{InitArgs, JoinArgs, RecoverArgs, run_init, run_join, run_recover
 use drain::{DrainArgs, LeaveArgs, run_drain, run_leave};
 use joining::{SecretArgs, TokenArgs, run_secret, run_token};
 
-/// Shows the cluster and changes its members.
+/// Shows the cluster's status and manages its members.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
@@ -41,19 +41,19 @@ pub(crate) enum ClusterCommand {
     Recover(RecoverArgs),
 }
 
-/// What `--wait` waits for.
+/// The condition that `--wait` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Condition {
-    /// A leader is known, every member answers, and no copy of sessions is catching up.
+    /// A leader is known, every member responds, and no session copy is still catching up.
     Healthy,
 }
 
-/// Shows members, leader, copies of sessions, alarms, and how many more failures the cluster tolerates.
+/// Shows members, leader, session copies, alarms, and how many more failures the cluster tolerates.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq cluster status
-  spanmq cluster status --wait healthy --timeout 30s   exits with 5 if it is not by then
+  spanmq cluster status --wait healthy --timeout 30s   exits with 5 if not healthy by then
   spanmq cluster status -o json")]
 pub(crate) struct StatusArgs {
     /// Wait until the cluster is in this state
@@ -61,7 +61,8 @@ pub(crate) struct StatusArgs {
     pub wait: Option<Condition>,
 }
 
-/// Removes a member that does not come back, or lets one leave; its data stays on its disk.
+/// Removes a member from the cluster, typically one that has failed permanently; its data stays on
+/// its disk.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -75,14 +76,14 @@ pub(crate) struct RemoveArgs {
     pub yes: bool,
 }
 
-/// Hands leadership to another member, such as before maintenance.
+/// Transfers leadership to another member, for example before maintenance.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq cluster transfer-leader
   spanmq cluster transfer-leader n2@10.0.0.2")]
 pub(crate) struct TransferLeaderArgs {
-    /// The new leader; the voter whose log is furthest when left out
+    /// The new leader [default: the voter with the most up-to-date log]
     #[arg(value_name = "NODE")]
     pub node: Option<String>,
 }
@@ -102,11 +103,11 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// The cluster with its members, as one document.
-fn look(client: &Client) -> Result<Value, Failure> {
+/// Fetches the cluster's status, members and session homes as one document.
+fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let mut cluster = client.get("/cluster")?;
     cluster["nodes"] = client.get("/nodes")?;
-    // A node of 0.1.0 has no such route.
+    // Nodes of version 0.1.0 lack this endpoint.
     cluster["homes"] =
         client.get("/cluster/homes").map(|mut all| all["homes"].take()).unwrap_or_default();
     Ok(cluster)
@@ -114,7 +115,7 @@ fn look(client: &Client) -> Result<Value, Failure> {
 
 fn is_healthy(cluster: &Value) -> bool {
     let nodes = cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // One that does not vote yet cannot stand in for another.
+    // Require settled membership: a node that does not vote yet cannot replace a failed voter.
     let settled = cluster["quorum"] == true && cluster["settled"] == true;
     settled
         && homes::are_settled(&cluster["homes"])
@@ -123,10 +124,10 @@ fn is_healthy(cluster: &Value) -> bool {
 
 fn run_status(args: &StatusArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let (mut cluster, healthy) = match args.wait {
-        Some(Condition::Healthy) => wait_for(remote, look, is_healthy)?,
-        None => (look(&Client::new(remote)?)?, true),
+        Some(Condition::Healthy) => wait_for(remote, fetch_status, is_healthy)?,
+        None => (fetch_status(&Client::new(remote)?)?, true),
     };
-    // A key's scopes may exclude them.
+    // Ignore errors: the API key's scopes may not include alarms.
     cluster["alarms"] = Client::new(remote).and_then(|it| it.get("/alarms")).unwrap_or_default();
     let shown = show(&cluster, remote.output);
     match healthy {
@@ -148,7 +149,7 @@ fn show(cluster: &Value, format: Format) -> Exit {
         table.add_row(fields.map(|field| text(&node[field])));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {
-        (false, _) => "no majority answers: changes wait, traffic goes on".to_owned(),
+        (false, _) => "no majority is reachable: changes are blocked, traffic continues".to_owned(),
         (true, Some(1)) => "tolerates 1 more failure".to_owned(),
         (true, more) => format!("tolerates {} more failures", more.unwrap_or(0)),
     };
@@ -166,7 +167,7 @@ fn alarm_line(alarm: &Value) -> String {
     let [name, node, message] =
         ["name", "node", "message"].map(|field| alarm[field].as_str().unwrap_or_default());
     let place = if node.is_empty() { "the cluster" } else { node };
-    // A message may quote a client or a remote.
+    // Escape the message, because it may quote text from a client or a remote.
     format!(
         "Alarm {name} on {place}: {}\n",
         out::printable(&message.replace(char::is_control, " "))
@@ -176,7 +177,7 @@ fn alarm_line(alarm: &Value) -> String {
 fn run_remove(args: &RemoveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove {} from the cluster?", args.node), "not removed")?;
     Client::new(remote)?.delete(&format!("/cluster/{}/force_leave", args.node))?;
-    out::notice(format!("{} is no member any more", args.node));
+    out::notice(format!("{} is no longer a member", args.node));
     Ok(Exit::Ok)
 }
 
@@ -184,6 +185,6 @@ fn run_transfer(args: &TransferLeaderArgs, remote: &RemoteArgs) -> Result<Exit, 
     let body = args.node.as_ref().map_or_else(|| json!({}), |node| json!({ "node": node }));
     Client::new(remote)?.post("/cluster/transfer_leader", &body)?;
     let status = remote.command(&["cluster", "status"]);
-    out::notice(format!("leadership moves within a few seconds; `{status}` shows who has it"));
+    out::notice(format!("the leadership transfer takes a few seconds; `{status}` shows the leader"));
     Ok(Exit::Ok)
 }

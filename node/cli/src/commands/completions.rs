@@ -13,7 +13,7 @@ Examples:
   spanmq completions zsh > ~/.zfunc/_spanmq
   spanmq completions fish > ~/.config/fish/completions/spanmq.fish")]
 pub(crate) struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     pub shell: clap_complete::Shell,
 }

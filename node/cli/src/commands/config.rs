@@ -27,13 +27,13 @@ pub(crate) enum ConfigCommand {
     Import(ImportArgs),
 }
 
-/// Where a configuration comes from, without a node.
+/// Configuration sources for the commands that do not start a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Source {
-    /// Configuration file; without it, defaults and environment alone
+    /// Configuration file; without it, only defaults and environment variables apply
     #[arg(value_name = "FILE", env = "SPANMQ_CONFIG")]
     pub file: Option<PathBuf>,
-    /// Leave SPANMQ_… and EMQX_… variables out
+    /// Ignore SPANMQ_… and EMQX_… environment variables
     #[arg(long)]
     pub no_env: bool,
 }
@@ -42,17 +42,17 @@ impl Source {
     fn inputs(&self) -> Inputs {
         let mut env = environment();
         if self.no_env {
-            // The rest stays: `${HOME}` in the file is not a setting.
+            // Keep other variables, which the file may reference, as in `${HOME}`.
             env.retain(|(name, _)| !name.starts_with("SPANMQ_") && !name.starts_with("EMQX_"));
         }
         Inputs { file: self.file.clone(), env, ..Inputs::default() }
     }
 }
 
-/// Checks a configuration as a start would, and tells everything that is wrong.
+/// Validates a configuration as `spanmq start` would, and reports all errors.
 ///
-/// Reads all files that it names, too: rules, users, keys, certificates. Exits with 1 when a node would
-/// not start.
+/// Also reads all files that the configuration references: rules, users, keys and certificates.
+/// Exits with 1 if a node would not start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -61,15 +61,15 @@ Examples:
 pub(crate) struct CheckArgs {
     #[command(flatten)]
     pub source: Source,
-    /// How to print the findings
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
 
-/// Shows settings; secrets are ***.
+/// Shows settings, with secrets masked as ***.
 ///
-/// Without --effective only what differs from the built-in defaults. The lines are a configuration
-/// file again.
+/// Without --effective, shows only settings that differ from the built-in defaults. The output uses
+/// the syntax of a configuration file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -79,13 +79,13 @@ Examples:
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     pub source: Source,
-    /// Show every setting, also those at their default
+    /// Show all settings, including those with their default value
     #[arg(long)]
     pub effective: bool,
-    /// Tell where each value comes from: default, file:line:column, env NAME
+    /// Show where each value comes from: default, file:line:column, env NAME
     #[arg(long)]
     pub origin: bool,
-    /// How to print the settings
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
@@ -96,7 +96,7 @@ pub(crate) struct ShowArgs {
 Examples:
   spanmq config schema > spanmq.schema.json")]
 pub(crate) struct SchemaArgs {
-    /// json or yaml; table is json
+    /// Output format: json or yaml; table prints json
     #[arg(short, long, value_enum, default_value_t = Format::Json)]
     pub output: Format,
 }
@@ -116,12 +116,12 @@ fn check(args: &CheckArgs, read: CheckConfig) -> Exit {
     let printed = match (&result, args.output) {
         (Ok(loaded), Format::Table) => {
             report_warnings(&loaded.warnings);
-            let (file, also) = (named(args.source.file.as_deref()), told(&loaded.warnings));
+            let (file, also) = (named(args.source.file.as_deref()), warning_count(&loaded.warnings));
             out::print(format!("{file}: ok, {also}\n"))
         }
         (Err(errors), Format::Table) => {
             report(errors);
-            let (wrong, also) = (errors.errors.len(), told(&errors.warnings));
+            let (wrong, also) = (errors.errors.len(), warning_count(&errors.warnings));
             let file = named(args.source.file.as_deref());
             out::error(None, format!("{file}: {}, {also}", counted(wrong, "error")));
             Exit::Failed
@@ -135,7 +135,7 @@ fn named(file: Option<&Path>) -> String {
     file.map_or_else(|| "defaults and environment".into(), |file| file.display().to_string())
 }
 
-fn told(warnings: &[Warning]) -> String {
+fn warning_count(warnings: &[Warning]) -> String {
     counted(warnings.iter().filter(|warning| !warning.is_notice()).count(), "warning")
 }
 
@@ -187,7 +187,7 @@ fn show(args: &ShowArgs) -> Exit {
     }
 }
 
-/// `key: value`, or `key: { value, origin }`.
+/// The settings as a JSON object: `key: value`, or `key: { value, origin }`.
 fn values(effective: &[Effective], with_origin: bool) -> Value {
     let entry = |value: &Effective| {
         if with_origin {

@@ -30,8 +30,8 @@ use draft::{CONFIG, Draft, Level, REPORT};
 
 /// Converts the configuration, users and access rules of mosquitto or EMQX.
 ///
-/// Writes a directory with spanmq.conf and the files it needs, and lists what has no counterpart, also
-/// in report.md. Exits with 1 when a node would not start with the result.
+/// Writes a directory with spanmq.conf and the files it needs. Settings that have no equivalent are
+/// listed in the output and in report.md. Exits with 1 if a node would not start with the result.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +41,8 @@ pub(crate) struct ImportArgs {
     /// mosquitto.conf, or emqx.conf of EMQX 4, 5 or 6
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Output of `emqx ctl data export`: built-in users and rules, and what was set in the dashboard
+    /// Output of `emqx ctl data export`: built-in users and rules, and settings made in the
+    /// dashboard
     #[arg(long, value_name = "FILE")]
     export: Option<PathBuf>,
     /// Directory to write; must be new or empty
@@ -87,8 +88,8 @@ fn first_word(line: &str) -> (&str, &str) {
     line.split_once(char::is_whitespace).map_or((line, ""), |(word, rest)| (word, rest.trim()))
 }
 
-/// Finds a file that a configuration in `folder` names. The folder may be a copy from another machine
-/// or a container, so the trailing parts of the path are tried below it, too.
+/// Finds a file referenced by a configuration in `folder`. The folder may be a copy from another
+/// machine or a container, so suffixes of the path are also tried relative to it.
 fn locate(folder: &Path, path: &str) -> Option<PathBuf> {
     let path = path.replace('\\', "/");
     let tails =
@@ -131,7 +132,7 @@ fn convert(args: &ImportArgs) -> anyhow::Result<Draft> {
     }
 }
 
-/// Writes the files and prints the report. Returns why a node would not start with them.
+/// Writes the files and prints the report. Returns the errors that would keep a node from starting.
 fn write(
     mut draft: Draft,
     into: &Path,
@@ -161,7 +162,7 @@ fn write(
     Ok(errors)
 }
 
-/// Returns the line to print. The files hold secrets, so only their owner may read them.
+/// Writes a file with mode 0600, because it may hold secrets. Returns the line to print.
 fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<String> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(content))

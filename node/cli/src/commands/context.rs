@@ -11,7 +11,8 @@ use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::typed;
 use crate::terminal::table::{cells, items, table};
 
-/// Keeps clusters by name, with address and credentials, in a file that only its owner reads.
+/// Manages contexts: named cluster addresses with credentials, saved in a file that only you can
+/// read.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ContextArgs {
     #[command(subcommand)]
@@ -37,8 +38,10 @@ Examples:
   spanmq context ls")]
 pub(crate) struct LsArgs {}
 
-/// Adds or replaces a context: --api with --api-key or --user. A secret that is not given is asked
-/// for. The first context is used from then on.
+/// Adds or replaces a context; needs --api, and --api-key or --user.
+///
+/// Prompts for the secret or password if it is not given. The new context becomes the current one
+/// if none is selected yet.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -47,12 +50,12 @@ Examples:
 pub(crate) struct AddArgs {
     /// Name of the context
     pub name: String,
-    /// Do not try whether the cluster answers
+    /// Do not test the connection to the cluster
     #[arg(long)]
     pub unchecked: bool,
 }
 
-/// Uses a context from now on, where --context and --api are not given.
+/// Selects the context that commands use when neither --context nor --api is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,7 +65,7 @@ pub(crate) struct UseArgs {
     pub name: String,
 }
 
-/// Removes a context with its credentials; the cluster is not told.
+/// Removes a context and its saved credentials; nothing changes in the cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -120,9 +123,9 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         }
         _ => remote
             .credentials()?
-            .ok_or_else(|| usage("as whom? Give --api-key or --user; secrets are asked for"))?,
+            .ok_or_else(|| usage("a context needs credentials: give --api-key or --user"))?,
     };
-    // The file may be used from any folder.
+    // Store an absolute path, because the context may be used from any directory.
     let cacert = remote.cacert.as_ref().map(std::path::absolute).transpose();
     let cacert =
         cacert.map_err(|error| Failure::new(Exit::Failed, format!("--cacert: {error}")))?;
@@ -137,7 +140,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let used = contexts.current.get_or_insert_with(|| args.name.clone()).clone();
     let path = contexts.store()?;
     out::notice(format!(
-        "context {:?} is in {} (mode 0600, with its secret); {used:?} is in use",
+        "saved context {:?} with its secret in {} (mode 0600); the current context is {used:?}",
         args.name,
         path.display()
     ));
@@ -149,7 +152,7 @@ fn run_use(name: &str) -> Result<Exit, Failure> {
     contexts.target(name)?;
     contexts.current = Some(name.to_owned());
     contexts.store()?;
-    out::notice(format!("{name:?} is in use"));
+    out::notice(format!("the current context is {name:?}"));
     Ok(Exit::Ok)
 }
 
@@ -159,7 +162,7 @@ fn run_rm(name: &str) -> Result<Exit, Failure> {
     contexts.by_name.remove(name);
     if contexts.current.as_deref() == Some(name) {
         contexts.current = None;
-        out::notice("no context is in use now");
+        out::notice("no context is selected now");
     }
     contexts.store()?;
     Ok(Exit::Ok)

@@ -1,4 +1,4 @@
-//! `spanmq doctor`: whether a node would run well here.
+//! `spanmq doctor`: checks whether this machine is suitable for a node.
 
 pub(crate) mod checks;
 
@@ -14,22 +14,23 @@ use crate::terminal::table::table;
 use crate::{CheckConfig, Exit};
 use checks::{CheckResult, Finding};
 
-/// Checks whether a node runs well on this machine: descriptors, ports, disk, space, certificates and
-/// the clocks of the cluster.
+/// Checks this machine for problems: file descriptors, ports, disk speed, free space, certificates
+/// and cluster clocks.
 ///
-/// Run it with the configuration of the node, before or while it runs. The clocks of other members
-/// are compared when a node can be asked (a context, or SPANMQ_API_KEY and SPANMQ_API_SECRET).
+/// Run it with the node's configuration, before or while the node runs. The members' clocks are
+/// compared only if credentials for the API are available (a context, or SPANMQ_API_KEY and
+/// SPANMQ_API_SECRET).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq doctor --config /etc/spanmq/spanmq.conf
   spanmq doctor --data-dir /var/lib/spanmq -o json
-Exit codes: 0 nothing fails (warnings may be there), 5 a check fails")]
+Exit codes: 0 no check failed (warnings are possible), 5 a check failed")]
 pub(crate) struct DoctorArgs {
-    /// Configuration file; without it, defaults and environment alone
+    /// Configuration file; without it, only defaults and environment variables apply
     #[arg(long, value_name = "FILE", env = "SPANMQ_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Folder of everything the node stores [default: that of the configuration]
+    /// Data folder of the node [default: from the configuration]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -43,7 +44,7 @@ pub(crate) fn run_doctor(args: &DoctorArgs, check: CheckConfig) -> Exit {
     match check(&inputs) {
         Ok(loaded) => {
             let config = &loaded.config;
-            findings.push(Finding::new("config", CheckResult::Ok, "a node would start with it"));
+            findings.push(Finding::new("config", CheckResult::Ok, "the configuration is valid"));
             findings.extend(checks::ports(config));
             findings.extend(checks::disk(&config.node.data_dir));
             findings.extend(checks::certificates(config));
@@ -75,5 +76,5 @@ fn show(findings: &[Finding], format: Format) -> Exit {
     let row = |finding: &Finding| {
         vec![finding.check.to_owned(), finding.verdict.word().to_owned(), finding.text.clone()]
     };
-    table(&["CHECK", "RESULT", "WHAT WAS SEEN"], findings.iter().map(row))
+    table(&["CHECK", "RESULT", "DETAILS"], findings.iter().map(row))
 }

@@ -14,7 +14,7 @@ use crate::terminal::table::{cell, cells, items, table};
 
 /// Manages API keys.
 ///
-/// Keys do not manage keys: log in as a user of the web UI (SPANMQ_USER, SPANMQ_PASSWORD).
+/// API keys cannot manage keys: log in as a web UI user (SPANMQ_USER, SPANMQ_PASSWORD).
 #[derive(Debug, clap::Args)]
 pub(crate) struct KeysArgs {
     #[command(subcommand)]
@@ -41,19 +41,19 @@ Examples:
   spanmq keys ls -o json")]
 pub(crate) struct LsArgs {}
 
-/// What a key may do.
+/// The role of an API key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::Display)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Role {
-    /// Everything
+    /// Full access
     Administrator,
-    /// Look, but change nothing
+    /// Read-only access
     Viewer,
-    /// Only publish
+    /// May only publish messages
     Publisher,
 }
 
-/// Makes an API key. Its secret is printed once and never again.
+/// Creates an API key. Its secret is printed only once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,21 +62,21 @@ Examples:
 pub(crate) struct AddArgs {
     /// Name of the key
     pub name: String,
-    /// What the key may do
+    /// Role of the key
     #[arg(long, value_enum, default_value_t = Role::Administrator)]
     pub role: Role,
-    /// How long it is valid [default: never expires]
+    /// How long the key is valid [default: never expires]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
     /// Description
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub description: String,
-    /// Only these parts of the API; may be repeated
+    /// Restrict the key to this part of the API; may be repeated
     #[arg(long = "scope", value_name = "SCOPE")]
     pub scopes: Vec<String>,
 }
 
-/// Removes an API key; whoever uses it is refused from then on.
+/// Removes an API key; further requests with it are refused.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -135,7 +135,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     if remote.output != Format::Table {
         return Ok(out::document(&made, remote.output));
     }
-    out::notice("the secret is shown only now");
+    out::notice("save the secret; it cannot be shown again");
     Ok(out::print(format!(
         "SPANMQ_API_KEY={}\nSPANMQ_API_SECRET={}\n",
         cell(&made["api_key"]),
@@ -146,6 +146,6 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove API key {:?}?", args.name), "not removed")?;
     Client::new(remote)?.delete(&format!("/api_key/{}", segment(&args.name)))?;
-    out::notice(format!("API key {:?} is removed", args.name));
+    out::notice(format!("API key {:?} was removed", args.name));
     Ok(Exit::Ok)
 }

@@ -19,7 +19,7 @@ use spanmq_api_model::LinkSummary;
 
 use crate::api::remote::RemoteArgs;
 
-/// Shows and changes links to other clusters.
+/// Manages links to other clusters.
 #[derive(Debug, clap::Args)]
 #[command(alias = "links")]
 pub(crate) struct LinkArgs {
@@ -54,7 +54,7 @@ pub(crate) enum LinkCommand {
     Revoke(RevokeArgs),
 }
 
-/// Lists links with their status on the nodes that answer.
+/// Lists links with their status on the reachable nodes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,7 +62,7 @@ Examples:
   spanmq link ls -o json")]
 pub(crate) struct LsArgs {}
 
-/// What `--wait` waits for: the status of the link on all nodes that answer.
+/// The link status that `--wait` waits for on all reachable nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum WaitFor {
     Running,
@@ -81,16 +81,16 @@ impl WaitFor {
     }
 }
 
-/// Shows one link: settings, status per node, counters, and what to do if it does not run.
+/// Shows one link: settings, status per node, counters, and advice if it is not running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link show eu-west
-  spanmq link show eu-west --wait running --timeout 30s   exits with 5 if it does not run by then")]
+  spanmq link show eu-west --wait running --timeout 30s   exits with 5 if not running by then")]
 pub(crate) struct ShowArgs {
     /// Name of the link
     pub name: String,
-    /// Wait until the link has this status on all nodes that answer
+    /// Wait until the link has this status on all reachable nodes
     #[arg(long, value_name = "STATUS")]
     pub wait: Option<WaitFor>,
 }
@@ -104,26 +104,28 @@ pub(crate) struct Settings {
     /// Topic filter that this cluster wants to receive; may be repeated
     #[arg(long = "topic", value_name = "FILTER")]
     pub topics: Vec<String>,
-    /// `mqtt` makes this cluster an ordinary client of any broker, which needs no link of its own;
-    /// `http` and `kafka` only send
+    /// Link type: `mqtt` connects as an ordinary client to any broker, which needs no link
+    /// configuration; `http` and `kafka` only send
     #[arg(long, value_parser = ["link", "mqtt", "http", "kafka"])]
     pub protocol: Option<String>,
-    /// Topic filter whose messages go to the remote, with --protocol mqtt, http or kafka; may be repeated
+    /// Topic filter for messages to send to the remote, with --protocol mqtt, http or kafka; may be
+    /// repeated
     #[arg(long, value_name = "FILTER")]
     pub send: Vec<String>,
-    /// Topic levels in front of the link's topics in this cluster, such as plant-17/
+    /// Prefix of the link's topics in this cluster, such as plant-17/
     #[arg(long, value_name = "PREFIX")]
     pub local_prefix: Option<String>,
-    /// Topic levels in front of the link's topics at the remote
+    /// Prefix of the link's topics at the remote
     #[arg(long, value_name = "PREFIX")]
     pub remote_prefix: Option<String>,
-    /// `sync` keeps the retained messages of --topic equal to the remote's
+    /// `sync` keeps the retained messages that match --topic in sync with the remote
     #[arg(long, value_name = "MODE", value_parser = ["off", "sync"])]
     pub retained: Option<String>,
-    /// Whether what came over this link may go on over other links
+    /// Whether messages received over this link may be forwarded over other links
     #[arg(long, value_name = "BOOL")]
     pub transit: Option<bool>,
-    /// `auto` limits the CPU spent on it, `always` does not; `off` also turns off topic aliases
+    /// Compression mode: `auto` limits its CPU use, `always` does not; `off` also disables topic
+    /// aliases
     #[arg(long, value_name = "MODE", value_parser = ["auto", "always", "off"])]
     pub compression: Option<String>,
     /// MQTT version, with --protocol mqtt
@@ -132,13 +134,13 @@ pub(crate) struct Settings {
     /// Connect over WebSocket with this path, such as /mqtt; with --protocol mqtt
     #[arg(long, value_name = "PATH")]
     pub websocket_path: Option<String>,
-    /// Turn TLS on; without --cacertfile, the system's authorities are trusted
+    /// Enable TLS; without --cacertfile, the system's CAs are trusted
     #[arg(long)]
     pub tls: bool,
-    /// Protocol name to offer in the TLS handshake; turns TLS on; may be repeated
+    /// ALPN protocol name to offer in the TLS handshake; enables TLS; may be repeated
     #[arg(long, value_name = "NAME")]
     pub alpn: Vec<String>,
-    /// Prefix of the client ids; with --protocol mqtt, the client id
+    /// Prefix of the client IDs; with --protocol mqtt, the complete client ID
     #[arg(long, value_name = "PREFIX")]
     pub clientid: Option<String>,
     /// User name for the remote
@@ -147,20 +149,20 @@ pub(crate) struct Settings {
     /// File with the password for the remote; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// CA that the remote's certificate comes from, as a file on every node; turns TLS on
+    /// CA certificate for verifying the remote, as a path on every node; enables TLS
     #[arg(long, value_name = "FILE")]
     pub cacertfile: Option<PathBuf>,
-    /// Certificate that this cluster shows the remote, as a file on every node; turns TLS on
+    /// Client certificate to present to the remote, as a path on every node; enables TLS
     #[arg(long, value_name = "FILE")]
     pub certfile: Option<PathBuf>,
-    /// Private key of the certificate, as a file on every node; turns TLS on
+    /// Private key of the client certificate, as a path on every node; enables TLS
     #[arg(long, value_name = "FILE")]
     pub keyfile: Option<PathBuf>,
-    /// How the remote must log in here: username=NAME, cert_cn=NAME or clientid_prefix=TEXT; of
-    /// several, all must match
+    /// Identity that the remote must have when it connects to this cluster: username=NAME,
+    /// cert_cn=NAME or clientid_prefix=TEXT; if repeated, all must match
     #[arg(long, value_name = "WHAT=VALUE", value_parser = inbound)]
     pub inbound: Vec<Inbound>,
-    /// Settings as a JSON file; flags win over it. `-` reads standard input
+    /// JSON file with settings, which flags override; `-` reads standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
@@ -169,7 +171,7 @@ pub(crate) struct Settings {
     pub sink: sink::SinkArgs,
 }
 
-/// One condition for those who speak for the remote.
+/// One `--inbound` condition that the remote's connections must meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Inbound {
     pub field: &'static str,
@@ -188,7 +190,7 @@ fn inbound(text: &str) -> Result<Inbound, String> {
     }
 }
 
-/// Makes a link to another cluster, or with --both also its counterpart there.
+/// Creates a link to another cluster; with --both, also creates the counterpart on that cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -197,15 +199,15 @@ Examples:
   spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
   spanmq link add hook --protocol http --server https://example.com/mqtt --send 'data/#'
   spanmq link add lake --protocol kafka --server k1,k2 --kafka-topic readings --send 'data/#'
-  spanmq link add --both us eu --topic 'g/#'   each side dials all members of the other
+  spanmq link add --both us eu --topic 'g/#'   each side connects to all members of the other
   spanmq link add --both us eu --server lb.eu.example --server-back lb.us.example --topic 'g/#'")]
 pub(crate) struct AddArgs {
-    /// Name of the remote cluster, as it calls itself
+    /// Name of the remote cluster, as configured on that cluster
     #[arg(required_unless_present = "both", conflicts_with = "both")]
     pub name: Option<String>,
     #[command(flatten)]
     pub settings: Settings,
-    /// Contexts of two clusters: make the link on the first and its counterpart on the second.
+    /// Contexts of two clusters: create the link on the first and its counterpart on the second.
     /// --server defaults to the addresses of all members of the second
     #[arg(
         long,
@@ -215,10 +217,11 @@ pub(crate) struct AddArgs {
         help_heading = "Both sides"
     )]
     pub both: Vec<String>,
-    /// Addresses of the first cluster, as the second one dials it [default: those of its members]
+    /// Addresses at which the second cluster reaches the first [default: those of the first
+    /// cluster's members]
     #[arg(long, value_name = "ADDR", requires = "both", help_heading = "Both sides")]
     pub server_back: Option<String>,
-    /// Topic filter that the second cluster wants [default: those of --topic]
+    /// Topic filter that the second cluster wants to receive [default: same as --topic]
     #[arg(
         long = "topic-back",
         value_name = "FILTER",
@@ -231,11 +234,11 @@ pub(crate) struct AddArgs {
     pub file_back: Option<PathBuf>,
 }
 
-/// Changes a link; settings that are not given stay.
+/// Changes a link; settings that are not given keep their values.
 ///
-/// In a file this holds at every depth: `{"ssl": {"depth": 3}}` changes nothing else of `ssl`, and
-/// `null` removes a setting. A list is replaced as a whole. A file that names a `revision`, as `link
-/// show -o json` prints it, changes only that one.
+/// A file is merged at every depth: `{"ssl": {"depth": 3}}` changes nothing else in `ssl`, and
+/// `null` removes a setting. A list is replaced as a whole. If the file contains a `revision`, as
+/// printed by `link show -o json`, the change succeeds only if the link still has that revision.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -250,7 +253,7 @@ pub(crate) struct EditArgs {
     pub settings: Settings,
 }
 
-/// Deletes a link, with what its buffers hold.
+/// Deletes a link and its buffered messages.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -263,7 +266,7 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
-/// Turns a link on.
+/// Enables a link.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -273,7 +276,7 @@ pub(crate) struct EnableArgs {
     pub name: String,
 }
 
-/// Turns a link off: nothing is sent, received or buffered. Disable it on the other side too.
+/// Disables a link: nothing is sent, received or buffered. Disable it on the other side too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -293,7 +296,7 @@ pub(crate) struct PauseArgs {
     pub name: String,
 }
 
-/// Resumes sending, starting with what was buffered.
+/// Resumes sending, starting with the buffered messages.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -303,7 +306,7 @@ pub(crate) struct ResumeArgs {
     pub name: String,
 }
 
-/// Tries a connection to the remote, step by step, without changing anything.
+/// Tests the connection to the remote step by step, without changing anything.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -313,7 +316,7 @@ pub(crate) struct TestArgs {
     pub name: String,
 }
 
-/// Tells over which links a message on a topic would go, and why.
+/// Shows which links would forward a message on a topic, and why.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -323,26 +326,26 @@ pub(crate) struct ExplainArgs {
     pub topic: String,
 }
 
-/// Prints each change of the links' status until it is interrupted.
+/// Prints each change of link status until interrupted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link watch
   spanmq link watch eu-west -o json
-  spanmq link watch --until running   ends when all links run")]
+  spanmq link watch --until running   exits when all links are running")]
 pub(crate) struct WatchArgs {
     /// Only this link
     pub name: Option<String>,
-    /// End when the link, or every link, has this status
+    /// Exit when the link, or every link, has this status
     #[arg(long, value_name = "STATUS")]
     pub until: Option<WaitFor>,
 }
 
-/// Makes the links as a file says. Links that others changed meanwhile are not overwritten.
+/// Creates and updates links to match a file. Concurrent changes by others are not overwritten.
 ///
-/// The file is a JSON list of links, or HOCON with `links` or `cluster.links`. Settings that a link
-/// of the file does not name go back to their defaults. A password in the file cannot be
-/// compared with the stored one: it counts as equal unless --set-secrets is given.
+/// The file is a JSON list of links, or HOCON with `links` or `cluster.links`. Settings that the
+/// file omits for a link are reset to their defaults. A password in the file cannot be compared
+/// with the stored one, so it counts as unchanged unless --set-secrets is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -350,18 +353,18 @@ Examples:
   spanmq link apply links.conf
   spanmq link apply links.json --prune --yes")]
 pub(crate) struct ApplyArgs {
-    /// The file
+    /// File with the links
     pub file: PathBuf,
     /// Only show what would be done
     #[arg(long)]
     pub dry_run: bool,
-    /// Delete links that the file does not name
+    /// Delete links that are not in the file
     #[arg(long)]
     pub prune: bool,
-    /// Send passwords again, also where nothing else differs
+    /// Set the passwords from the file even if nothing else has changed
     #[arg(long)]
     pub set_secrets: bool,
-    /// Do not ask before links are deleted
+    /// Do not ask for confirmation before deleting links
     #[arg(long)]
     pub yes: bool,
 }

@@ -18,16 +18,16 @@ use crate::mqtt::{BrokerArgs, Connection, qos};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 
-/// Publishes that wait for their acknowledgement at a time.
-const OPEN_MAX: usize = 64;
+/// Maximum number of unacknowledged publishes.
+const IN_FLIGHT_MAX: usize = 64;
 /// Largest payload of a line or file; the broker's own limit is usually lower.
 const PAYLOAD_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
-/// Lines that are read ahead of what is sent.
+/// Maximum number of input lines to read ahead of sending.
 const LINES_MAX: usize = 16;
-/// While no line comes, answers and pings are seen to so often.
-const QUIET: Duration = Duration::from_millis(300);
-/// How long it takes to see what has come.
-const LOOK: Duration = Duration::from_millis(1);
+/// While standard input is idle, acknowledgements and pings are handled at this interval.
+const IDLE_PERIOD: Duration = Duration::from_millis(300);
+/// Read timeout when polling for packets that have already arrived.
+const POLL_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Publishes messages as an MQTT client.
 #[derive(Debug, clap::Args)]
@@ -39,22 +39,22 @@ Examples:
   spanmq pub -t fleet/7/state -q 1 -r -f state.json
   tail -f log | spanmq pub -t logs/host-1 -l -q 1
   spanmq pub -t a --host mqtt.example --cafile ca.pem -u ann --password-file ann.password -n
-Exits with 1 when the broker refuses a message, with 4 when it cannot be reached."
+Exits with 1 if the broker refuses a message, and with 4 if it is unreachable."
 )]
 pub(crate) struct PubArgs {
     /// Topic
     #[arg(short, long, value_name = "TOPIC")]
     pub topic: String,
-    /// The message
+    /// Message payload
     #[arg(short, long, value_name = "TEXT", group = "payload", allow_hyphen_values = true)]
     pub message: Option<String>,
-    /// The message is what a file holds; `-` reads all of standard input
+    /// Publish the contents of a file; `-` reads all of standard input
     #[arg(short, long, value_name = "FILE", group = "payload")]
     pub file: Option<PathBuf>,
-    /// Each line of standard input is a message
+    /// Publish each line of standard input as a message
     #[arg(short, long, group = "payload")]
     pub lines: bool,
-    /// An empty message; with -r it deletes the retained one
+    /// Publish an empty message; with -r, this deletes the retained message
     #[arg(short, long, group = "payload")]
     pub null: bool,
     /// QoS
@@ -63,7 +63,7 @@ pub(crate) struct PubArgs {
     /// Retain the message
     #[arg(short, long)]
     pub retain: bool,
-    /// How to tell what was sent; nothing is told by default
+    /// Format of a summary of the sent messages; table prints no summary
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
     #[command(flatten)]
@@ -97,7 +97,7 @@ pub(crate) fn run_pub(args: &PubArgs) -> Result<Exit, Failure> {
     Ok(if refused == 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// The one message; none when lines are read.
+/// The payload of the single message to publish, or `None` with `--lines`.
 fn single(args: &PubArgs) -> Result<Option<Bytes>, Failure> {
     if args.null {
         return Ok(Some(Bytes::new()));
@@ -120,18 +120,19 @@ struct Publisher<'a> {
     connection: Connection,
     args: &'a PubArgs,
     topic: String,
-    /// By packet id: the number of the message that is not settled yet.
+    /// Maps the packet ID of each unacknowledged message to its sequence number.
     open: HashMap<u16, u64>,
     sent: u64,
     refused: u64,
 }
 
 impl Publisher<'_> {
-    /// Publishes what standard input holds, however long it is quiet in between.
+    /// Publishes each line of standard input, and keeps the connection alive while the input is
+    /// idle.
     fn publish_lines(&mut self) -> Result<(), Failure> {
         let lines = read_lines();
         loop {
-            match lines.recv_timeout(QUIET) {
+            match lines.recv_timeout(IDLE_PERIOD) {
                 Ok(line) => {
                     let line = line.map_err(|error| {
                         Failure::new(Exit::Failed, format!("standard input: {error}"))
@@ -139,7 +140,7 @@ impl Publisher<'_> {
                     self.publish(line)?;
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    while self.settle(Some(Instant::now() + LOOK))? {}
+                    while self.settle(Some(Instant::now() + POLL_TIMEOUT))? {}
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -147,8 +148,8 @@ impl Publisher<'_> {
     }
 
     fn publish(&mut self, payload: Bytes) -> Result<(), Failure> {
-        let room = OPEN_MAX.min(usize::from(self.connection.receive_max));
-        while self.open.len() >= room {
+        let window = IN_FLIGHT_MAX.min(usize::from(self.connection.receive_max));
+        while self.open.len() >= window {
             self.settle(None)?;
         }
         let mut publish = Publish::new(self.topic.as_str(), qos(self.args.qos), payload, None);
@@ -161,7 +162,7 @@ impl Publisher<'_> {
         self.connection.send(&Packet::Publish(publish))
     }
 
-    /// Waits until the broker has taken or refused one more; false when the time is over.
+    /// Waits until the broker acknowledges or rejects one more message. Returns false on timeout.
     fn settle(&mut self, until: Option<Instant>) -> Result<bool, Failure> {
         loop {
             let Some(packet) = self.connection.receive(until)? else { return Ok(false) };
@@ -193,14 +194,15 @@ impl Publisher<'_> {
             if let Some(reason) = refusal {
                 self.refused += 1;
                 let advice = self.connection.advice(&reason, "publish", &self.topic);
-                out::error(None, format!("message {number}: the broker refuses: {reason}{advice}"));
+                out::error(None, format!("the broker refused message {number}: {reason}{advice}"));
             }
             return Ok(true);
         }
     }
 }
 
-/// The lines of standard input, read by a thread of their own, which ends with them or the command.
+/// Reads the lines of standard input in a separate thread, which ends with the input or the
+/// command.
 fn read_lines() -> Receiver<std::io::Result<Bytes>> {
     let (sender, lines) = sync_channel(LINES_MAX);
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! `spanmq repair`: what the files of a node that does not start hold, and what can be saved.
+//! `spanmq repair`: inspects the files of a node that does not start, and salvages intact records.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -12,47 +12,47 @@ use spanmq_segment::{Inspection, inspect, salvage};
 use crate::terminal::out::{self, Format};
 use crate::{Exit, fail};
 
-/// Folder of everything that is Raft's below the data folder, with the lock of the running node.
+/// The Raft subfolder of the data folder. It also contains the lock file of a running node.
 const RAFT: &str = "raft";
 
-/// Looks through the files of a stopped node, and saves what is sound of damaged ones.
+/// Checks the files of a stopped node, and salvages the intact records of damaged files.
 ///
-/// Without --apply nothing is changed. With it, each damaged session store, peer spool and link
-/// buffer is written anew from its sound records; the old files are kept beside it, with
-/// `.damaged-` and the time in the name. A Raft log is never repaired: a node with a hole in it
-/// must not vote. The command says how such a node comes back.
+/// Without --apply, nothing is changed. With it, each damaged session store, peer spool and link
+/// buffer is rebuilt from its intact records. The old files are kept next to it, with `.damaged-`
+/// and a timestamp in the name. A Raft log is never repaired, because a node with a gap in its log
+/// must not vote; the command explains how to restore such a node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  See what is damaged:
+  Check for damage:
     spanmq repair --data-dir /var/lib/spanmq
-  Save what can be saved, then start the node:
+  Salvage the intact records (start the node afterwards):
     spanmq repair --data-dir /var/lib/spanmq --apply
 
-Exit codes: 0 nothing is damaged (or all of it was repaired), 1 something still is")]
+Exit codes: 0 no damage, or all damage was repaired; 1 damage remains")]
 pub(crate) struct RepairArgs {
     /// The node's data folder
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Write damaged stores anew from their sound records
+    /// Rebuild damaged stores from their intact records
     #[arg(long)]
     apply: bool,
-    /// How the findings are printed
+    /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
 
-/// One log of the node.
+/// The result of inspecting one of the node's segment logs.
 struct Finding {
     dir: PathBuf,
     is_raft: bool,
     seen: Inspection,
-    /// Where the old files are, if it was written anew.
+    /// The folder with the old files, if the log was rebuilt.
     aside: Option<PathBuf>,
 }
 
 impl Finding {
-    fn is_open(&self) -> bool {
+    fn is_unrepaired(&self) -> bool {
         !self.seen.damage.is_empty() && self.aside.is_none()
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn run_repair(args: &RepairArgs) -> Exit {
                 Format::Table => out::print(table(&findings, &args.data_dir)),
                 format => out::document(&document(&findings), format),
             };
-            let damaged = findings.iter().any(Finding::is_open);
+            let damaged = findings.iter().any(Finding::is_unrepaired);
             if damaged { Exit::Failed } else { printed }
         }
         Err(error) => fail(format!("{error:#}")),
@@ -76,10 +76,10 @@ fn repair(args: &RepairArgs) -> anyhow::Result<Vec<Finding>> {
     let mut dirs = Vec::new();
     logs_below(&args.data_dir, &mut dirs)?;
     dirs.sort();
-    dirs.into_iter().map(|dir| look(dir, args)).collect()
+    dirs.into_iter().map(|dir| check_log(dir, args)).collect()
 }
 
-fn look(dir: PathBuf, args: &RepairArgs) -> anyhow::Result<Finding> {
+fn check_log(dir: PathBuf, args: &RepairArgs) -> anyhow::Result<Finding> {
     let is_raft = dir.starts_with(args.data_dir.join(RAFT));
     let seen = inspect(&dir)?;
     let mut aside = None;
@@ -93,7 +93,8 @@ fn look(dir: PathBuf, args: &RepairArgs) -> anyhow::Result<Finding> {
     Ok(Finding { dir, is_raft, seen, aside })
 }
 
-/// A running node holds the same lock.
+/// Takes the lock of the data folder. This fails while a node is running, because it holds the same
+/// lock.
 fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let path = data_dir.join(RAFT).join("lock");
     let shown = data_dir.display();
@@ -111,7 +112,7 @@ fn lock(data_dir: &Path) -> anyhow::Result<File> {
     }
 }
 
-/// Folders with segment files; those that an earlier repair has kept are left out.
+/// Collects the folders that contain segment files, except those left by an earlier repair.
 fn logs_below(dir: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     let entries = dir.read_dir().with_context(|| format!("cannot list {}", dir.display()))?;
     let mut has_segments = false;
@@ -124,7 +125,8 @@ fn logs_below(dir: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
                 logs_below(&path, found)?;
             }
         } else {
-            // Of a log that was closed, the note tells what there was, should the others be gone.
+            // A cleanly closed log has a marker file, which reveals the loss even if all segments
+            // are missing.
             has_segments |= name.ends_with(".seg") || name == spanmq_segment::CLOSED;
         }
     }
@@ -140,7 +142,7 @@ fn table(findings: &[Finding], data_dir: &Path) -> String {
         let Inspection { segments, records, torn_bytes, damage } = &finding.seen;
         let dir = finding.dir.strip_prefix(data_dir).unwrap_or(&finding.dir).display();
         let state = match (damage.is_empty(), &finding.aside) {
-            (true, _) => "sound",
+            (true, _) => "intact",
             (false, None) => "DAMAGED",
             (false, Some(_)) => "repaired",
         };
@@ -148,13 +150,13 @@ fn table(findings: &[Finding], data_dir: &Path) -> String {
         if *torn_bytes > 0 {
             let _ = writeln!(
                 text,
-                "  {torn_bytes} bytes at the end were never synced; the next start cuts them off"
+                "  {torn_bytes} bytes at the end were never synced; the next start truncates them"
             );
         }
         for lost in damage {
             let _ = writeln!(
                 text,
-                "  {} at offset {}: {} records are lost, from {} on",
+                "  {} at offset {}: {} records are lost, starting at record {}",
                 lost.file.display(),
                 lost.offset,
                 lost.lost,
@@ -165,13 +167,13 @@ fn table(findings: &[Finding], data_dir: &Path) -> String {
             let _ = writeln!(text, "  the old files are kept in {}", aside.display());
         }
     }
-    if findings.iter().any(|finding| finding.is_open() && !finding.is_raft) {
-        text += "\nTo save what is sound: the same command with --apply.\n";
+    if findings.iter().any(|finding| finding.is_unrepaired() && !finding.is_raft) {
+        text += "\nTo salvage the intact records, run the same command with --apply.\n";
     }
-    if findings.iter().any(|finding| finding.is_open() && finding.is_raft) {
-        text += "\nThe Raft log is damaged. Of several nodes: remove this one from the cluster (through \
-                 any other), move its data folder away and let it join anew. A single node: restore \
-                 its data folder from a backup.\n";
+    if findings.iter().any(|finding| finding.is_unrepaired() && finding.is_raft) {
+        text += "\nThe Raft log is damaged. In a cluster of several nodes, remove this node (through \
+             any other node), move its data folder away and let it join again. For a single node, \
+             restore its data folder from a backup.\n";
     }
     text
 }

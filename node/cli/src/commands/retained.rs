@@ -14,10 +14,10 @@ use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells, fields};
 
-/// Payload bytes that `show` puts between the other lines.
+/// Maximum payload size that `show` prints inline with the other fields.
 const SHOWN_BYTES_MAX: usize = 4_096;
 
-/// Looks at retained messages and deletes them.
+/// Inspects and deletes retained messages.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RetainedArgs {
     #[command(subcommand)]
@@ -46,7 +46,7 @@ pub(crate) struct LsArgs {
     /// Only topics that this filter matches
     #[arg(value_name = "FILTER")]
     pub filter: Option<String>,
-    /// Only what version 0.1.0 has stored of this link
+    /// Only messages that version 0.1.0 stored from this link
     #[arg(long, value_name = "NAME")]
     pub link: Option<String>,
     #[command(flatten)]
@@ -62,12 +62,12 @@ Examples:
 pub(crate) struct ShowArgs {
     /// Topic of the message
     pub topic: String,
-    /// Print the payload alone, as it is
+    /// Print only the raw payload
     #[arg(long, conflicts_with = "output")]
     pub payload: bool,
 }
 
-/// Deletes the retained message of a topic, or all that came over a link.
+/// Deletes the retained message of a topic, or all retained messages received over a link.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -77,7 +77,8 @@ pub(crate) struct RmArgs {
     /// Topic of the message
     #[arg(required_unless_present = "link", conflicts_with = "link")]
     pub topic: Option<String>,
-    /// Everything that version 0.1.0 has stored of this link: the remote's later values do not renew it
+    /// Delete all messages that version 0.1.0 stored from this link; newer values from the remote
+    /// do not update them
     #[arg(long, value_name = "NAME")]
     pub link: Option<String>,
     /// Do not ask for confirmation
@@ -141,12 +142,12 @@ fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         ask(format!("Delete all retained messages that came over link {link}?"))?;
         let path = format!("/retainer/messages?link={}", segment(link));
         let removed = Client::new(remote)?.delete(&path)?;
-        out::notice(format!("{} retained messages are deleted", cell(&removed["removed"])));
+        out::notice(format!("{} retained messages were deleted", cell(&removed["removed"])));
         return Ok(Exit::Ok);
     }
     let topic = args.topic.as_deref().unwrap_or_default();
     ask(format!("Delete the retained message of {topic:?}?"))?;
     Client::new(remote)?.delete(&path(topic))?;
-    out::notice(format!("the retained message of {topic:?} is deleted"));
+    out::notice(format!("the retained message of {topic:?} was deleted"));
     Ok(Exit::Ok)
 }

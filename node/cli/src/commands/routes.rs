@@ -8,7 +8,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::table::{cell, items};
 
-/// Looks at routes: which nodes want which topics.
+/// Inspects routes: which nodes have subscribers for which topic filters.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RoutesArgs {
     #[command(subcommand)]
@@ -23,7 +23,7 @@ pub(crate) enum RoutesCommand {
     Ls(LsArgs),
 }
 
-/// Lists topic filters with the nodes that want them.
+/// Lists topic filters and the nodes that have subscribers for them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -10,98 +10,100 @@ use crate::terminal::prompt::SecretArg;
 /// Starts a node.
 ///
 /// Settings come from built-in defaults, the configuration file, the environment (SPANMQ_A__B sets
-/// the key a.b) and flags; the later wins. `spanmq config show --effective --origin` tells what is
-/// in force and where it comes from.
+/// the key a.b) and flags; later sources override earlier ones. `spanmq config show --effective
+/// --origin` shows each effective value and its source.
 ///
-/// A node that has already joined a cluster ignores --init and --join, and says so.
+/// A node that has already joined a cluster ignores --init and --join, and logs a notice.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   Try it out on this machine only, without users and rules:
     spanmq start --dev
-  The first node of a cluster, then a second one:
+  Start the first node of a cluster, then add a second one:
     spanmq start --config /etc/spanmq/spanmq.conf --node-name n1@10.0.0.1 --init
     spanmq cluster token
     spanmq start --node-name n2@10.0.0.2 --join 10.0.0.1:5370 --join-token TOKEN")]
 pub struct StartArgs {
-    /// Configuration file (HOCON); relative paths in it count from its folder
+    /// Configuration file (HOCON); paths in it are relative to its folder
     #[arg(long, value_name = "FILE", env = "SPANMQ_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Folder of everything the node stores [default: data]
+    /// Folder for all data of the node [default: data]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Name of the node, unique in the cluster [default: spanmq@127.0.0.1]
     #[arg(long, value_name = "NAME@HOST")]
     pub node_name: Option<String>,
-    /// Name that linked clusters know this one by [default: emqxcl]
+    /// Name by which linked clusters know this cluster [default: emqxcl]
     #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
-    /// Address for MQTT; port 0 = any free one [default: 0.0.0.0:1883, with --dev loopback]
+    /// Listen address for MQTT; port 0 picks a free port [default: 0.0.0.0:1883; loopback with
+    /// --dev]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub listen_mqtt: Option<String>,
-    /// Address for the API and the web UI [default: 127.0.0.1:18083]
+    /// Listen address for the API and the web UI [default: 127.0.0.1:18083]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub listen_api: Option<String>,
-    /// Address for other members [default: 0.0.0.0:5370, with --dev loopback]
+    /// Listen address for cluster traffic [default: 0.0.0.0:5370; loopback with --dev]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub listen_cluster: Option<String>,
-    /// Address that other members dial [default: host of the node name, port of --listen-cluster]
+    /// Address that other members connect to [default: host of the node name, port of
+    /// --listen-cluster]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub advertise_cluster: Option<String>,
-    /// Make a new cluster, of which this node is the first member
+    /// Create a new cluster with this node as its first member
     #[arg(long, conflicts_with = "join", help_heading = "Cluster")]
     pub init: bool,
     /// Join the cluster of these members: HOST:PORT, separated by commas
     #[arg(long, value_name = "SEEDS", help_heading = "Cluster")]
     pub join: Option<String>,
-    /// What `spanmq cluster token` or `spanmq cluster secret` prints, or file://PATH
+    /// Output of `spanmq cluster token` or `spanmq cluster secret`, or file://PATH
     #[arg(long, value_name = "TOKEN", requires = "join", help_heading = "Cluster")]
     pub join_token: Option<SecretArg>,
     /// How long to try to join before giving up [default: 60s]
     #[arg(long, value_name = "TIME", help_heading = "Cluster")]
     pub join_timeout: Option<String>,
-    /// File that maps addresses of members to those actually dialled
+    /// File that maps members' addresses to the addresses that this node connects to instead
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub dial_map: Option<PathBuf>,
-    /// Let MQTT clients in without credentials
+    /// Allow MQTT clients to connect without credentials
     #[arg(long, help_heading = "Access")]
     pub allow_anonymous: bool,
-    /// Let the API leave loopback without TLS
+    /// Allow the API to listen on a non-loopback address without TLS
     #[arg(long, help_heading = "Access")]
     pub insecure: bool,
-    /// For trying out: loopback only, anonymous clients, no rules
+    /// Development mode: loopback only, anonymous clients, no access rules
     #[arg(long, help_heading = "Access")]
     pub dev: bool,
-    /// Serve the web UI from this folder instead of the built-in one, for its development
+    /// Serve the web UI from this folder instead of the built-in copy, for UI development
     #[arg(long, value_name = "DIR", hide_short_help = true)]
     pub dashboard_dir: Option<PathBuf>,
-    /// End when standard input ends, so that the node does not outlive who started it
+    /// Exit when standard input closes, so that the node does not outlive its parent process
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
-    /// Pause between two heartbeats of the leader
+    /// Interval between the leader's heartbeats
     #[arg(long, value_name = "MS", help_heading = "Timing (equal on all members)")]
     pub raft_heartbeat_ms: Option<u64>,
-    /// Silence after which a member stands for election
+    /// Time without a heartbeat after which a member starts an election
     #[arg(long, value_name = "MS", help_heading = "Timing (equal on all members)")]
     pub raft_election_ms: Option<u64>,
-    /// Log entries after which a snapshot is taken
+    /// Number of log entries after which a snapshot is taken
     #[arg(long, value_name = "N", help_heading = "Timing (equal on all members)")]
     pub snapshot_after: Option<u64>,
-    /// Silence after which an actor of a linked cluster counts as gone
+    /// Time without a heartbeat after which a linked cluster's replication actor expires
     #[arg(long, value_name = "MS", help_heading = "Timing (equal on all members)")]
     pub link_actor_ttl_ms: Option<u64>,
-    /// Pause between two collections of such actors
+    /// Interval between two cleanups of expired replication actors
     #[arg(long, value_name = "MS", help_heading = "Timing (equal on all members)")]
     pub gc_interval_ms: Option<u64>,
 }
 
 impl StartArgs {
-    /// All that a configuration is made of.
+    /// The sources of the configuration: file, environment and flags.
     pub fn inputs(&self) -> Inputs {
         Inputs { file: self.config.clone(), env: environment(), flags: self.flags() }
     }
 
-    /// The arguments as the configuration takes them.
+    /// Converts the arguments to the configuration loader's `Flags`.
     pub(crate) fn flags(&self) -> Flags {
         Flags {
             data_dir: self.data_dir.clone(),
@@ -128,14 +130,14 @@ impl StartArgs {
     }
 }
 
-/// The environment; names and values that are no UTF-8 are none of ours.
+/// The environment variables. Those that are not valid UTF-8 cannot be settings and are skipped.
 pub(crate) fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
-/// Prints what keeps a configuration from being used, and what else is to be said, to standard error.
+/// Prints configuration errors and warnings to standard error.
 pub fn report(errors: &ConfigErrors) {
     report_warnings(&errors.warnings);
     for error in &errors.errors {
@@ -143,7 +145,7 @@ pub fn report(errors: &ConfigErrors) {
     }
 }
 
-/// Prints warnings to standard error, as long as there is no log.
+/// Prints configuration warnings to standard error, for use while logging is not set up.
 pub(crate) fn report_warnings(warnings: &[Warning]) {
     for warning in warnings {
         match warning {
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn all_flags_of_a_start_are_read() {
+    fn all_start_flags_are_parsed() {
         let args = start(
             "--config f --data-dir d --node-name n@h --cluster-name c --listen-mqtt 127.0.0.1:0 \
              --listen-api 127.0.0.1:0 --listen-cluster 127.0.0.1:0 --advertise-cluster h:1 \

@@ -10,7 +10,7 @@ use crate::terminal::table::{cells, table};
 
 const HEADER: [&str; 6] = ["CLIENT ID", "TOPIC FILTER", "QOS", "NO LOCAL", "AS PUBLISHED", "NODE"];
 
-/// Looks at subscriptions.
+/// Inspects subscriptions.
 #[derive(Debug, clap::Args)]
 #[command(alias = "subscriptions")]
 pub(crate) struct SubsArgs {
@@ -26,15 +26,15 @@ pub(crate) enum SubsCommand {
     Ls(LsArgs),
 }
 
-/// Lists subscriptions of all nodes, by client id and filter.
+/// Lists the subscriptions of all nodes, sorted by client ID and filter.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq subs ls
   spanmq subs ls --client truck-7
-  spanmq subs ls --match fleet/7/position   who would get a message on this topic")]
+  spanmq subs ls --match fleet/7/position   subscriptions that match this topic")]
 pub(crate) struct LsArgs {
-    /// Only those of this client id
+    /// Only subscriptions of this client ID
     #[arg(long, value_name = "CLIENT_ID")]
     pub client: Option<String>,
     /// Only this topic filter

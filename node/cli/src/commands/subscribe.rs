@@ -18,42 +18,42 @@ use crate::mqtt::{BrokerArgs, Connection, qos};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 
-/// Longest wait for the answer to a SUBSCRIBE.
+/// Timeout for the SUBACK.
 const SUBACK_LIMIT: Duration = Duration::from_secs(30);
 
-/// Messages that may come before that answer.
+/// Maximum number of messages that may arrive before the SUBACK.
 const EARLY_MAX: usize = 10_000;
 
-/// Subscribes as an MQTT client and prints what arrives.
+/// Subscribes as an MQTT client and prints the received messages.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq sub -t 'fleet/#' -v
-  spanmq sub -t fleet/7/state -C 1                 the retained message, then ends
+  spanmq sub -t fleet/7/state -C 1                 prints the retained message, then exits
   spanmq sub -t 'a/#' -t 'b/#' -q 1 -o json | jq .payload
-  spanmq sub -t alarms -C 1 -W 30s                 exits with 5 when nothing came in 30 s
-A payload that is printed on a terminal has its control characters escaped; else it is as it came.
-Exits with 1 when the broker refuses, with 4 when it cannot be reached or the connection is lost.")]
+  spanmq sub -t alarms -C 1 -W 30s                 exits with 5 if nothing arrives in 30 s
+On a terminal, control characters in payloads are escaped; otherwise payloads are unchanged.
+Exits with 1 if the broker refuses, and with 4 if it is unreachable or the connection is lost.")]
 pub(crate) struct SubArgs {
     /// Topic filter; may be repeated
     #[arg(short = 't', long = "topic", value_name = "FILTER", required = true)]
     pub topics: Vec<String>,
-    /// Highest QoS
+    /// Maximum QoS
     #[arg(short, long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=2))]
     pub qos: u8,
-    /// End after so many messages
+    /// Exit after this many messages
     #[arg(short = 'C', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
-    /// End after this time; exits with 5 when --count was not reached
+    /// Exit after this time, with code 5 if --count was not reached
     #[arg(short = 'W', long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub wait: Option<Duration>,
     /// Print the topic before each payload
     #[arg(short, long)]
     pub verbose: bool,
-    /// Leave retained messages out
+    /// Do not receive stored retained messages
     #[arg(short = 'R', long)]
     pub no_retained: bool,
-    /// How to print messages; JSON: one object per line
+    /// Output format; json prints one object per line
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub(crate) fn run_sub(args: &SubArgs) -> Result<Exit, Failure> {
         Subscription::parse(filter)
             .map_err(|error| Failure::new(Exit::Usage, format!("{filter:?}: {error}")))?;
     }
-    out::end_when_unread();
+    out::exit_when_stdout_closes();
     let mut connection = Connection::open(&args.broker)?;
     let early = subscribe(args, &mut connection)?;
     let until = args.wait.map(|wait| Instant::now() + wait);
@@ -94,14 +94,14 @@ pub(crate) fn run_sub(args: &SubArgs) -> Result<Exit, Failure> {
     connection.close()?;
     match args.count {
         Some(wanted) if count < wanted => {
-            let what = format!("{count} of {wanted} messages came in time");
+            let what = format!("{count} of {wanted} messages arrived in time");
             Err(Failure::new(Exit::ConditionNotMet, what))
         }
         _ => Ok(Exit::Ok),
     }
 }
 
-/// Subscribes; gives what arrived before the answer.
+/// Subscribes, and returns the messages that arrived before the SUBACK.
 fn subscribe(args: &SubArgs, connection: &mut Connection) -> Result<Vec<Publish>, Failure> {
     let rule = match args.no_retained {
         true => RetainForwardRule::Never,
@@ -128,7 +128,7 @@ fn subscribe(args: &SubArgs, connection: &mut Connection) -> Result<Vec<Publish>
                     Some((filter, code)) => {
                         let code = format!("{code:?}");
                         let advice = connection.advice(&code, "subscribe", filter);
-                        let what = format!("{filter:?}: the broker refuses: {code}{advice}");
+                        let what = format!("{filter:?}: the broker refused the subscription: {code}{advice}");
                         Err(Failure::new(Exit::Failed, what))
                     }
                     None => Ok(early),
@@ -137,13 +137,13 @@ fn subscribe(args: &SubArgs, connection: &mut Connection) -> Result<Vec<Publish>
             Some(Packet::Publish(_)) if early.len() >= EARLY_MAX => {
                 return Err(Failure::new(
                     Exit::Failed,
-                    "messages come, but no answer to SUBSCRIBE",
+                    "the broker sends messages, but no SUBACK",
                 ));
             }
             Some(Packet::Publish(publish)) => early.push(publish),
             Some(_) => {}
             None => {
-                return Err(Failure::new(Exit::Failed, "no answer to the subscription in time"));
+                return Err(Failure::new(Exit::Failed, "timed out waiting for SUBACK"));
             }
         }
     }
@@ -157,7 +157,7 @@ fn acknowledge(connection: &mut Connection, publish: &Publish) -> Result<(), Fai
     }
 }
 
-/// Prints a message; false when nobody reads any more.
+/// Prints a message. Returns false if standard output has been closed.
 fn show(args: &SubArgs, publish: &Publish) -> Result<bool, Failure> {
     let mut stdout = io::stdout().lock();
     let mut bytes = Vec::new();
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_that_is_no_text_is_told_as_base64() {
+    fn binary_payload_is_printed_as_base64() {
         let message =
             |payload: &'static [u8]| document(&Publish::new("t", QoS::AtLeastOnce, payload, None));
         assert_eq!(message(b"\xff\x00")["payload_base64"], "/wA=");

@@ -1,4 +1,4 @@
-//! `spanmq users ls | add | passwd | rm`: MQTT users, or with `--web` those of the web UI.
+//! `spanmq users ls | add | passwd | rm`: manages MQTT users, or web UI users with `--web`.
 
 use std::path::PathBuf;
 
@@ -13,13 +13,13 @@ use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::{confirm, new_secret};
 use crate::terminal::table::{cells, items, table};
 
-/// MQTT users that REST and command line manage.
+/// The API path of the MQTT users in the built-in database.
 const MQTT: &str = "/authentication/password_based:built_in_database/users";
 const WEB: &str = "/users";
 
-/// Manages MQTT users, or with --web those of the web UI.
+/// Manages MQTT users, or web UI users with --web.
 ///
-/// API keys do not manage users of the web UI: log in as one of them (SPANMQ_USER, SPANMQ_PASSWORD).
+/// API keys cannot manage web UI users: log in as a web UI user (SPANMQ_USER, SPANMQ_PASSWORD).
 #[derive(Debug, clap::Args)]
 pub(crate) struct UsersArgs {
     #[command(subcommand)]
@@ -38,7 +38,7 @@ pub(crate) enum UsersCommand {
     Rm(RmArgs),
 }
 
-/// What a user of the web UI, or an API key, may do.
+/// The role of a web UI user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum WebRole {
     Administrator,
@@ -53,17 +53,17 @@ Examples:
   spanmq users ls truck- --all
   spanmq users ls --web")]
 pub(crate) struct LsArgs {
-    /// Only MQTT users whose name contains this
+    /// Only MQTT users whose name contains this text
     #[arg(value_name = "TEXT", conflicts_with = "web")]
     pub like: Option<String>,
-    /// Users of the web UI
+    /// List web UI users instead of MQTT users
     #[arg(long)]
     pub web: bool,
     #[command(flatten)]
     pub paging: PagingArgs,
 }
 
-/// Adds a user; the password comes from a file, or is asked for.
+/// Adds a user; prompts for the password unless it is given in a file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -71,18 +71,18 @@ Examples:
   spanmq users add truck-7 --password-file truck-7.password
   spanmq users add --web ann --role viewer")]
 pub(crate) struct AddArgs {
-    /// User name, or client id where the authenticator is set so
+    /// User name, or client ID if the authenticator identifies users by client ID
     pub name: String,
-    /// A user of the web UI
+    /// Add a web UI user instead of an MQTT user
     #[arg(long)]
     pub web: bool,
     /// File with the password; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Exempt from the access rules
+    /// Exempt the user from the access rules
     #[arg(long, conflicts_with = "web")]
     pub superuser: bool,
-    /// What a user of the web UI may do
+    /// Role of the web UI user
     #[arg(long, requires = "web")]
     pub role: Option<WebRole>,
     /// Description
@@ -90,7 +90,7 @@ pub(crate) struct AddArgs {
     pub description: Option<String>,
 }
 
-/// Changes a password. Users of the web UI change only their own: log in as that user.
+/// Changes a password. Web UI users can change only their own: log in as that user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -100,7 +100,7 @@ Examples:
 pub(crate) struct PasswdArgs {
     /// Name of the user
     pub name: String,
-    /// A user of the web UI
+    /// The user is a web UI user
     #[arg(long)]
     pub web: bool,
     /// File with the new password; `-` reads standard input
@@ -117,7 +117,7 @@ Examples:
 pub(crate) struct RmArgs {
     /// Name of the user
     pub name: String,
-    /// A user of the web UI
+    /// The user is a web UI user
     #[arg(long)]
     pub web: bool,
     /// Do not ask for confirmation
@@ -134,7 +134,7 @@ pub(crate) fn run_users(args: &UsersArgs) -> Result<Exit, Failure> {
     }
 }
 
-fn one(name: &str, web: bool) -> String {
+fn user_path(name: &str, web: bool) -> String {
     format!("{}/{}", if web { WEB } else { MQTT }, segment(name))
 }
 
@@ -171,7 +171,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     if remote.output != Format::Table {
         return Ok(out::document(&made, remote.output));
     }
-    out::notice(format!("user {:?} is there", args.name));
+    out::notice(format!("user {:?} was added", args.name));
     Ok(Exit::Ok)
 }
 
@@ -187,29 +187,29 @@ impl WebRole {
 fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     if !args.web {
         let client = Client::new(remote)?;
-        client.get(&one(&args.name, false))?;
+        client.get(&user_path(&args.name, false))?;
         let password = new_secret("New password", args.password_file.as_ref())?;
-        client.put(&one(&args.name, false), &json!({ "password": password.reveal() }))?;
+        client.put(&user_path(&args.name, false), &json!({ "password": password.reveal() }))?;
         out::notice(format!("user {:?} has a new password", args.name));
         return Ok(Exit::Ok);
     }
     let target = Target::of(remote)?;
     let old = target.password_of(&args.name).ok_or_else(|| {
-        let what = "users of the web UI change only their own password: set SPANMQ_USER and \
-                    SPANMQ_PASSWORD to that user and the present password";
+        let what = "web UI users can change only their own password: set SPANMQ_USER and \
+             SPANMQ_PASSWORD to that user's name and current password";
         Failure::new(Exit::Usage, what)
     })?;
     let client = Client::at(&target, remote.timeout)?;
     let new = new_secret("New password", args.password_file.as_ref())?;
     let body = json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() });
-    client.post(&format!("{}/change_pwd", one(&args.name, true)), &body)?;
-    out::notice(format!("user {:?} has a new password; all its logins are ended", args.name));
+    client.post(&format!("{}/change_pwd", user_path(&args.name, true)), &body)?;
+    out::notice(format!("user {:?} has a new password; all of the user's logins have ended", args.name));
     Ok(Exit::Ok)
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove user {:?}?", args.name), "not removed")?;
-    Client::new(remote)?.delete(&one(&args.name, args.web))?;
-    out::notice(format!("user {:?} is removed", args.name));
+    Client::new(remote)?.delete(&user_path(&args.name, args.web))?;
+    out::notice(format!("user {:?} was removed", args.name));
     Ok(Exit::Ok)
 }

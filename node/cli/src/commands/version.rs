@@ -12,7 +12,7 @@ Examples:
   spanmq version
   spanmq version -o json")]
 pub(crate) struct VersionArgs {
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }

@@ -1,17 +1,17 @@
-//! Commands that are advised: whole, so that they can be pasted as they are printed.
+//! Formats suggested commands in full, so that users can paste them into a shell.
 
 use serde_json::Value;
 
 use crate::terminal::out::printable;
 
-/// `spanmq WORDS`, with quotes where a shell would take a word apart.
+/// Formats `spanmq WORDS`, quoting words for the shell where necessary.
 pub(crate) fn command(words: &[&str]) -> String {
     let quoted = words.iter().map(|word| shlex::try_quote(word).unwrap_or((*word).into()));
     quoted.fold("spanmq".to_owned(), |line, word| line + " " + &printable(&word))
 }
 
-/// The command that mends a link, for reasons that one command mends. Words in capitals are to be
-/// filled in. `advice` may end with the setting that is missing, as JSON.
+/// The command that fixes a link's problem, if a single command can. Upper-case words are
+/// placeholders. `advice` may end with the missing setting as JSON.
 pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<String>> {
     let edit = |flags: &[&str]| {
         let words = [&["link", "edit", name], flags].concat();
@@ -48,7 +48,7 @@ mod tests {
     fn parses(line: &str) -> Result<(), String> {
         let words = shlex::split(line).ok_or("its quotes are not closed")?;
         match Cli::try_parse_from(words) {
-            // A group of commands: whoever says it is told which there are.
+            // A command group without a subcommand is acceptable: it prints its help.
             Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 Ok(())
             }
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_can_be_pasted_whatever_its_words_are() {
+    fn suggested_command_quotes_shell_special_characters() {
         let line = command(&["link", "show", "it's me", "--context", "a;b"]);
         assert_eq!(
             shlex::split(&line).unwrap()[1..],
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mends_a_link_is_a_command() {
+    fn suggested_link_fixes_are_valid_commands() {
         let context = AdviceContext {
             local_cluster: "us",
             remote_cluster: "eu west",
@@ -90,7 +90,7 @@ mod tests {
         for entry in std::fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                // Tests quote texts in part.
+                // Skip tests, which quote only fragments of messages.
                 if path.file_name().is_some_and(|name| name != "tests") {
                     sources(&path, into);
                 }
@@ -100,7 +100,7 @@ mod tests {
         }
     }
 
-    /// What stands for a value in a text of the program: `{name}`, `{}`.
+    /// Replaces the format placeholders in a message, such as `{name}` and `{}`, with `1`.
     fn filled_in(text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_that_a_text_of_the_program_advises_can_be_said() {
+    fn every_command_suggested_in_a_message_parses() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut files = Vec::new();
         for folder in ["api/src", "linking", "mqtt", "node", "raft"] {
@@ -123,7 +123,7 @@ mod tests {
             let text = std::fs::read_to_string(&file).unwrap();
             let (text, _) = text.split_once("#[cfg(test)]").unwrap_or((&text, ""));
             let code = text.lines().map(str::trim).filter(|line| !line.starts_with("//"));
-            // A text may go on in the next line, behind a backslash.
+            // Join string literals that continue on the next line after a backslash.
             let text = code.map(|line| line.strip_suffix('\\').unwrap_or(line)).collect::<String>();
             for advised in text.split("`spanmq ").skip(1) {
                 let Some((line, _)) = advised.split_once('`') else { continue };

@@ -4,31 +4,32 @@ use super::advice::command;
 use crate::Exit;
 use crate::terminal::out;
 
-/// Why a command did not get its answer: what to print, and how to end.
+/// A failed command: the message to print and the exit code.
 #[derive(Debug, derive_more::Display)]
 #[display("{what}")]
 pub struct Failure {
     pub(crate) exit: Exit,
     pub(crate) what: String,
-    /// Nobody answers, or not this question yet: a node that starts is like that.
-    pub(crate) passes: bool,
-    /// HTTP status; 0 when there was no answer.
+    /// Whether a retry may succeed: the node is unreachable or returned 503, as it does while
+    /// starting.
+    pub(crate) is_transient: bool,
+    /// The HTTP status, or 0 if there was no error response.
     pub(crate) status: u16,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Self { exit, what: what.into(), passes: exit == Exit::Unreachable, status: 0 }
+        Self { exit, what: what.into(), is_transient: exit == Exit::Unreachable, status: 0 }
     }
 
-    /// The request was longer than the node takes.
+    /// Whether the request body exceeded the node's size limit.
     pub(crate) fn is_too_large(&self) -> bool {
         self.status == 413
     }
 
-    /// Something else answers than the management API of this version.
+    /// The response does not match the management API of this version.
     pub(crate) fn unexpected(path: &str) -> Self {
-        Self::new(Exit::Failed, format!("{path}: the answer is not as expected; is it SpanMQ's?"))
+        Self::new(Exit::Failed, format!("{path}: unexpected response; is this the API of a SpanMQ node?"))
     }
 
     pub(crate) fn no_credentials(api: &str) -> Self {
@@ -42,12 +43,12 @@ impl Failure {
         )
     }
 
-    /// The same with what was being done before its text.
+    /// Prefixes the message with the operation that failed.
     pub(crate) fn while_doing(self, doing: impl std::fmt::Display) -> Self {
         Self { what: format!("{doing}: {}", self.what), ..self }
     }
 
-    /// Prints it.
+    /// Prints the error and returns its exit code.
     pub(crate) fn end(self) -> Exit {
         out::error(None, self.what);
         self.exit

@@ -1,4 +1,4 @@
-//! What commands print, and how. Colours only on a terminal, and never with `NO_COLOR`.
+//! Output of commands. Colours are used only on a terminal, and never with `NO_COLOR`.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::Exit;
 
-/// `-o`: how an answer is printed.
+/// The output format selected with `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     Table,
     /// One JSON document.
     Json,
@@ -27,10 +27,10 @@ const YELLOW: Style = AnsiColor::Yellow.on_default().bold();
 const CYAN: Style = AnsiColor::Cyan.on_default();
 const BOLD: Style = Style::new().bold();
 
-/// For commands that go on until they are interrupted: ends the process, without a failure, when nobody
-/// can read its standard output any more: the terminal is closed, or `| head` has seen enough. Else that
-/// would be noticed only when there is something to print, which may be never.
-pub(crate) fn end_when_unread() {
+/// Exits the process with code 0 as soon as standard output has no reader, such as when the
+/// terminal closes or `| head` exits. Without this, a long-running command would notice only at its
+/// next write, which may never happen.
+pub(crate) fn exit_when_stdout_closes() {
     std::thread::spawn(|| {
         let stdout = io::stdout();
         loop {
@@ -38,14 +38,14 @@ pub(crate) fn end_when_unread() {
             match poll(&mut reader, PollTimeout::NONE) {
                 Err(Errno::EINTR) => {}
                 Ok(_) => std::process::exit(Exit::Ok.code().into()),
-                // The system cannot tell; the next line will.
+                // Polling failed, so leave it to the next write to detect a closed output.
                 Err(_) => return,
             }
         }
     });
 }
 
-/// Prints to standard output. A reader that has gone (`| head`) is no failure.
+/// Prints to standard output. A broken pipe (`| head`) does not count as a failure.
 pub(crate) fn print(text: impl Display) -> Exit {
     match write!(anstream::stdout().lock(), "{text}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Exit::Failed,
@@ -61,7 +61,7 @@ pub(crate) fn document(value: &Value, format: Format) -> Exit {
     }
 }
 
-/// `error: …` to standard error; `place` comes first, as compilers do.
+/// Prints `error: …` to standard error, preceded by the location `place` as in compiler messages.
 pub(crate) fn error(place: Option<&str>, what: impl Display) {
     line("error", RED, place, what);
 }
@@ -77,17 +77,17 @@ pub(crate) fn notice(what: impl Display) {
 fn line(word: &str, style: Style, place: Option<&str>, what: impl Display) {
     let mut stderr = anstream::stderr().lock();
     let place = place.map(|place| format!("{BOLD}{place}:{BOLD:#} ")).unwrap_or_default();
-    // Nobody is left to tell when standard error is gone.
+    // A failed write to standard error cannot be reported anywhere.
     let _ = writeln!(stderr, "{place}{style}{word}:{style:#} {what}");
 }
 
-/// Tells what went wrong and fails.
+/// Prints an error and returns `Exit::Failed`.
 pub fn fail(what: impl Display) -> Exit {
     error(None, what);
     Exit::Failed
 }
 
-/// Characters that change the direction of the text behind them, break the line, or hide between others.
+/// Whether `c` is a bidirectional control, a line separator or a zero-width character.
 fn is_invisible(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }

@@ -1,16 +1,16 @@
-//! What a long command is doing, on standard error: one line that is written anew on a terminal, and a
-//! line now and then where there is none, such as in the log of a script.
+//! Progress of a long command, on standard error. On a terminal, one line is updated in place.
+//! Otherwise, such as in a script's log, a new line is printed periodically.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-/// Commands that are done by then say nothing.
-const QUIET: Duration = Duration::from_secs(1);
+/// Delay before the first progress line, so that fast commands print none.
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 const TERMINAL_PERIOD: Duration = Duration::from_millis(200);
 const LOG_PERIOD: Duration = Duration::from_secs(5);
 
-/// The line of one command; it is wiped when this is dropped.
+/// The progress line of one command. Dropping it clears the line.
 pub(crate) struct Progress {
     terminal: bool,
     next: Instant,
@@ -20,11 +20,11 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn new() -> Self {
         let terminal = io::stderr().is_terminal();
-        Self { terminal, next: Instant::now() + QUIET, shown: false }
+        Self { terminal, next: Instant::now() + INITIAL_DELAY, shown: false }
     }
 
-    /// Tells how far it is; the text is made only when it is shown.
-    pub(crate) fn tell<T: Display>(&mut self, text: impl FnOnce() -> T) {
+    /// Updates the progress line if an update is due. `text` is called only then.
+    pub(crate) fn update<T: Display>(&mut self, text: impl FnOnce() -> T) {
         let now = Instant::now();
         if now < self.next {
             return;
@@ -32,7 +32,7 @@ impl Progress {
         self.next = now + if self.terminal { TERMINAL_PERIOD } else { LOG_PERIOD };
         self.shown = true;
         let mut stderr = io::stderr().lock();
-        // Nobody is left to tell when standard error is gone.
+        // A failed write to standard error cannot be reported anywhere.
         let _ = match self.terminal {
             true => write!(stderr, "\r\x1b[2K{}", text()).and_then(|()| stderr.flush()),
             false => writeln!(stderr, "{}", text()),

@@ -1,4 +1,4 @@
-//! Asking the person at the terminal, and reading what must not be seen.
+//! Confirmation prompts, and reading secrets from the terminal or from files.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use spanmq_config::Secret;
 use super::failure::Failure;
 use crate::Exit;
 
-/// Largest file that holds one secret.
+/// Maximum size of a file that holds one secret.
 const SECRET_BYTES_MAX: u64 = 64 * 1_024;
 
-/// Asks for a yes.
+/// Asks the user for confirmation, unless `yes` is set.
 ///
 /// # Errors
-/// When nobody is there.
+/// If there is no terminal, or the user declines.
 pub(crate) fn confirm(yes: bool, question: &str, otherwise: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
@@ -34,10 +34,11 @@ pub(crate) fn confirm(yes: bool, question: &str, otherwise: &str) -> Result<(), 
     if agreed { Ok(()) } else { Err(Failure::new(Exit::Failed, otherwise)) }
 }
 
-/// A new secret: from a file (`-`: standard input), else typed twice without being shown.
+/// Reads a new secret from a file (`-` is standard input), or else prompts for it twice without
+/// echo.
 ///
 /// # Errors
-/// When the file cannot be read, or nobody is there to type.
+/// If the file cannot be read, there is no terminal, or the two entries differ.
 pub(crate) fn new_secret(what: &str, file: Option<&PathBuf>) -> Result<Secret, Failure> {
     if let Some(file) = file {
         return secret_file(file);
@@ -46,14 +47,14 @@ pub(crate) fn new_secret(what: &str, file: Option<&PathBuf>) -> Result<Secret, F
     let second = typed(&format!("{what} again"))?;
     match first.reveal() == second.reveal() {
         true => Ok(first),
-        false => Err(Failure::new(Exit::Usage, "the two are not the same; nothing was changed")),
+        false => Err(Failure::new(Exit::Usage, "the two entries are not the same; nothing was changed")),
     }
 }
 
-/// The text of a file without the line break at its end.
+/// Reads a secret from a file, without trailing line breaks.
 ///
 /// # Errors
-/// When it cannot be read or is empty.
+/// If the file cannot be read or is empty.
 pub(crate) fn secret_file(path: &Path) -> Result<Secret, Failure> {
     let failed =
         |error: io::Error| Failure::new(Exit::Failed, format!("{}: {error}", path.display()));
@@ -64,12 +65,12 @@ pub(crate) fn secret_file(path: &Path) -> Result<Secret, Failure> {
     }
     .map_err(failed)?;
     match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(Failure::new(Exit::Usage, format!("{}: it is empty", path.display()))),
+        "" => Err(Failure::new(Exit::Usage, format!("{}: the file is empty", path.display()))),
         secret => Ok(Secret::new(secret)),
     }
 }
 
-/// Reads one line from the terminal without showing it.
+/// Prompts for a secret and reads one line from the terminal without echo.
 ///
 /// # Errors
 /// When there is no terminal.
@@ -85,7 +86,8 @@ pub(crate) fn typed(what: &str) -> Result<Secret, Failure> {
     let before = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
     let mut silent = before.clone();
     silent.local_flags.remove(LocalFlags::ECHO);
-    // First silence, then the question: what is typed after it is neither shown nor lost.
+    // Disable echo before prompting, so that input typed after the prompt is neither shown nor
+    // flushed.
     tcsetattr(&stdin, SetArg::TCSAFLUSH, &silent).map_err(|error| failed(error.into()))?;
     let mut line = String::new();
     let asked = write!(io::stderr(), "{what}: ");
@@ -94,7 +96,7 @@ pub(crate) fn typed(what: &str) -> Result<Secret, Failure> {
     let _ = writeln!(io::stderr());
     got.map_err(failed)?;
     match line.trim_end_matches(['\r', '\n']) {
-        "" => Err(Failure::new(Exit::Usage, format!("{what}: nothing was typed"))),
+        "" => Err(Failure::new(Exit::Usage, format!("{what}: nothing was entered"))),
         secret => Ok(Secret::new(secret)),
     }
 }

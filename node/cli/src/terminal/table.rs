@@ -1,4 +1,4 @@
-//! Lists: pages of the management API put together, and tables for people.
+//! Formats API responses as human-readable tables.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     out::print(format!("{}\n", table.trim_fmt()))
 }
 
-/// Prints the fields of one thing below each other: label and value.
+/// Prints the fields of one object, with one label and value per line.
 pub(crate) fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> Exit {
     let mut lines = String::new();
     for (label, value) in fields {
@@ -29,7 +29,7 @@ pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// A value in a table. Names are chosen by strangers: what would steer the terminal is escaped.
+/// Formats a table cell. Control characters are escaped, because names come from untrusted clients.
 pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -38,7 +38,7 @@ pub(crate) fn cell(value: &Value) -> String {
     }
 }
 
-/// Several cells of an object.
+/// Formats the named fields of an object as table cells.
 pub(crate) fn cells(value: &Value, names: &[&str]) -> Vec<String> {
     names.iter().map(|name| cell(&value[*name])).collect()
 }
@@ -49,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_strangers_choose_cannot_steer_the_terminal() {
+    fn cells_escape_terminal_control_characters() {
         assert_eq!(cell(&json!("a\u{1b}[2Jb\nü")), "a\\u{1b}[2Jb\\nü");
         assert_eq!(cell(&json!("a\u{202e}b")), "a\\u{202e}b");
         assert_eq!(cell(&Value::Null), "-");

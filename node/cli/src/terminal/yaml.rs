@@ -1,9 +1,10 @@
-//! JSON values as YAML. Strings and keys are quoted as in JSON, which is YAML too.
-//! yaml-rust2 is only in tests: it has no serde support, so a conversion would replace most of this.
+//! Renders JSON values as YAML. Strings and keys are quoted as in JSON, which is valid YAML.
+//! yaml-rust2 is used only in tests: it has no serde support, so converting to it would take about
+//! as much code.
 
 use serde_json::Value;
 
-/// One YAML document.
+/// Renders a value as one YAML document.
 pub(crate) fn render(value: &Value) -> String {
     let mut text = String::new();
     block(value, 0, &mut text);
@@ -42,7 +43,8 @@ fn nested(value: &Value, indent: usize, text: &mut String) {
     }
 }
 
-/// Words that no YAML reader takes for a number, a boolean or null stand bare.
+/// Renders a scalar. Simple words stay unquoted unless a YAML parser could read them as a number,
+/// boolean or null.
 fn scalar(value: &Value) -> String {
     match value {
         Value::String(word)
@@ -67,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nested_values_are_indented_and_doubtful_words_quoted() {
+    fn nested_values_are_indented_and_ambiguous_words_quoted() {
         let value = json!({ "a": { "b": [1, { "c": "on" }], "d": [] }, "e f": "x:y", "g": "word" });
         let expected =
             "a:\n  b:\n    - 1\n    -\n      c: \"on\"\n  d: []\n\"e f\": \"x:y\"\ng: word\n";

@@ -1,6 +1,6 @@
-//! The file of a backup: JSON documents one after the other. The first holds links, users, keys and
-//! rules; then come retained messages in parts, so that nobody has to hold all of them in memory; the
-//! last one counts them, so that a file that was cut off is noticed.
+//! The backup file format: a sequence of JSON documents. The first holds links, users, keys and
+//! rules. Retained messages follow in chunks, so that they need not all be in memory at once. The
+//! last document holds their count, which reveals a truncated file.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -13,16 +13,16 @@ use crate::Exit;
 use crate::terminal::failure::Failure;
 use crate::terminal::table::items;
 
-/// The format that this build writes and reads.
+/// The version of the backup format that this build writes and reads.
 pub(crate) const VERSION: u64 = 1;
 
-const EXISTS: &str = "it exists; --force replaces it";
+const EXISTS: &str = "the file exists; use --force to overwrite it";
 
 fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("{}: {error}", path.display()))
 }
 
-/// A backup that is being written. It appears under its name when it is whole.
+/// A backup that is being written. The file gets its final name only when it is complete.
 pub(crate) struct Writer<'a> {
     path: &'a Path,
     /// None for standard output. Temporary files are made with mode 0600.
@@ -44,7 +44,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn add(&mut self, document: &Value) -> Result<(), Failure> {
-        // The first is for people too, the others are long.
+        // Pretty-print only the first document, which people may read. The others are too long.
         let text = match document.get("version") {
             Some(_) => format!("{document:#}\n"),
             None => format!("{document}\n"),
@@ -71,19 +71,19 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A backup that was found whole.
+/// A backup file that has been verified to be complete.
 #[derive(Debug)]
 pub(crate) struct Backup {
     path: PathBuf,
-    /// Links, users, keys and rules.
+    /// The first document: links, users, keys and rules.
     pub(crate) first: Value,
-    /// Retained messages.
+    /// The number of retained messages.
     pub(crate) messages: usize,
 }
 
 impl Backup {
     /// # Errors
-    /// When the file is no backup of this version, or was cut off.
+    /// If the file is not a backup of this version, or is truncated.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let mut documents = read(path)?;
         let first = documents.next().transpose()?.unwrap_or_default();
@@ -95,12 +95,12 @@ impl Backup {
             end = document["end"].as_u64();
         }
         if end != u64::try_from(messages).ok() {
-            return Err(failed(path, "its end is missing; it was cut off. Nothing was changed"));
+            return Err(failed(path, "the file is cut off; nothing was changed"));
         }
         Ok(Self { path: path.to_owned(), first, messages })
     }
 
-    /// The parts with retained messages, in their order.
+    /// The documents after the first one, in file order. They hold the retained messages.
     pub(crate) fn parts(&self) -> Result<impl Iterator<Item = Result<Value, Failure>>, Failure> {
         Ok(read(&self.path)?.skip(1))
     }
@@ -113,7 +113,7 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Value, Failure>>, Fai
     Ok(documents.map(move |document| {
         document.map_err(|error: serde_json::Error| {
             let place = format!("line {}, column {}", error.line(), error.column());
-            failed(&path, format!("{place}: no JSON, or it was cut off"))
+            failed(&path, format!("{place}: invalid JSON, or the file is cut off"))
         })
     }))
 }
@@ -125,7 +125,7 @@ fn checked(document: &Value) -> Result<(), Failure> {
             let what = format!("the backup has version {other}; this build reads {VERSION}");
             Err(Failure::new(Exit::Failed, what))
         }
-        _ => Err(Failure::new(Exit::Failed, "this is no backup of SpanMQ")),
+        _ => Err(Failure::new(Exit::Failed, "this is not a SpanMQ backup")),
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_when_it_is_whole_and_a_cut_one_is_noticed() {
+    fn file_appears_only_when_complete_and_truncation_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("b");
         let write = |replace| {

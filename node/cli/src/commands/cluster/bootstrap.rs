@@ -1,4 +1,4 @@
-//! `spanmq cluster init | join | recover`: how a cluster begins, and begins again.
+//! `spanmq cluster init | join | recover`: creating, joining and recovering a cluster.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -16,82 +16,85 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::{SecretArg, secret_file};
 
-/// Pause between two looks whether the node serves.
-const LOOK: Duration = Duration::from_millis(250);
+/// Interval between two readiness checks.
+const POLL_PERIOD: Duration = Duration::from_millis(250);
 
-/// Makes a new cluster of a node that waits for one; the others join it by their --join.
+/// Creates a new cluster on a node that is waiting for one; the other nodes join it through --join.
 ///
-/// Where all nodes were started with the same --join, run this once, on any of them. A node that has
-/// a cluster already says so and changes nothing. No second cluster is made: every node of --join must
-/// answer that it belongs to none.
+/// If all nodes were started with the same --join, run this once, on any of them. If the node
+/// already belongs to a cluster, nothing changes. To prevent a second cluster, every node listed in
+/// --join must confirm that it belongs to none.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  Three nodes, each started with the same flags (and its own --node-name), then once:
+  Start three nodes with the same flags (each with its own --node-name), then run init once:
     spanmq start --join n1:5370,n2:5370,n3:5370 --join-token file:///run/secrets/cluster
     spanmq cluster init
-  Without a key, where the node runs:
+  Without an API key, on the node's machine:
     spanmq cluster init --data-dir /var/lib/spanmq")]
 pub(crate) struct InitArgs {
     #[command(flatten)]
-    way: WayArgs,
-    /// Also when a node of --join does not answer; only if you know that it has no cluster
+    local: LocalNodeArgs,
+    /// Proceed even if a node in --join does not respond; use only if you know that it has no
+    /// cluster
     #[arg(long)]
     alone: bool,
 }
 
-/// Lets a node that waits for a cluster join one; the same as starting it with --join.
+/// Joins a waiting node to an existing cluster; equivalent to starting it with --join.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq cluster join 10.0.0.1:5370 --join-token file://token")]
 pub(crate) struct JoinArgs {
-    /// Cluster ports of members
+    /// Cluster addresses of existing members
     #[arg(value_name = "HOST:PORT", required = true, value_delimiter = ',')]
     seeds: Vec<String>,
-    /// What `spanmq cluster token` prints on a member, or file://PATH
+    /// Token printed by `spanmq cluster token` on a member, or file://PATH
     #[arg(long, value_name = "TOKEN")]
     join_token: Option<SecretArg>,
     #[command(flatten)]
-    way: WayArgs,
+    local: LocalNodeArgs,
 }
 
 #[derive(Debug, clap::Args)]
-struct WayArgs {
-    /// Data folder of the node, if it runs here: then no key is needed
+struct LocalNodeArgs {
+    /// Data folder of the node, if it runs on this machine; no API key is needed then
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
 
 /// Recovers a cluster from one stopped member after most voters are permanently lost.
 ///
-/// The node becomes the only member of its cluster, with the replicated state that it has; the others
-/// join again with empty data folders. What only they had is lost. Never do this while a majority may
-/// come back, and never on two members: they would be two clusters. Of several survivors take the one
-/// with the highest term, then the highest entry; without --yes the command only shows them.
+/// The node becomes the only member of its cluster and keeps its replicated state. The other nodes
+/// must rejoin with empty data folders; data that only they had is lost.
+///
+/// Never do this while a majority may still come back, and never on two members, which would create
+/// two clusters. If several members survive, choose the one with the highest term, then the highest
+/// entry. Without --yes, the command only shows these two numbers.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  spanmq cluster recover --data-dir /var/lib/spanmq          shows what the member has
-  spanmq cluster recover --data-dir /var/lib/spanmq --yes    makes it the only one")]
+  spanmq cluster recover --data-dir /var/lib/spanmq          shows the last term and entry
+  spanmq cluster recover --data-dir /var/lib/spanmq --yes    makes it the only member")]
 pub(crate) struct RecoverArgs {
     /// Data folder of the stopped member
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Recover now, instead of only showing term and entry
+    /// Perform the recovery instead of only showing the term and entry
     #[arg(long)]
     yes: bool,
 }
 
-impl WayArgs {
+impl LocalNodeArgs {
     fn remote(&self, given: &RemoteArgs) -> Result<RemoteArgs, Failure> {
         let Some(dir) = &self.data_dir else { return Ok(given.clone()) };
-        let way = BootstrapKey::read(dir).map_err(|error| failed(&error))?;
+        let local = BootstrapKey::read(dir).map_err(|error| failed(&error))?;
         Ok(RemoteArgs {
-            api: Some(way.api),
+            api: Some(local.api),
             context: None,
-            api_key: Some(way.key),
-            api_secret: Some(SecretArg(Secret::new(way.secret))),
+            api_key: Some(local.key),
+            api_secret: Some(SecretArg(Secret::new(local.secret))),
             user: None,
             password: None,
             ..given.clone()
@@ -104,14 +107,14 @@ fn failed(error: &anyhow::Error) -> Failure {
 }
 
 pub(crate) fn run_init(args: &InitArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let client = Client::new(&args.way.remote(remote)?)?;
+    let client = Client::new(&args.local.remote(remote)?)?;
     let answer = client.post("/cluster/init", &json!({ "alone": args.alone }))?;
     let name = answer["cluster"].as_str().unwrap_or_default();
     if answer["founded"] == true {
-        until_it_serves(&client, remote.timeout)?;
-        out::notice(format!("cluster {name} exists; nodes that were started with --join join it"));
+        wait_until_ready(&client, remote.timeout)?;
+        out::notice(format!("created cluster {name}; nodes that were started with --join will join it"));
     } else {
-        out::notice(format!("the node belongs to cluster {name} already; nothing was changed"));
+        out::notice(format!("the node already belongs to cluster {name}; nothing was changed"));
     }
     Ok(Exit::Ok)
 }
@@ -123,26 +126,26 @@ pub(crate) fn run_join(args: &JoinArgs, remote: &RemoteArgs) -> Result<Exit, Fai
             None => Ok(token.0.clone()),
         });
     let token = token.transpose()?;
-    let client = Client::new(&args.way.remote(remote)?)?;
-    // The node gives up before we do, so that its reason arrives.
+    let client = Client::new(&args.local.remote(remote)?)?;
+    // Make the node time out before this request does, so that its error message arrives.
     let timeout = remote.timeout.as_secs().saturating_sub(1).max(1);
     let token = token.as_ref().map(Secret::reveal);
     let body = json!({ "seeds": args.seeds, "token": token, "timeout": timeout });
     client.post("/cluster/join", &body)?;
-    until_it_serves(&client, remote.timeout)?;
+    wait_until_ready(&client, remote.timeout)?;
     let status = remote.command(&["cluster", "status"]);
     out::notice(format!("joined; `{status}` shows the members"));
     Ok(Exit::Ok)
 }
 
-/// Its API changes hands meanwhile.
-fn until_it_serves(client: &Client, limit: Duration) -> Result<(), Failure> {
+/// Waits until the node is ready. Requests may fail meanwhile, because its API server restarts.
+fn wait_until_ready(client: &Client, limit: Duration) -> Result<(), Failure> {
     let until = Instant::now() + limit;
     while let Err(failure) = client.get("/readyz") {
         if Instant::now() >= until {
-            return Err(failure.while_doing("the node does not serve yet"));
+            return Err(failure.while_doing("the node is not ready yet"));
         }
-        sleep(LOOK);
+        sleep(POLL_PERIOD);
     }
     Ok(())
 }
@@ -176,6 +179,6 @@ fn show(stopped: &Stopped, format: Format) -> Exit {
     }
     out::print(format!(
         "{node}, member of {cluster} with {}\nlast entry: term {term}, entry {entry}\n",
-        if others.is_empty() { "nobody else".to_owned() } else { others.join(", ") }
+        if others.is_empty() { "no other members".to_owned() } else { others.join(", ") }
     ))
 }

@@ -1,4 +1,4 @@
-//! `spanmq cluster drain | leave`: a node gives up its clients, for a while or for good.
+//! `spanmq cluster drain | leave`: moves the clients off a node, temporarily or permanently.
 
 use std::time::Duration;
 
@@ -11,16 +11,18 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
 
-/// Pause between two looks at the sessions of a node that leaves.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// After so many looks without a change nobody is expected any more.
-const QUIET_LOOKS: u32 = 6;
+/// Interval between two polls of a node's drain status.
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+/// After this many polls with an unchanged session count, no more clients are expected to claim
+/// their sessions.
+const UNCHANGED_POLLS_MAX: u32 = 6;
 
-/// Sends the clients of a node elsewhere and lets another lead, before it is restarted.
+/// Moves a node's clients and leadership to other nodes, in preparation for a restart.
 ///
-/// First `/readyz` says no, and the node waits until load balancers have noticed. Then MQTT 5.0 clients are
-/// told to use another server (0x9C), and others are disconnected. A node that has a copy of its persistent sessions takes
-/// them over; sessions without copies follow their clients. A restart ends it, and so does --cancel.
+/// First `/readyz` starts to fail, and the node waits until load balancers have noticed. Then it
+/// disconnects its clients; MQTT 5.0 clients get the reason Use Another Server (0x9C). A node that
+/// has a copy of the persistent sessions takes them over; sessions without copies move when their
+/// clients reconnect. A restart or --cancel ends the drain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -33,25 +35,26 @@ pub(crate) struct DrainArgs {
     /// Name of the node; defaults to the node behind --api
     #[arg(value_name = "NODE")]
     node: Option<String>,
-    /// Where MQTT 5.0 clients are told to go (Server Reference); else they go by their own list
+    /// Server Reference to send to MQTT 5.0 clients; without it, they use their own server list
     #[arg(long, value_name = "HOST:PORT")]
     redirect_to: Option<String>,
-    /// Clients sent away per second
+    /// Number of clients to disconnect per second
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     per_second: u32,
-    /// How long to serve on with a failing /readyz; does not count against --timeout [default: four periods of
-    /// the regular checks of /readyz, 8s to 40s; 0s without such checks]
+    /// How long to keep serving while /readyz fails; does not count against --timeout [default:
+    /// four intervals of the observed /readyz checks, 8s to 40s; 0s if there are no such checks]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait_health_check: Option<Duration>,
-    /// Take clients again
+    /// Stop draining and accept clients again
     #[arg(long, conflicts_with_all = ["redirect_to", "per_second", "wait_health_check"])]
     cancel: bool,
 }
 
 /// Removes the node behind --api from its cluster permanently; the node then stops.
 ///
-/// Its clients and sessions go to other nodes first; it stays a member if they would be left with too few
-/// copies. With `session.copies = 1`, what waits here for clients that are away is lost.
+/// Its clients and sessions move to other nodes first. The node stays a member if sessions would be
+/// left with too few copies. With `session.copies = 1`, messages queued on this node for offline
+/// clients are lost.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -75,12 +78,12 @@ fn is_drained(state: &Value) -> bool {
     state["connections"] == 0 && state["leader"] == false && homes(state) == 0
 }
 
-/// Homes that still need the node; one of 0.1.0 has none.
+/// The number of session homes that still depend on the node. Version 0.1.0 reports none.
 fn homes(state: &Value) -> u64 {
     state["homes"].as_u64().unwrap_or(0)
 }
 
-/// Waits until the last client has gone, at most until `--timeout` has passed.
+/// Starts the drain and waits until it is complete or `--timeout` expires.
 fn drain(
     client: &Client,
     node: &str,
@@ -93,18 +96,18 @@ fn drain(
             "/readyz of {node} fails now; waiting until load balancers have noticed"
         ));
         while client.get(&path)?["waiting"] == true {
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_PERIOD);
         }
     }
     wait_for(remote, |client| client.get(&path), is_drained)
 }
 
-/// Waits while clients that were sent away fetch their sessions, which end when the node leaves. So
-/// `--timeout` does not cut it short.
-fn without_followers(client: &Client, node: &str, mut state: Value) -> Result<Value, Failure> {
+/// Waits while disconnected clients reconnect elsewhere and move their sessions. Sessions that
+/// remain are lost when the node leaves, so `--timeout` does not limit this wait.
+fn wait_for_session_moves(client: &Client, node: &str, mut state: Value) -> Result<Value, Failure> {
     let mut quiet = 0;
-    while state["sessions"] != 0 && quiet < QUIET_LOOKS {
-        std::thread::sleep(LOOK_PAUSE);
+    while state["sessions"] != 0 && quiet < UNCHANGED_POLLS_MAX {
+        std::thread::sleep(POLL_PERIOD);
         let next = client.get(&path(node))?;
         quiet = if next["sessions"] == state["sessions"] { quiet + 1 } else { 0 };
         state = next;
@@ -112,12 +115,12 @@ fn without_followers(client: &Client, node: &str, mut state: Value) -> Result<Va
     Ok(state)
 }
 
-fn copies_are_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
+fn ensure_copies_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
     if homes(state) == 0 {
         return Ok(());
     }
     let what = format!(
-        "sessions still depend on the copies that {node} keeps; `spanmq cluster status` shows which \
+        "sessions still depend on the copies on {node}; `spanmq cluster status` shows which \
          other copies are missing"
     );
     Err(Failure::new(Exit::ConditionNotMet, what))
@@ -128,11 +131,11 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
     let node = args.node.clone().map_or_else(|| own_name(&client), Ok)?;
     if args.cancel {
         client.delete(&path(&node))?;
-        out::notice(format!("{node} takes clients again"));
+        out::notice(format!("{node} accepts clients again"));
         return Ok(Exit::Ok);
     }
     let mut body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
-    // Older nodes refuse the field.
+    // Send the field only if it is set, because older nodes reject it.
     if let Some(wait) = args.wait_health_check {
         body["wait_health_check"] = wait.as_secs().into();
     }
@@ -141,38 +144,38 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
         out::document(&state, remote.output);
     }
     let connections = &state["connections"];
-    copies_are_elsewhere(&node, &state)?;
+    ensure_copies_elsewhere(&node, &state)?;
     if !drained {
-        let what = format!("{node} still has {connections} clients, or leads; draining continues");
+        let what = format!("{node} still has {connections} clients or is still the leader; draining continues");
         return Err(Failure::new(Exit::ConditionNotMet, what));
     }
-    out::notice(format!("{node} has no clients{}", sessions_left(&state, "that stay there")));
+    out::notice(format!("{node} has no clients{}", sessions_left(&state, "that remain on it")));
     Ok(Exit::Ok)
 }
 
 pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let client = Client::new(remote)?;
     let node = own_name(&client)?;
-    let question = format!("Take {node} out of its cluster for good?");
+    let question = format!("Permanently remove {node} from its cluster?");
     confirm(args.yes, &question, "nothing was changed")?;
     let (state, _) = drain(&client, &node, &json!({}), remote)?;
-    let state = without_followers(&client, &node, state)?;
-    let left = copies_are_elsewhere(&node, &state)
+    let state = wait_for_session_moves(&client, &node, state)?;
+    let left = ensure_copies_elsewhere(&node, &state)
         .and_then(|()| client.delete(&format!("/cluster/{}/force_leave", segment(&node))));
     if let Err(failure) = left {
-        // It is a member like before, and serves as such.
+        // The node is still a member, so cancel the drain.
         client.delete(&path(&node))?;
         return Err(failure);
     }
-    let lost = sessions_left(&state, "that ended with it");
-    out::notice(format!("{node} is no member any more and ends{lost}"));
+    let lost = sessions_left(&state, "that were lost");
+    out::notice(format!("{node} is no longer a member and is stopping{lost}"));
     Ok(Exit::Ok)
 }
 
-/// The end of a sentence about the sessions that no other node has taken, if there are any.
-fn sessions_left(state: &Value, fate: &str) -> String {
+/// A message suffix with the number of sessions that remain on the node. Empty if there are none.
+fn sessions_left(state: &Value, label: &str) -> String {
     match state["sessions"].as_u64() {
         None | Some(0) => String::new(),
-        Some(count) => format!("; offline sessions {fate}: {count}"),
+        Some(count) => format!("; offline sessions {label}: {count}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The homes in `spanmq cluster status`.
+//! The table of session homes in `spanmq cluster status`.
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
@@ -10,8 +10,9 @@ fn read(homes: &Value) -> Vec<HomeInfo> {
     Vec::deserialize(homes).unwrap_or_default()
 }
 
-/// Whether the next node may be restarted. A home that cannot have copies yet, as during an upgrade,
-/// gains nothing by waiting.
+/// Whether it is safe to restart the next node. A degraded home counts as settled if its existing
+/// copies are in sync: it cannot get more copies yet (as during an upgrade), so waiting would not
+/// help.
 pub(crate) fn are_settled(homes: &Value) -> bool {
     read(homes).iter().all(|home| match home.state {
         HomeState::Ok => true,
@@ -20,7 +21,7 @@ pub(crate) fn are_settled(homes: &Value) -> bool {
     })
 }
 
-/// Nothing for a single node that is well.
+/// Formats the table of session homes. Empty for a healthy single node.
 pub(crate) fn table(homes: &Value) -> String {
     let homes = read(homes);
     if homes.len() < 2 && homes.iter().all(|home| home.state == HomeState::Ok) {

@@ -1,4 +1,4 @@
-//! `spanmq cluster token | secret`: who may become a member.
+//! `spanmq cluster token | secret`: the credentials with which nodes join a cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::terminal::table::{cell, cells, items, table};
 const TOKENS: &str = "/cluster/join_token";
 const SECRET: &str = "/cluster/secret";
 
-/// Prints a token with which nodes join, or lists and revokes tokens. Anyone who has one can add a node.
+/// Creates a join token, or lists and revokes tokens. Anyone who has a token can add a node.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 #[command(after_help = "\
@@ -28,7 +28,7 @@ Examples:
   spanmq cluster token --list
   spanmq cluster token --revoke 5f3a09c1")]
 pub(crate) struct TokenArgs {
-    /// How long it is valid; 0s never expires
+    /// How long the token is valid; 0s never expires
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
     valid_for: Duration,
     /// List the valid tokens instead
@@ -37,15 +37,17 @@ pub(crate) struct TokenArgs {
     /// Revoke the token with this ID instead; nodes that have joined with it stay members
     #[arg(long, value_name = "ID")]
     revoke: Option<String>,
-    /// Revoke all tokens instead, also those of older versions, which are not listed
+    /// Revoke all tokens instead, including unlisted ones created by older versions
     #[arg(long)]
     revoke_all: bool,
 }
 
-/// Prints a new secret for all nodes of a cluster that does not exist yet, or replaces that of a running one.
+/// Prints a new shared secret for a cluster that does not exist yet, or replaces the secret of a
+/// running one.
 ///
-/// Nodes that are started with it as --join-token know each other by it, so that all can have the same
-/// flags. The secret never expires and lets any node join: protect it like a private key.
+/// Nodes that are started with the secret as --join-token authenticate each other with it, so all
+/// nodes can use the same flags. The secret never expires and lets any node join: protect it like a
+/// private key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -53,10 +55,11 @@ Examples:
   spanmq start --join n1:5370,n2:5370,n3:5370 --join-token file://cluster-secret
   spanmq cluster secret --replace --with cluster-secret --yes")]
 pub(crate) struct SecretArgs {
-    /// Change the running cluster to a new secret and CA. The old secret and all join tokens become void
+    /// Switch the running cluster to a new secret and CA; the old secret and all join tokens become
+    /// invalid
     #[arg(long)]
     replace: bool,
-    /// A file with the new secret [default: make one and print it]
+    /// File with the new secret [default: generate one and print it]
     #[arg(long, value_name = "FILE", requires = "replace")]
     with: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -95,8 +98,8 @@ pub(super) fn run_token(args: &TokenArgs, remote: &RemoteArgs) -> Result<Exit, F
     }
     let [id, until, seed, token] =
         ["id", "expires_at", "seed", "token"].map(|field| cell(&answer[field]));
-    // The token alone on standard output, so that it can go into a file.
-    out::notice(format!("token {id} is good until {until}; join with --join {seed}"));
+    // Print only the token to standard output, so that it can be redirected to a file.
+    out::notice(format!("token {id} is valid until {until}; join with --join {seed}"));
     Ok(out::print(format!("{token}\n")))
 }
 
@@ -122,12 +125,14 @@ pub(super) fn run_secret(args: &SecretArgs, remote: &RemoteArgs) -> Result<Exit,
     if !is_done {
         let late = Vec::from_iter(items(&state["waiting_for"]).iter().map(cell)).join(", ");
         let what = format!(
-            "the replacement goes on, and the old secret is still valid; it waits for: {late}"
+            "the replacement is still in progress and the old secret is still valid; waiting \
+             for: {late}"
         );
         return Err(Failure::new(Exit::ConditionNotMet, what));
     }
     out::notice(
-        "the old secret is void; give the new one to nodes that start with an empty data folder",
+        "the old secret is no longer valid; give the new one to nodes that start with an empty \
+         data folder",
     );
     Ok(Exit::Ok)
 }

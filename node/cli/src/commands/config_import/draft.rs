@@ -21,7 +21,8 @@ pub(super) struct Draft {
     pub(super) config: Value,
     pub(super) closes_listeners: bool,
     files: BTreeMap<String, Vec<u8>>,
-    /// Subjects with the same advice share a line. No values: they may be secrets.
+    /// Level, subjects and advice of each report line. Subjects with the same advice share a line.
+    /// Notes never include setting values, which may be secrets.
     notes: Vec<(Level, Vec<String>, String)>,
 }
 
@@ -60,7 +61,7 @@ impl Draft {
         })
     }
 
-    /// Adds a file, and returns its name, which gets a number if it is taken.
+    /// Adds a file and returns its name, which gets a numeric prefix if the name is taken.
     pub(super) fn add_file(&mut self, name: &str, content: impl Into<Vec<u8>>) -> String {
         let (content, mut unique) = (content.into(), name.to_owned());
         while self.files.get(&unique).is_some_and(|other| *other != content)
@@ -76,7 +77,7 @@ impl Draft {
         self.files.contains_key(name)
     }
 
-    /// Names the rules for EMQX's legacy security profile, which never match here.
+    /// Reports the rules for EMQX's legacy security profile, which never match in SpanMQ.
     pub(super) fn note_legacy_rules(&mut self) {
         let of_file = |(name, content): (&String, &Vec<u8>)| {
             let text = String::from_utf8_lossy(content);
@@ -93,18 +94,20 @@ impl Draft {
             )
         };
         for place in Vec::from_iter(self.files.iter().flat_map(of_file)) {
-            let advice = "`{security_profile, legacy}` matches no client here, so in EMQX's stock file remote clients can do nothing; \
-                          write `all` in its place if EMQX ran with that profile, its default";
+            let advice = "`{security_profile, legacy}` matches no client in SpanMQ, so EMQX's default \
+                 rules deny everything to remote clients; replace it with `all` if EMQX ran with \
+                 that profile, which is its default";
             self.note(Level::Action, place, advice);
         }
     }
 
-    /// A rule source with this text.
+    /// Adds a rule file and returns the `authorization.sources` entry for it.
     pub(super) fn rule_file(&mut self, name: &str, rules: &str) -> Value {
         json!({ "type": "file", "path": self.add_file(name, rules) })
     }
 
-    /// A rule source in place of one that is lost: the sources behind it may allow too much.
+    /// Returns a deny-all source to replace one that cannot be imported. Without it, the later
+    /// sources might allow too much.
     pub(super) fn deny_all(&mut self, subject: impl ToString) -> Value {
         self.note(
             Level::Action,
@@ -114,13 +117,14 @@ impl Draft {
         self.rule_file("deny-all.conf", DENY_ALL)
     }
 
-    /// Disables all listeners when the draft is finished, because a restriction of all clients is lost.
+    /// Makes `finish` disable all listeners, because a restriction on all clients cannot be
+    /// imported.
     pub(super) fn close_listeners(&mut self, subject: impl ToString, advice: &str) {
         self.note(Level::Action, subject, advice);
         self.closes_listeners = true;
     }
 
-    /// Rows of `as`, `who`, `by`, `reason`, `at` and `until`.
+    /// Writes the ban file. The columns are `as`, `who`, `by`, `reason`, `at` and `until`.
     pub(super) fn add_bans(&mut self, bans: &[[String; 6]]) -> anyhow::Result<()> {
         let mut file = csv::Writer::from_writer(Vec::new());
         file.write_record(["as", "who", "by", "reason", "at", "until"])?;
@@ -163,7 +167,7 @@ impl Draft {
     }
 }
 
-/// As HOCON merges: sections field by field, everything else is replaced.
+/// Merges like HOCON: sections field by field, while all other values are replaced.
 pub(super) fn merge(base: &mut Value, over: Value) {
     match (base, over) {
         (Value::Object(base), Value::Object(over)) => {
@@ -174,12 +178,12 @@ pub(super) fn merge(base: &mut Value, over: Value) {
     }
 }
 
-/// A string in the syntax of rule files.
+/// Quotes a string in the syntax of rule files.
 pub(super) fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Null marks what was removed; so does a section with nothing else in it.
+/// Whether a setting was removed: it is null, or a section whose fields were all removed.
 fn is_removed(value: &Value) -> bool {
     value.is_null()
         || value

@@ -1,5 +1,5 @@
-//! The configuration of EMQX 5 and 6. Most keys are the same here, so the work is to merge its files,
-//! spell out the defaults that differ, and put exported users and rules in their places.
+//! Imports the configuration of EMQX 5 and 6. Most keys are the same in SpanMQ, so this merges
+//! EMQX's files, sets the defaults that differ, and adds the exported users and rules.
 
 use std::path::Path;
 
@@ -13,12 +13,13 @@ use super::locate;
 
 pub(super) const NO_EXPORT: &str = "the built-in database is not imported; run `emqx ctl data export` and pass the file with --export";
 const BUILT_IN: &str = "built_in_database";
-/// What belongs to the old installation.
-const LEFT_BEHIND: [(&str, Level, &str); 5] = [
+/// Keys that are specific to the old installation and are not imported, with their report notes.
+const NOT_IMPORTED: [(&str, Level, &str); 5] = [
     (
         "cluster.links",
         Level::Action,
-        "add each link with `spanmq link add NAME --server HOST:PORT`, and tell the remote the new cluster's name",
+        "add each link with `spanmq link add NAME --server HOST:PORT`, and configure the new \
+         cluster's name at the remote",
     ),
     ("cluster", Level::Dropped, "set by the flags of `spanmq start` on each node"),
     ("node", Level::Dropped, "set by the flags of `spanmq start` on each node"),
@@ -30,7 +31,7 @@ const LEFT_BEHIND: [(&str, Level, &str); 5] = [
     (
         "dashboard.listeners.http",
         Level::Differs,
-        "the API listens on 127.0.0.1:18083; open it with dashboard.listeners.https",
+        "the API listens on 127.0.0.1:18083; expose it with dashboard.listeners.https",
     ),
 ];
 
@@ -38,7 +39,7 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
     let export = export.map(Export::read).transpose()?;
     let mut draft = Draft::new();
     read_layers(&mut draft, file, folder, export.as_ref())?;
-    for (key, level, advice) in LEFT_BEHIND {
+    for (key, level, advice) in NOT_IMPORTED {
         let value = draft.at(KeyPath::of(key).segments()).map(Value::take);
         if value.is_some_and(|value| value != json!([])) {
             draft.note(level, key, advice);
@@ -62,11 +63,12 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
     Ok(draft.finish(|path| exported(path).or_else(|| std::fs::read(locate(folder, path)?).ok())))
 }
 
-/// Sets what makes a node behave as EMQX does, and names what cannot.
+/// Sets the options that make a node behave like EMQX, and reports the remaining differences.
 pub(super) fn same_behaviour(draft: &mut Draft) {
     draft.set("authorization.denied_will", "drop");
     draft.set("mqtt.cert_subject_format", "emqx");
-    draft.note(Level::Differs, "$delayed/SECONDS/TOPIC", "is an ordinary topic, so such messages never arrive at TOPIC; the log names clients that use it");
+    draft.note(Level::Differs, "$delayed/SECONDS/TOPIC", "is an ordinary topic, so such messages never arrive at TOPIC; clients that use it are \
+         logged");
     draft.note(
         Level::Differs,
         "$exclusive/FILTER",
@@ -75,11 +77,12 @@ pub(super) fn same_behaviour(draft: &mut Draft) {
     draft.note(
         Level::Differs,
         "$queue/NAME/FILTER",
-        "is a shared subscription to NAME/FILTER, as in EMQX 5, and no message queue of EMQX 6",
+        "is a shared subscription to NAME/FILTER, as in EMQX 5, not a message queue as in EMQX 6",
     );
 }
 
-/// `base.hocon`, then the dashboard's `cluster.hocon`, then `emqx.conf`; later ones win.
+/// Merges `base.hocon`, the dashboard's `cluster.hocon` and `emqx.conf`; later files take
+/// precedence.
 fn read_layers(
     draft: &mut Draft,
     file: &Path,
@@ -110,9 +113,9 @@ fn read_layers(
             draft.note(
                 Level::Action,
                 "cluster.hocon",
-                "not found, so whatever was set in the dashboard is missing; pass --export",
+                "not found, so settings made in the dashboard are missing; pass --export",
             );
-            // It may hold the authenticators.
+            // The missing file may define authenticators, so do not allow anonymous clients.
             draft.set("allow_anonymous", false);
         }
     }
@@ -127,7 +130,8 @@ fn listeners(draft: &mut Draft) {
             draft.note(
                 Level::Differs,
                 at,
-                "EMQX opens this without a setting; add it if clients use it",
+                "EMQX opens this listener by default, but SpanMQ does not; add it if clients use \
+                 it",
             );
         } else if let Some(Value::Object(listener)) = draft.at(KeyPath::of(&at).segments()) {
             listener.entry("bind").or_insert(port.into());

@@ -1,4 +1,4 @@
-//! EMQX 4: flat `key = value` lines, and the JSON export of 4.3 and 4.4.
+//! Imports EMQX 4: its flat `key = value` lines, and the JSON export of 4.3 and 4.4.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::draft::{Draft, Level, quoted};
 use super::emqx::{NO_EXPORT, same_behaviour};
 use super::{lines, locate, read};
 
-/// Settings of a listener that restrict nobody.
+/// Listener settings that only tune performance and do not restrict access.
 const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins ciphers compress depth dhfile \
     fail_if_no_subprotocol gc_after_handshake high_watermark honor_cipher_order idle_timeout max_frame_size mqtt_piggyback nodelay \
     proxy_protocol_timeout recbuf reuse_sessions reuseaddr secure_renegotiate send_timeout send_timeout_close sndbuf \
@@ -40,7 +40,8 @@ pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyho
     }
     draft.set("authorization.sources", sources);
     same_behaviour(&mut draft);
-    draft.note(Level::Action, "plugins/*.conf", "not imported; set up HTTP or JWT by docs/authentication.md. An HTTP service must answer in the format of EMQX 5");
+    draft.note(Level::Action, "plugins/*.conf", "not imported; set up HTTP or JWT as described in docs/authentication.md. An HTTP \
+         service must answer in the format of EMQX 5");
     Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
 }
 
@@ -134,7 +135,7 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
         ["4.3", "4.4"].iter().any(|known| version.starts_with(known)),
         "expected an export of EMQX 4.3 or 4.4"
     );
-    // A table may be absent.
+    // A table may be missing from the export.
     let [users, rules] = ["auth_mnesia", "acl_mnesia"]
         .map(|table| export[table].as_array().map_or(&[][..], Vec::as_slice));
     let users = users.iter().map(user).collect::<Option<Vec<_>>>();
@@ -198,8 +199,8 @@ fn exported_rules(
     Ok(())
 }
 
-/// The type of ID and the hash name, and the entry for a user file. The password is stored as four
-/// bytes of salt, then the digest in hex.
+/// Converts an exported user to its ID type, hash algorithm and user file entry. EMQX stores the
+/// password as four bytes of salt, followed by the digest in hex.
 fn user(json: &Value) -> Option<((&str, &'static str), Value)> {
     let stored = BASE64_STANDARD.decode(json["password"].as_str()?).ok()?;
     let (salt, hash) = stored.split_at_checked(4)?;

@@ -13,10 +13,10 @@ const KAFKA: &str = "kafka_producer";
 const SSL_KEYS: [&str; 7] =
     ["enable", "verify", "cacertfile", "certfile", "keyfile", "password", "server_name_indication"];
 
-/// Kind and name.
+/// The kind and name of an EMQX action.
 type Action = (&'static str, String);
 
-/// Takes the rules and these two kinds of connector and action out of the draft, and adds the links.
+/// Replaces EMQX's rules and its HTTP and Kafka connectors and actions in the draft with links.
 pub(super) fn convert(draft: &mut Draft) {
     let mut take = |section: &str, key: &str| {
         let object = draft.config.get_mut(section).and_then(Value::as_object_mut);
@@ -50,7 +50,7 @@ pub(super) fn convert(draft: &mut Draft) {
         draft.note(
             Level::Action,
             format!("actions.{kind}.{name}"),
-            "a rule names it, but it was not found",
+            "a rule refers to this action, but it was not found",
         );
     }
     if !links.is_empty() {
@@ -81,7 +81,8 @@ fn filters_by_action(draft: &mut Draft, rules: &Value) -> BTreeMap<Action, Vec<S
             continue;
         }
         let Some(filters) = selected(rule["sql"].as_str().unwrap_or_default()) else {
-            let advice = "not converted: only SELECT * FROM topic filters and the events client_connected and client_disconnected is";
+            let advice = "not converted: only SELECT * FROM topic filters or the events client_connected \
+                 and client_disconnected is supported";
             draft.note(Level::Action, at, advice);
             continue;
         };
@@ -104,7 +105,7 @@ fn filters_by_action(draft: &mut Draft, rules: &Value) -> BTreeMap<Action, Vec<S
     found
 }
 
-/// The filters of `SELECT * FROM "a", "b"`. None: any other statement.
+/// The topic filters of `SELECT * FROM "a", "b"`, or `None` for any other statement.
 fn selected(sql: &str) -> Option<Vec<String>> {
     let (head, _) = sql.split_once('"')?;
     let is_comment = |line: &&str| line.trim_start().starts_with("--");
@@ -174,8 +175,8 @@ fn link(
     let Err(errors) = parse_file(&link, ParseContext { local_cluster: "" }) else {
         return Ok(link);
     };
-    // Only paths and advice: the values may be secrets.
-    let said = errors.iter().map(|error| {
+    // Report only paths and advice, because the values may be secrets.
+    let problems = errors.iter().map(|error| {
         let advice = error
             .body
             .get("advice")
@@ -183,7 +184,7 @@ fn link(
             .unwrap_or("The value is not valid here.");
         format!("{}: {advice}", error.path.as_deref().unwrap_or_default().join("."))
     });
-    Err(said.collect::<Vec<_>>().join(" "))
+    Err(problems.collect::<Vec<_>>().join(" "))
 }
 
 fn http(connector: &Value, parameters: &Value) -> Value {
@@ -209,7 +210,7 @@ fn kafka(connector: &Value, parameters: &Value) -> Result<Value, String> {
         Some(mechanism @ ("plain" | "scram_sha_256" | "scram_sha_512")) => {
             Some(mechanism.replace('_', "-"))
         }
-        _ => return Err("of the ways to log in, there are only SASL PLAIN and SCRAM".to_owned()),
+        _ => return Err("only SASL PLAIN and SCRAM authentication are supported".to_owned()),
     };
     let message = &parameters["message"];
     let kafka = json!({

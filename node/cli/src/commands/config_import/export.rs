@@ -17,7 +17,7 @@ const USERS: &str = "emqx_authn_mnesia";
 const RULES: &str = "emqx_acl";
 const BANS: [&str; 2] = ["emqx_banned", "emqx_banned_rules"];
 
-/// Contents by path below the archive's top directory.
+/// The archive's files, keyed by their path below its top directory.
 pub(super) struct Export(BTreeMap<String, Vec<u8>>);
 
 impl Export {
@@ -48,7 +48,7 @@ impl Export {
         })
     }
 
-    /// A file that had this path in EMQX's data directory.
+    /// The contents of the exported file that had this path in EMQX's data directory.
     pub(super) fn file(&self, path: &str) -> Option<Vec<u8>> {
         self.0
             .iter()
@@ -79,7 +79,7 @@ impl Export {
                 draft.note(Level::Action, group, "the users of a gateway or a single listener are not imported; add those you need with `spanmq users add NAME`");
                 continue;
             }
-            // "plain" stores the password joined with its salt.
+            // The `plain` algorithm stores the password joined with its salt, so strip the salt.
             let hash = match (algorithm["name"].as_str(), algorithm["salt_position"].as_str()) {
                 (Some("plain"), Some("suffix")) => hash.strip_suffix(&**salt),
                 (Some("plain"), Some("prefix") | None) => hash.strip_prefix(&**salt),
@@ -161,7 +161,7 @@ impl Export {
     }
 }
 
-/// The columns of `banned.bootstrap_file`.
+/// Converts an exported ban to the columns of `banned.bootstrap_file`.
 fn ban(row: &[Term]) -> Option<[String; 6]> {
     let [who, by, reason, at, until] = row else { return None };
     let [kind, value] = who.fields() else { return None };
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_ban_becomes_a_line_and_an_unknown_shape_none() {
+    fn each_ban_kind_converts_and_malformed_bans_do_not() {
         let address = |last| Term::Tuple([10, 0, 0, last].map(Term::Int).into());
         let pattern = Term::Tuple(vec![Term::Binary(vec![0xff]), Term::Binary("^a".into())]);
         let network = Term::Tuple(vec![address(0), address(255), Term::Int(24)]);

@@ -1,6 +1,6 @@
 //! Reads a Mnesia backup: a `disk_log` file of terms in Erlang's external format, one per row.
 //!
-//! The decoder of the link protocol does not fit here, as it accepts a fixed list of atoms only.
+//! The link protocol's decoder cannot be reused, because it accepts only a fixed list of atoms.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use super::draft::quoted;
 
 const FILE_MAGIC: &[u8] = &[1, 2, 3, 4];
 const ITEM_MAGIC: &[u8] = b"bWLA";
-/// Items from this size on have an MD5 of their size in front.
+/// Items of at least this size are preceded by an MD5 digest of their size.
 const LARGE_ITEM_BYTES: usize = 65_528;
 const DEPTH_MAX: u8 = 16;
 
@@ -17,7 +17,7 @@ pub(super) enum Term {
     Int(usize),
     Atom(String),
     Binary(Vec<u8>),
-    /// A list of small numbers: text, or QoS levels.
+    /// A list of byte-sized integers, which represents either text or QoS levels.
     Bytes(Vec<u8>),
     Tuple(Vec<Term>),
     List(Vec<Term>),
@@ -36,7 +36,7 @@ impl Term {
         if let Self::Int(number) = self { Some(*number) } else { None }
     }
 
-    /// Four numbers of IPv4, or eight of IPv6.
+    /// Parses an IP address from a tuple of four (IPv4) or eight (IPv6) integers.
     pub(super) fn address(&self) -> Option<IpAddr> {
         let parts = self
             .fields()
@@ -54,7 +54,7 @@ impl Term {
     }
 }
 
-/// In the syntax of rule files.
+/// Formats the term in the syntax of rule files.
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined =
@@ -82,7 +82,8 @@ pub(super) fn rows(file: &[u8], table: &str) -> Option<Vec<Vec<Term>>> {
         let size = file.number(4)?;
         file.take(4).filter(|magic| *magic == ITEM_MAGIC)?;
         file.take(if size >= LARGE_ITEM_BYTES { 16 } else { 0 })?;
-        // Version 131, then a tuple that starts with the name of its table.
+        // Each item is the format version (131), then a tuple (104) that starts with the table
+        // name.
         let mut item = Input(file.take(size)?.strip_prefix(&[131, 104])?);
         let arity = item.number(1)?;
         if item.term(1)?.text() == Some(table) {

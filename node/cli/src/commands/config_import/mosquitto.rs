@@ -1,4 +1,4 @@
-//! `mosquitto.conf`, with the meanings and defaults of mosquitto 2.
+//! Imports `mosquitto.conf`, using the semantics and defaults of mosquitto 2.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,7 +31,8 @@ struct Listener {
 impl Listener {
     fn add_security(&mut self, shared: &Options) {
         for (key, value) in shared {
-            // Two files of one kind cannot be merged.
+            // Two different password or ACL files cannot be merged, so mark the listener as
+            // unconvertible.
             if self.security.insert(key.clone(), value.clone()).is_some_and(|own| own != *value) {
                 self.security.insert(LOST.into(), String::new());
             }
@@ -43,7 +44,7 @@ impl Listener {
         );
     }
 
-    /// Whether it has a restriction without a counterpart.
+    /// Whether the listener has an access restriction that SpanMQ has no equivalent for.
     fn is_guarded(&self) -> bool {
         // Behind a proxy, mosquitto reads the certificate from the PROXY header.
         let asks_proxy =
@@ -62,8 +63,8 @@ pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
     read_options(file, Some(folder), &mut options)?;
     let all: Options = options.iter().cloned().collect();
     defaults(&mut draft, &all);
-    let listeners = sort_out(&mut draft, options, is_on(&all, "per_listener_settings"));
-    // One set of users and rules serves all listeners: prefer the one that protects the most.
+    let listeners = split_options(&mut draft, options, is_on(&all, "per_listener_settings"));
+    // SpanMQ has one set of users and rules for all listeners, so choose the strictest.
     let rank = |of: &&Options| (!is_on(of, "allow_anonymous"), of.len());
     let security = listeners
         .iter()
@@ -82,7 +83,8 @@ pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
     Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
 }
 
-/// `folder` is given for the main file only, as only that may include others.
+/// Appends a file's options. `folder` is set only for the main file, because only that file may
+/// include others.
 fn read_options(
     file: &Path,
     folder: Option<&Path>,
@@ -94,7 +96,7 @@ fn read_options(
             !value.is_empty() && !value.starts_with('='),
             "{place}: expected an option, a space and a value"
         );
-        // mosquitto reads as many words as an option takes, so a comment after them does no harm.
+        // mosquitto ignores words after an option's arguments, so trailing comments are allowed.
         let value = value.split(" #").next().unwrap_or(value).trim();
         if key != "include_dir" {
             options.push((key.to_owned(), value.to_owned()));
@@ -132,16 +134,17 @@ fn defaults(draft: &mut Draft, all: &Options) {
             "packets are limited to 1 MB; raise mqtt.max_packet_size if clients send more",
         );
     }
-    draft.note(Level::Differs, "$SYS/broker/#", "statistics are below $SYS/brokers/NODE/ and need a rule that names $SYS; Prometheus has more");
+    draft.note(Level::Differs, "$SYS/broker/#", "statistics are below $SYS/brokers/NODE/ and need an explicit rule for $SYS; more are \
+         available through Prometheus");
 }
 
-/// Applies the global options, and returns the listeners with theirs.
-fn sort_out(
+/// Applies the global options, and returns the listeners with their own options.
+fn split_options(
     draft: &mut Draft,
     options: Vec<(String, String)>,
     per_listener: bool,
 ) -> Vec<Listener> {
-    // The first is the default listener of `port` and `bind_address`.
+    // The first entry is the default listener, configured by `port` and `bind_address`.
     let (mut listeners, mut shared) = (vec![Listener::default()], Options::new());
     let plugins = Plugins::read(draft, &options);
     for (place, (key, value)) in options.into_iter().enumerate() {
@@ -218,7 +221,8 @@ fn global(draft: &mut Draft, key: &str, value: &str) {
     match (key, value.parse::<u64>()) {
         ("per_listener_settings", _) | ("max_packet_size" | "message_size_limit", Ok(0)) => {}
         ("max_packet_size" | "message_size_limit", Ok(bytes)) => {
-            // The second limits the payload; leave room for the topic and properties.
+            // `message_size_limit` limits only the payload, so add space for the topic and
+            // properties.
             let bytes =
                 bytes.saturating_add(if key == "max_packet_size" { 0 } else { 1_024 }).min(1 << 28);
             draft.set("mqtt.max_packet_size", bytes);
@@ -228,7 +232,7 @@ fn global(draft: &mut Draft, key: &str, value: &str) {
         ("queue_qos0_messages", _) => draft.set("mqtt.mqueue_store_qos0", value),
         ("sys_interval", _) => draft.set("sys_topics.sys_msg_interval", format!("{value}s")),
         ("persistent_client_expiration", _) => {
-            // `m` is months here.
+            // In mosquitto, the unit `m` means months, not minutes.
             let days = [('w', 7), ('m', 30), ('y', 365)].into_iter().find_map(|(unit, days)| {
                 value.strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(days)
             });
@@ -250,7 +254,7 @@ fn add_listener(draft: &mut Draft, listener: &Listener, security: &Options) {
         return draft.note(
             Level::Action,
             "listener 0",
-            "there are no Unix sockets; use a listener on loopback",
+            "Unix sockets are not supported; use a listener on loopback",
         );
     }
     let is_tls = options.contains_key("certfile");
@@ -296,7 +300,9 @@ fn close_if_restricted(draft: &mut Draft, at: &str, listener: &Listener, securit
     };
     let differs = terms(&listener.security) != terms(security);
     if differs {
-        draft.note(Level::Action, at, "has its own users, rules or anonymous access. All listeners share these here, so those of the strictest were imported; rules can name a {listener, \"tcp:NAME\"}");
+        draft.note(Level::Action, at, "has its own users, rules or anonymous access. In SpanMQ all listeners share these, \
+             so those of the strictest listener were imported; a rule can match one listener with \
+             {listener, \"tcp:NAME\"}");
     }
     if differs || listener.is_guarded() {
         draft.set(&format!("{at}.enable"), false);
@@ -365,7 +371,8 @@ fn access(draft: &mut Draft, security: &Options, folder: &Path) -> anyhow::Resul
     Ok(())
 }
 
-/// mosquitto goes by the last line of a user. The others become comments, so that line numbers stay.
+/// Comments out all but the last line of each user, which is the line that mosquitto uses. This
+/// preserves the line numbers.
 fn without_repeated_users(draft: &mut Draft, text: &str) -> String {
     fn name(line: &str) -> Option<&str> {
         line.split_once(':').map(|(name, _)| name.trim()).filter(|name| !name.starts_with('#'))

@@ -1,4 +1,4 @@
-//! mosquitto's `acl_file` as a rule file.
+//! Converts mosquitto's `acl_file` to a rule file.
 //!
 //! mosquitto checks a client's own `topic` lines before the `pattern` lines, and within each group the
 //! denials first. Here the first matching rule wins, so the rules are sorted that way.
@@ -29,7 +29,7 @@ pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
         ensure!(TopicFilter::new(topic).is_ok(), "line {number}: {topic:?} is not a topic filter");
-        // mosquitto reads these literally, and a rule file cannot say that.
+        // mosquitto treats these topic levels as literal text, which a rule file cannot express.
         let is_special = |level: &str| {
             !is_pattern && matches!(level, "%u" | "%c")
                 || level.contains("${")

@@ -1,4 +1,5 @@
-//! What each option of mosquitto 2.0 and 2.1 is to the import. One that is in no list disables all listeners.
+//! Classifies the options of mosquitto 2.0 and 2.1 for the import. An unknown option disables all
+//! listeners.
 //!
 //! The lists are separated by spaces; a trailing `*` matches any ending.
 
@@ -6,18 +7,19 @@ use super::draft::Level;
 
 pub(super) const OF_LISTENER: &str = "protocol max_connections cafile capath crlfile certfile keyfile require_certificate \
     tls_version use_identity_as_username use_subject_as_username mount_point enable_proxy_protocol listener_allow_anonymous";
-/// Restrict a listener, and have no counterpart.
+/// Options that restrict access to a listener and have no equivalent in SpanMQ.
 pub(super) const GUARDS: &str = "psk_hint bind_interface socket_domain accept_protocol_versions proxy_protocol_v2_require_tls \
     use_username_as_clientid";
-/// Global, or per listener with `per_listener_settings`.
+/// Security options, which are global unless `per_listener_settings` is on.
 pub(super) const SECURITY: &str = "allow_anonymous password_file acl_file";
 pub(super) const OF_BRIDGE: &str = "address* bridge_* cleansession local_* remote_* keepalive_interval idle_timeout \
     notification* restart_timeout round_robin start_type threshold topic try_private clientid username password";
 
-/// What the report says about an option. Unless it is in a list above, it restricts nobody.
+/// The report note for each option. These options do not restrict access, unless they are also in a
+/// list above.
 pub(super) const ADVICE: &[(&str, Level, &str)] = &[
     ("clientid_prefixes", Level::Action, "write rules for {clientid, {re, \"^PREFIX\"}}"),
-    ("psk_*", Level::Action, "there is no TLS-PSK; use certificates, or end TLS at a proxy"),
+    ("psk_*", Level::Action, "TLS-PSK is not supported; use certificates, or terminate TLS at a proxy"),
     (
         "capath",
         Level::Action,
@@ -68,12 +70,12 @@ pub(super) const ADVICE: &[(&str, Level, &str)] = &[
         "the log goes to standard error; see log.console",
     ),
     ("pid_file user", Level::Dropped, "the service manager handles this"),
-    ("ciphers* dhparamfile tls_engine* tls_keyform", Level::Dropped, "the TLS library decides it"),
+    ("ciphers* dhparamfile tls_engine* tls_keyform", Level::Dropped, "managed by the TLS library"),
     (
         "set_tcp_nodelay allow_duplicate_messages check_retain_source websockets_headers_size packet_buffer_size \
          retain_expiry_interval retry_interval auth_plugin_deny_special_chars",
         Level::Dropped,
-        "the node decides it",
+        "managed by the node",
     ),
 ];
 

@@ -1,14 +1,15 @@
-//! mosquitto's plugins. Those for a password file or an ACL file become the options that they replace.
+//! Imports mosquitto's plugins. Password file and ACL file plugins become the equivalent options.
 
 use std::collections::BTreeMap;
 
 use super::draft::{Draft, Level};
 use super::first_word;
 
-/// Stands among the security options for a plugin that is not converted.
+/// The key in a listener's security options that marks a plugin that cannot be converted.
 pub(super) const LOST: &str = "plugin";
 
-/// The security option that each plugin amounts to, if any, by the place of the line that loads it.
+/// Each plugin's name and equivalent security option, if any, keyed by the index of the option that
+/// loads it.
 pub(super) struct Plugins(BTreeMap<usize, (String, Option<(String, String)>)>);
 
 impl Plugins {
@@ -31,7 +32,8 @@ impl Plugins {
             if is_store {
                 draft.note(Level::Differs, file, "sessions and retained messages are stored in node.data_dir; the old ones are not imported");
             } else if converted.is_none() {
-                draft.note(Level::Action, file, "there are no plugins; use HTTP or JWT authentication, `spanmq users` and rule files");
+                draft.note(Level::Action, file, "plugins are not supported; use HTTP or JWT authentication, `spanmq users` \
+                     and rule files");
             }
             all.insert(
                 place,
@@ -44,12 +46,13 @@ impl Plugins {
         Self(all)
     }
 
-    /// Applies the plugin that is loaded at this place, or that has this name.
+    /// Applies the plugin that is loaded by the option at index `place`, or else the one called
+    /// `name`.
     pub(super) fn apply(&self, place: usize, name: &str, security: &mut BTreeMap<String, String>) {
         let found = self.0.get(&place).or_else(|| self.0.values().find(|(known, _)| known == name));
         let lost = || (LOST.to_owned(), name.to_owned());
         match found.map_or_else(|| Some(lost()), |(_, option)| option.clone()) {
-            // Two files of one kind cannot be merged.
+            // Two different password or ACL files cannot be merged.
             Some((key, value)) if security.get(&key).is_some_and(|other| *other != value) => {
                 security.extend([lost()])
             }

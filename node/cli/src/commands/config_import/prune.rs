@@ -1,16 +1,18 @@
-//! Removes from a draft what the configuration loader would refuse or ignore, with the loader's own
-//! explanations, and copies the files that the rest names.
+//! Removes the settings that the configuration loader would reject or ignore from a draft, and
+//! reports the loader's explanations. Copies the files that the remaining settings reference.
 
 use serde_json::{Value, json};
 use spanmq_config::{Inputs, KeyPath, Problem, Warning, load};
 
 use super::draft::{CONFIG, Draft, Level};
 
-/// A renamed section is looked at again, so it takes more than one pass.
+/// Number of pruning passes. A renamed section must be checked again, so one pass is not enough.
 const PASSES: usize = 3;
-/// Settings of a listener without which it admits no more than before. Leaving out any other disables it.
+/// Listener settings that can be dropped without admitting more clients. Dropping any other setting
+/// disables the listener.
 const HARMLESS_OF_LISTENER: &str = "compress enable_ocsp_stapling partial_chain tcp_options handshake_timeout proxy_protocol_timeout versions";
-/// Sections and keys that restrict no MQTT client. Leaving out any other disables all listeners. Zones disable their own.
+/// Sections and keys that do not restrict MQTT clients. Dropping any other disables all listeners.
+/// A dropped zone disables only the listeners that use it.
 const HARMLESS: &str = "actions ai a2a_registry api api_key auto_subscribe backend bridge bridges broker cluster connectors dashboard \
     delayed event_message exproto file_transfer gateway limits log management mq node opentelemetry prometheus psk_authentication \
     resource_opts retainer rule_engine schema_registry sources statsd streams sys_topics zone zones listeners.quic \
@@ -21,7 +23,8 @@ pub(super) const DISABLED: &str =
     "disabled because of a setting that is listed here; review it, then set enable = true";
 
 impl Draft {
-    /// `fetch` returns the content of a file that the old configuration names.
+    /// Prunes the draft and copies its files. `fetch` reads a file that the old configuration
+    /// references.
     pub(super) fn finish(mut self, fetch: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
         self.extract_files();
         self.close_zones();
@@ -54,7 +57,7 @@ impl Draft {
         self
     }
 
-    /// EMQX's export has the text of a file in place of its path.
+    /// Moves inline PEM text into files. EMQX's export has a file's contents in place of its path.
     fn extract_files(&mut self) {
         let mut named = Vec::new();
         named_files(&self.config, &KeyPath::root(), &mut named);
@@ -70,7 +73,7 @@ impl Draft {
         }
     }
 
-    /// A zone's settings are not imported, and may restrict the clients of its listeners.
+    /// Disables listeners whose zone has settings, which are not imported and may restrict clients.
     fn close_zones(&mut self) {
         let zones = ["zones", "zone"].map(|section| self.config[section].clone());
         let has_settings = |name: &str| {
@@ -130,7 +133,8 @@ impl Draft {
                 }
                 Problem::BadValue { key, expected, .. } => {
                     let advice = format!("left out, because the value is not {expected}");
-                    // The other known settings of this section are limits and times, which have safe defaults.
+                    // The other known `mqtt` settings are limits and timeouts, which have safe
+                    // defaults.
                     if key.segments()[0] == "mqtt"
                         && key != KeyPath::of("mqtt.peer_cert_as_username")
                     {
@@ -140,7 +144,7 @@ impl Draft {
                     }
                     (vec![key], advice)
                 }
-                // The check of the written files reports the rest.
+                // Other problems are reported when the written files are checked.
                 _ => continue,
             };
             for key in keys {
@@ -150,7 +154,8 @@ impl Draft {
         }
     }
 
-    /// Removes a setting that had an effect, and closes whatever it guarded.
+    /// Removes a setting that had an effect, and disables the listener, authenticator or rule
+    /// source that it protected.
     fn remove(&mut self, key: &KeyPath) {
         self.at(key.segments()).map(Value::take);
         let path = key.segments();
@@ -192,7 +197,7 @@ fn named_files(value: &Value, at: &KeyPath, found: &mut Vec<(KeyPath, String)>) 
     let last = at.segments().last().map_or("", String::as_str);
     match value {
         _ if ["body", "verify_claims"].contains(&last) => {}
-        // A link reads its secrets by their own paths, not from the folder of the configuration.
+        // Skip link secrets: their paths are not relative to the configuration folder.
         Value::String(text)
             if text.starts_with("file://") && at.starts_with(&KeyPath::of("cluster.links")) => {}
         Value::Object(fields) => {

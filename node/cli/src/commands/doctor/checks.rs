@@ -1,4 +1,4 @@
-//! The checks of `spanmq doctor`: each looks at one thing, and a pure function judges it.
+//! The checks of `spanmq doctor`. Each takes one measurement, which a pure function then rates.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -20,33 +20,33 @@ const DESCRIPTORS_FEW: u64 = 4_096;
 const DESCRIPTORS_GOOD: u64 = 65_536;
 const SYNCS: usize = 20;
 const SYNC_SLOW: Duration = Duration::from_millis(10);
-/// A leader whose disk takes so long misses its own heartbeats.
+/// A leader with this fsync latency cannot send its heartbeats in time.
 const SYNC_TOO_SLOW: Duration = Duration::from_millis(200);
 const MIB: u64 = 1_024 * 1_024;
 const SPACE_LOW: u64 = 2_048 * MIB;
 const SPACE_OUT: u64 = 256 * MIB;
 const EXPIRES_SOON: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The answer names whole seconds.
+/// Tolerated clock offset. The HTTP `Date` header has a resolution of only one second.
 const CLOCK_OFF: Duration = Duration::from_secs(2);
 const CLOCK_FAR_OFF: Duration = Duration::from_secs(30);
 
 pub(crate) fn descriptors() -> Finding {
     match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, _)) => judge_descriptors(soft),
-        Err(error) => Finding::new("descriptors", CheckResult::Warn, format!("not known: {error}")),
+        Err(error) => Finding::new("descriptors", CheckResult::Warn, format!("cannot read the limit: {error}")),
     }
 }
 
 fn judge_descriptors(limit: u64) -> Finding {
-    let advice = "each client needs one; raise `ulimit -n`, or LimitNOFILE= of the service";
+    let advice = "each client needs a descriptor; raise `ulimit -n`, or LimitNOFILE= of the service";
     let verdict = match limit {
         DESCRIPTORS_GOOD.. => {
-            return Finding::new("descriptors", CheckResult::Ok, format!("{limit} may be open"));
+            return Finding::new("descriptors", CheckResult::Ok, format!("the limit is {limit}"));
         }
         DESCRIPTORS_FEW.. => CheckResult::Warn,
         _ => CheckResult::Fail,
     };
-    Finding::new("descriptors", verdict, format!("only {limit} may be open: {advice}"))
+    Finding::new("descriptors", verdict, format!("the limit is only {limit}: {advice}"))
 }
 
 pub(crate) fn ports(config: &Config) -> Vec<Finding> {
@@ -67,7 +67,7 @@ pub(crate) fn ports(config: &Config) -> Vec<Finding> {
     wanted.into_iter().map(|(name, address)| port(&name, address, running)).collect()
 }
 
-/// A running node holds the lock of its data folder.
+/// Whether a node is running, which is the case if the lock file in its data folder is held.
 fn is_running(data_dir: &Path) -> bool {
     let file = File::open(data_dir.join("raft").join("lock"));
     file.is_ok_and(|file| matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
@@ -83,26 +83,27 @@ fn port(name: &str, address: SocketAddr, running: bool) -> Finding {
         ),
         Err(error) => finding(
             CheckResult::Fail,
-            format!("{address}: {error}; change {name}, or stop what holds it (`ss -ltnp`)"),
+            format!("{address}: {error}; change {name}, or stop the process that uses the port (`ss \
+                 -ltnp`)"),
         ),
     }
 }
 
-/// Speed and space of the data folder, or of the folder that it would be made in.
+/// Checks sync latency and free space of the data folder, or of its nearest existing ancestor.
 pub(crate) fn disk(data_dir: &Path) -> Vec<Finding> {
     let absolute = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let there = absolute.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
-    let shown = there.display();
-    let speed = match sync_times(there) {
+    let existing = absolute.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
+    let shown = existing.display();
+    let speed = match sync_times(existing) {
         Ok(times) => judge_sync(&times),
         Err(error) => {
             Finding::new("disk", CheckResult::Fail, format!("{shown} cannot be written: {error}"))
         }
     };
-    let space = match statvfs(there) {
+    let space = match statvfs(existing) {
         Ok(seen) => judge_space(seen.blocks_available().saturating_mul(seen.fragment_size())),
         Err(error) => {
-            Finding::new("space", CheckResult::Warn, format!("{shown}: not known: {error}"))
+            Finding::new("space", CheckResult::Warn, format!("{shown}: cannot read the free space: {error}"))
         }
     };
     vec![speed, space]
@@ -121,7 +122,7 @@ fn sync_times(folder: &Path) -> std::io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-/// `times` are sorted.
+/// Rates the fsync latency by its median and maximum. `times` must be sorted.
 fn judge_sync(times: &[Duration]) -> Finding {
     let at = |place: usize| times.get(place).copied().unwrap_or_default();
     let (middle, worst) = (at(times.len() / 2), at(times.len().saturating_sub(1)));
@@ -132,13 +133,13 @@ fn judge_sync(times: &[Duration]) -> Finding {
     };
     let ms = |time: Duration| time.as_secs_f64() * 1_000.0;
     let seen =
-        format!("a write reaches the disk in {:.1} ms, at worst {:.1} ms", ms(middle), ms(worst));
+        format!("a synced write takes {:.1} ms (median), at most {:.1} ms", ms(middle), ms(worst));
     match verdict {
         CheckResult::Ok => Finding::new("disk", verdict, seen),
         _ => Finding::new(
             "disk",
             verdict,
-            format!("{seen}: every change waits for it; use a local SSD for the data folder"),
+            format!("{seen}: every change waits this long; use a local SSD for the data folder"),
         ),
     }
 }
@@ -150,12 +151,12 @@ fn judge_space(free: u64) -> Finding {
         SPACE_OUT.. => Finding::new(
             "space",
             CheckResult::Warn,
-            format!("{seen}: buffers of links may need more"),
+            format!("{seen}: link buffers may need more"),
         ),
         _ => Finding::new(
             "space",
             CheckResult::Fail,
-            format!("{seen}: make room for the data folder"),
+            format!("{seen}: free up space for the data folder"),
         ),
     }
 }
@@ -189,7 +190,8 @@ pub(crate) fn certificates(config: &Config) -> Vec<Finding> {
     files.iter().map(|(file, of)| certificate(file, *of)).collect()
 }
 
-/// What a file of certificates is for; the first use of a file counts.
+/// The purpose of a certificate file. A file with several purposes is checked for the first one in
+/// this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Use {
     Server,
@@ -221,29 +223,30 @@ fn certificate(file: &Path, of: Use) -> Finding {
     if let Some(flaw) = own.and_then(|own| spanmq_tls::flaw(own, of == Use::Server)) {
         return Finding::new("certificate", CheckResult::Warn, format!("{shown}: {flaw}"));
     }
-    let (verdict, text) = judge_end(first_end.saturating_sub(now));
+    let (verdict, text) = judge_certificate_expiry(first_end.saturating_sub(now));
     Finding::new("certificate", verdict, format!("{shown}: {text}"))
 }
 
-/// `left_s` until the first certificate of a file ends.
-fn judge_end(left_s: i64) -> (CheckResult, String) {
+/// Rates the seconds left until the earliest certificate in a file expires.
+fn judge_certificate_expiry(left_s: i64) -> (CheckResult, String) {
     let days = left_s / (24 * 3_600);
     match u64::try_from(left_s) {
-        Err(_) => (CheckResult::Fail, "expired; renew it, nodes read the file anew".to_owned()),
+        Err(_) => (CheckResult::Fail, "expired; renew it (nodes reload the file)".to_owned()),
         Ok(left) if left < EXPIRES_SOON.as_secs() => {
-            (CheckResult::Warn, format!("ends in {days} days; renew it in time"))
+            (CheckResult::Warn, format!("expires in {days} days; renew it soon"))
         }
-        Ok(_) => (CheckResult::Ok, format!("good for {days} days")),
+        Ok(_) => (CheckResult::Ok, format!("valid for {days} more days")),
     }
 }
 
-/// The clock of the node that is asked against ours, and those of the members against its own.
+/// Compares the queried node's clock with the local clock, and each member's clock with that
+/// node's.
 pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
     let skipped = |why: String| vec![Finding::new("clock", CheckResult::Skipped, why)];
     let asked = match Target::of(remote) {
         Ok(target) if target.credentials.is_none() => {
             return skipped(
-                "no cluster to ask; give --context, or --api-key with its secret".into(),
+                "no credentials to query the cluster; give --context, or --api-key with its secret".into(),
             );
         }
         Ok(target) => Client::at(&target, remote.timeout)
@@ -252,9 +255,9 @@ pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
     };
     let (own, nodes) = match asked {
         Ok(asked) => asked,
-        Err(failure) => return skipped(format!("the cluster cannot be asked: {failure}")),
+        Err(failure) => return skipped(format!("cannot query the cluster: {failure}")),
     };
-    let first = judge_clock("the node that was asked", "this machine", own);
+    let first = judge_clock("the queried node", "this machine", own);
     let members = items(&nodes);
     let expiries = members.iter().filter_map(|node| {
         let off = node["expiry_clock_offset_ms"].as_i64()?;
@@ -263,13 +266,15 @@ pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
     std::iter::once(first).chain(members.iter().map(member_clock)).chain(expiries).collect()
 }
 
-/// `off`: how far a node's clock for what ends is from its wall clock, which somebody must have set.
+/// Warns if a node's expiry clock differs from its wall clock by `off`, which means that the wall
+/// clock was changed.
 fn judge_expiry(name: &str, off: Duration) -> Option<Finding> {
     let seen = || {
         let (off, hours) = (off.as_secs(), off.as_secs() * 10 / 3_600 + 1);
         format!(
-            "{name}: its clock was set by {off} s; sessions and retained messages end by the old one, \
-             which makes up for that within {hours} hours, or when the machine restarts"
+            "{name}: its wall clock was changed by {off} s; sessions and retained messages still \
+             expire by the old time, which is corrected within {hours} hours or when the machine \
+             restarts"
         )
     };
     (off > CLOCK_OFF).then(|| Finding::new("clock", CheckResult::Warn, seen()))
@@ -280,30 +285,30 @@ fn member_clock(node: &Value) -> Finding {
     match node["clock_offset_ms"].as_i64() {
         Some(offset) => {
             let off = Duration::from_millis(offset.unsigned_abs());
-            judge_clock(&name, "the node that was asked", off)
+            judge_clock(&name, "the queried node", off)
         }
         None => {
-            let why = format!("{name}: it does not answer the others; run doctor there");
+            let why = format!("{name}: unreachable from the other nodes; run doctor on that node");
             Finding::new("clock", CheckResult::Skipped, why)
         }
     }
 }
 
-/// `off`: how far a clock is from that of `whose`, to either side.
-fn judge_clock(name: &str, whose: &str, off: Duration) -> Finding {
-    let seen = format!("{name}: {} s from the clock of {whose}", off.as_secs());
+/// Rates `off`, the absolute offset between the clocks of `name` and `reference`.
+fn judge_clock(name: &str, reference: &str, off: Duration) -> Finding {
+    let seen = format!("{name}: {} s off the clock of {reference}", off.as_secs());
     match off {
         off if off >= CLOCK_FAR_OFF => {
-            Finding::new("clock", CheckResult::Fail, format!("{seen}; set both by NTP (chrony)"))
+            Finding::new("clock", CheckResult::Fail, format!("{seen}; sync both with NTP (chrony)"))
         }
         off if off > CLOCK_OFF => {
-            Finding::new("clock", CheckResult::Warn, format!("{seen}; expiries differ, use NTP"))
+            Finding::new("clock", CheckResult::Warn, format!("{seen}; expiry times will differ, use NTP"))
         }
-        _ => Finding::new("clock", CheckResult::Ok, format!("{name}: as that of {whose}")),
+        _ => Finding::new("clock", CheckResult::Ok, format!("{name}: in sync with {reference}")),
     }
 }
 
-/// How a check ended.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum CheckResult {
@@ -319,12 +324,12 @@ impl CheckResult {
     }
 }
 
-/// One line of the answer.
+/// One row of the `spanmq doctor` report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) check: &'static str,
     pub(crate) verdict: CheckResult,
-    /// What was seen, and what to do about it.
+    /// The observation, and advice if there is a problem.
     pub(crate) text: String,
 }
 
@@ -339,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_measure_has_its_bounds() {
+    fn measurements_are_rated_by_their_thresholds() {
         assert_eq!(judge_descriptors(1_024).verdict, CheckResult::Fail);
         assert_eq!(judge_descriptors(4_096).verdict, CheckResult::Warn);
         assert_eq!(judge_descriptors(1 << 20).verdict, CheckResult::Ok);
@@ -350,9 +355,9 @@ mod tests {
         assert_eq!(sync([1, 200, 300]), CheckResult::Fail);
         assert_eq!(judge_space(100 * MIB).verdict, CheckResult::Fail);
         assert_eq!(judge_space(1_000 * MIB).verdict, CheckResult::Warn);
-        assert_eq!(judge_end(-1).0, CheckResult::Fail);
-        assert_eq!(judge_end(24 * 3_600).0, CheckResult::Warn);
-        assert_eq!(judge_end(100 * 24 * 3_600).0, CheckResult::Ok);
+        assert_eq!(judge_certificate_expiry(-1).0, CheckResult::Fail);
+        assert_eq!(judge_certificate_expiry(24 * 3_600).0, CheckResult::Warn);
+        assert_eq!(judge_certificate_expiry(100 * 24 * 3_600).0, CheckResult::Ok);
         let clock = |s| judge_clock("n", "m", Duration::from_secs(s)).verdict;
         assert_eq!(
             (clock(2), clock(3), clock(30)),
@@ -363,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_another_holds_fails_unless_the_node_itself_runs() {
+    fn port_in_use_fails_unless_the_node_is_running() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = held.local_addr().unwrap();
         assert_eq!(port("x", address, false).verdict, CheckResult::Fail);

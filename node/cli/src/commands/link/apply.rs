@@ -1,4 +1,4 @@
-//! Carries out `spanmq link apply`.
+//! Implements `spanmq link apply`.
 
 use std::path::Path;
 
@@ -24,21 +24,21 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
     let list = read_list(&args.file)?;
     let client = Client::for_links(&Target::of(remote)?, remote)?;
     let cluster = client.get("/cluster")?;
-    let wanted = understood(&list, cluster["name"].as_str().unwrap_or_default())?;
+    let wanted = parse_links(&list, cluster["name"].as_str().unwrap_or_default())?;
     let present = client.get("/cluster/links")?;
     let steps = plan(&wanted, items(&present), args.prune, args.set_secrets);
     let printed = show(&steps, remote.output);
     if args.dry_run || !steps.iter().any(Step::changes) {
         return Ok(printed);
     }
-    let gone = steps.iter().filter(|step| matches!(step, Step::Delete { .. })).count();
-    let question = format!("Delete {gone} links with what their buffers hold?");
-    confirm(gone == 0 || args.yes, &question, "nothing was changed")?;
+    let deletions = steps.iter().filter(|step| matches!(step, Step::Delete { .. })).count();
+    let question = format!("Delete {deletions} links and their buffered messages?");
+    confirm(deletions == 0 || args.yes, &question, "nothing was changed")?;
     let mut done = 0;
     for step in steps.iter().filter(|step| step.changes()) {
-        take(&client, step, &wanted).map_err(|failure| {
+        apply_step(&client, step, &wanted).map_err(|failure| {
             failure.while_doing(format!(
-                "{} {}: {done} changes were made before; apply again when it is repaired",
+                "{} {} failed after {done} successful changes; fix the error and apply again",
                 step.word(),
                 step.name()
             ))
@@ -49,8 +49,9 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
     Ok(printed)
 }
 
-/// Tied to the revision that the plan was made from: what others changed since is not overwritten.
-fn take(client: &Client, step: &Step, wanted: &[Wanted]) -> Result<(), Failure> {
+/// Performs one step. Updates and deletions require the planned revision, so concurrent changes are
+/// not overwritten.
+fn apply_step(client: &Client, step: &Step, wanted: &[Wanted]) -> Result<(), Failure> {
     let body = || {
         let wanted = wanted.iter().find(|wanted| wanted.link.name == step.name());
         wanted.map(|wanted| &wanted.body).unwrap_or(&Value::Null)
@@ -74,7 +75,7 @@ fn show(steps: &[Step], format: Format) -> Exit {
         return out::document(&Value::Array(steps.iter().map(row).collect()), format);
     }
     if steps.is_empty() {
-        return out::print("no links, neither here nor there\n");
+        return out::print("no links in the file or in the cluster\n");
     }
     let row =
         |step: &Step| vec![step.word().to_owned(), printable(step.name()), fields(step).join(" ")];
@@ -100,16 +101,17 @@ fn read_list(path: &Path) -> Result<Vec<Value>, Failure> {
     })
 }
 
-/// A list alone gets a name, which HOCON wants. So it may have comments, and a comma at its end.
+/// Prefixes a bare list with `links =`, because HOCON needs a key. Parsing it as HOCON allows
+/// comments and trailing commas.
 fn named_list(text: String) -> String {
     let mut at = 0;
     for line in text.split_inclusive('\n') {
-        let said = line.trim_start();
-        if said.starts_with('[') {
+        let trimmed = line.trim_start();
+        if trimmed.starts_with('[') {
             let (comments, list) = text.split_at(at);
             return format!("{comments}links = {list}");
         }
-        if !said.is_empty() && !said.starts_with('#') && !said.starts_with("//") {
+        if !trimmed.is_empty() && !trimmed.starts_with('#') && !trimmed.starts_with("//") {
             break;
         }
         at += line.len();
@@ -117,7 +119,7 @@ fn named_list(text: String) -> String {
     text
 }
 
-fn understood(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failure> {
+fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failure> {
     let context = ParseContext { local_cluster };
     let mut wanted = Vec::with_capacity(list.len());
     let mut faults = Vec::new();
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_links_is_read_as_people_write_it() {
+    fn link_list_is_read_from_json_and_hocon_variants() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("links");
         let list = r#"[{"name": "eu", "pool_size": 2}]"#;

@@ -1,4 +1,4 @@
-//! Carries out `spanmq link add --both`: a link and its counterpart on two clusters.
+//! Implements `spanmq link add --both`: creates a link and its counterpart on two clusters.
 
 use serde_json::{Map, Value, json};
 use spanmq_api_model::MqttAddresses;
@@ -15,7 +15,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::table::cell;
 
-/// One of the two clusters, with the link that it gets.
+/// One of the two clusters, with the link to create on it.
 struct Side {
     context: String,
     client: Client,
@@ -31,7 +31,7 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         let client = Client::for_links(&contexts.target(context)?, remote).map_err(at)?;
         let answer = client.get("/cluster").map_err(at)?;
         let cluster = answer["name"].as_str().ok_or_else(|| Failure::unexpected("/cluster"))?;
-        // A node before 0.3.0 does not list them.
+        // Nodes older than 0.3.0 do not report their MQTT addresses.
         let addresses =
             serde_json::from_value(answer["mqtt_addresses"].clone()).unwrap_or_default();
         Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), addresses, link })
@@ -39,27 +39,27 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let [a, b] = args.both.as_slice() else {
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
     };
-    let there = settings(&args.settings)?;
-    if there.get("protocol").is_some_and(|protocol| protocol != "link") {
+    let forward = settings(&args.settings)?;
+    if forward.get("protocol").is_some_and(|protocol| protocol != "link") {
         return Err(Failure::new(
             Exit::Usage,
             "only a cluster link has a counterpart; leave out --both",
         ));
     }
-    let back = back(args, &there)?;
-    let (mut a, mut b) = (open(a, there)?, open(b, back)?);
+    let back = back(args, &forward)?;
+    let (mut a, mut b) = (open(a, forward)?, open(b, back)?);
     if a.cluster == b.cluster {
         if a.cluster == ClusterName::DEFAULT {
             out::notice(ClusterName::DEFAULT_ADVICE);
         }
         let what =
-            format!("both contexts are the cluster {:?}; a link leads to another one", a.cluster);
+            format!("both contexts point to a cluster named {:?}; a link needs two different clusters", a.cluster);
         return Err(Failure::new(Exit::Usage, what));
     }
-    aim(&mut a, &b, "--server")?;
-    aim(&mut b, &a, "--server-back")?;
+    set_remote(&mut a, &b, "--server")?;
+    set_remote(&mut b, &a, "--server-back")?;
     for side in [&a, &b] {
-        free(side)?;
+        ensure_link_is_new(side)?;
     }
     let first = create(&a)?;
     let second = match create(&b) {
@@ -74,16 +74,17 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     }
     for side in [&a, &b] {
         let (name, server) = (cell(&side.link["name"]), cell(&side.link["server"]));
-        out::print(format!("{}: link {name} to {server} is there\n", side.context));
+        out::print(format!("{}: link {name} to {server} was created\n", side.context));
     }
     let look = command(&["link", "show", &b.cluster, "--context", &a.context, "--wait", "running"]);
-    out::notice(format!("`{look}` waits until it runs"));
+    out::notice(format!("`{look}` waits until the link is running"));
     Ok(Exit::Ok)
 }
 
-/// The counterpart: what is not said of it is as on this side.
-fn back(args: &AddArgs, there: &Map<String, Value>) -> Result<Map<String, Value>, Failure> {
-    if uses_tls(there) && args.server_back.is_none() && args.file_back.is_none() {
+/// The counterpart's settings. Without `--file-back`, topics and retained mode default to those of
+/// the first link.
+fn back(args: &AddArgs, forward: &Map<String, Value>) -> Result<Map<String, Value>, Failure> {
+    if uses_tls(forward) && args.server_back.is_none() && args.file_back.is_none() {
         let what = "the counterpart does not inherit TLS; give its settings with --file-back, or \
                     an address without TLS with --server-back";
         return Err(Failure::new(Exit::Usage, what));
@@ -105,13 +106,13 @@ fn uses_tls(link: &Map<String, Value>) -> bool {
     link.get("ssl").is_some_and(|ssl| ssl["enable"] == true)
 }
 
-/// The listeners of the members of `to` that fit the link of `from`.
+/// The MQTT addresses of the members of `to`: TLS or plain, whichever the link of `from` uses.
 fn members<'a>(from: &Side, to: &'a Side) -> &'a [String] {
     if uses_tls(&from.link) { &to.addresses.tls } else { &to.addresses.tcp }
 }
 
-/// Names the link of `from` after `to`. Without a server, it dials all members of `to`.
-fn aim(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
+/// Names the link of `from` after the cluster `to`. Its server defaults to all members of `to`.
+fn set_remote(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
     from.link.insert("name".to_owned(), json!(to.cluster));
     if from.link.contains_key("server") {
         return Ok(());
@@ -120,7 +121,7 @@ fn aim(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
     let is_one_machine = from.client.is_local() && to.client.is_local();
     if members.is_empty() || (!is_one_machine && members.iter().any(|it| is_loopback(it))) {
         let what = format!(
-            "{} announces no addresses that {} can dial; give those of all its nodes with {flag}",
+            "{} announces no addresses that {} can connect to; list all its nodes with {flag}",
             to.cluster, from.cluster
         );
         return Err(Failure::new(Exit::Usage, what));
@@ -129,7 +130,8 @@ fn aim(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns of a link to one member out of several. Any other address may be a load balancer.
+/// Warns if the link's server is just one of several members. Any other address may be a load
+/// balancer.
 fn offer_all_addresses(from: &Side, to: &Side) {
     let members = members(from, to);
     if members.len() > 1 && members.iter().any(|member| from.link["server"] == *member) {
@@ -139,8 +141,8 @@ fn offer_all_addresses(from: &Side, to: &Side) {
     }
 }
 
-/// Nothing is begun where one of them exists already.
-fn free(side: &Side) -> Result<(), Failure> {
+/// Fails if the link already exists. Both sides are checked before either link is created.
+fn ensure_link_is_new(side: &Side) -> Result<(), Failure> {
     let name = side.link["name"].as_str().unwrap_or_default();
     match side.client.get(&format!("/cluster/links/link/{}", segment(name))) {
         Err(failure) if failure.exit == Exit::NotFound => Ok(()),
@@ -148,8 +150,8 @@ fn free(side: &Side) -> Result<(), Failure> {
         Ok(_) => {
             let edit = command(&["link", "edit", name, "--context", &side.context]);
             let what = format!(
-                "context {}: link {name} exists already; nothing was changed. `{edit} --help` tells how to \
-                 change it",
+                "context {}: link {name} already exists; nothing was changed. To change it, see \
+                 `{edit} --help`",
                 side.context
             );
             Err(Failure::new(Exit::Failed, what))
@@ -162,17 +164,19 @@ fn create(side: &Side) -> Result<Value, Failure> {
     made.map_err(|failure| failure.while_doing(format!("context {}", side.context)))
 }
 
-/// Takes the first link back; where that fails too, says what is left to do.
+/// Deletes the first link after creating the second has failed. If that fails too, the error says
+/// how to clean up.
 fn undo(first: &Side, made: &Value, failure: Failure) -> Failure {
     let name = made["name"].as_str().unwrap_or_default();
     let path = format!("/cluster/links/link/{}", segment(name));
-    let gone = first.client.delete_if(&path, made["revision"].as_u64().unwrap_or(0));
-    match gone {
+    let deleted = first.client.delete_if(&path, made["revision"].as_u64().unwrap_or(0));
+    match deleted {
         Ok(_) => failure.while_doing("nothing was changed"),
         Err(_) => {
             let rm = command(&["link", "rm", name, "--context", &first.context, "--yes"]);
             failure.while_doing(format!(
-                "link {name} of context {} is there without its counterpart, remove it with `{rm}`",
+                "link {name} of context {} was created without its counterpart; remove it with \
+                 `{rm}`",
                 first.context
             ))
         }

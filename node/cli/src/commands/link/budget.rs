@@ -1,4 +1,4 @@
-//! Traffic classes and the cap: their flags, and what `link show` says of them.
+//! Traffic classes and the traffic cap: their flags, and their output in `link show`.
 
 use serde_json::{Map, Value, json};
 use spanmq_link_protocol::config::DEFAULT_CLASS;
@@ -12,26 +12,27 @@ const FLAGS: [&str; 3] = ["latest", "live_first", "exempt"];
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct BudgetArgs {
     /// A traffic class: NAME,topic=FILTER with any of topic=FILTER, priority=0..9, max_age=TIME,
-    /// buffer_share=N%, latest, live_first, exempt. May be repeated; the first match counts, and the
-    /// flags replace all classes
+    /// buffer_share=N%, latest, live_first, exempt. May be repeated; a message belongs to the first
+    /// class that matches. Replaces all existing classes
     #[arg(long = "class", value_name = "CLASS", value_parser = class)]
     classes: Vec<Value>,
     /// Remove all classes; their messages are still sent
     #[arg(long, conflicts_with = "classes")]
     no_classes: bool,
-    /// Most bytes that all nodes together send, such as 50KB/s; or `off`
+    /// Maximum send rate of all nodes together, such as 50KB/s; or `off`
     #[arg(long, value_name = "RATE")]
     cap_rate: Option<String>,
-    /// Bytes after which only exempt classes are sent, such as 20MB/day or 500MB/month; or `off`
+    /// Data volume after which only exempt classes are sent, such as 20MB/day or 500MB/month; or
+    /// `off`
     #[arg(long, value_name = "VOLUME")]
     cap_volume: Option<String>,
-    /// Day on which a monthly volume begins anew, by UTC [default: 1]
+    /// Day of the month (UTC) on which a monthly volume is reset [default: 1]
     #[arg(long, value_name = "DAY", value_parser = clap::value_parser!(u8).range(1..=28))]
     cap_reset_day: Option<u8>,
 }
 
 impl BudgetArgs {
-    /// The fields of a merge patch.
+    /// The flags as fields of a JSON merge patch for the link.
     pub(super) fn settings(&self) -> Map<String, Value> {
         let mut cap = Map::new();
         for (field, text) in [("rate", &self.cap_rate), ("volume", &self.cap_volume)] {
@@ -48,7 +49,7 @@ impl BudgetArgs {
     }
 }
 
-/// The node checks the values.
+/// Parses the syntax of `--class`. The node validates the values.
 fn class(text: &str) -> Result<Value, String> {
     let mut parts = text.split(',').map(str::trim);
     let (name, mut topics) = (parts.next().filter(|name| !name.contains('=')), Vec::new());
@@ -63,7 +64,8 @@ fn class(text: &str) -> Result<Value, String> {
             (key, None) if FLAGS.contains(&key) => class[key] = json!(true),
             _ => {
                 return Err(format!(
-                    "{part:?} is none of topic=FILTER, priority=N, max_age=TIME, buffer_share=N%, {}",
+                    "{part:?} is not one of topic=FILTER, priority=N, max_age=TIME, \
+                     buffer_share=N%, {}",
                     FLAGS.join(", ")
                 ));
             }
@@ -78,7 +80,7 @@ fn class(text: &str) -> Result<Value, String> {
     Ok(class)
 }
 
-/// A class in the form of `--class`.
+/// Formats a class in the syntax of `--class`.
 pub(super) fn described(class: &Value) -> String {
     let topics = items(&class["topics"]).iter().map(|filter| format!("topic={}", cell(filter)));
     let values = ["priority", "max_age", "buffer_share"].into_iter();
@@ -88,7 +90,7 @@ pub(super) fn described(class: &Value) -> String {
         .join(",")
 }
 
-/// The lines for the settings.
+/// The `class` and `cap` lines of `link show`.
 pub(super) fn setting_lines(link: &Value) -> String {
     let classes =
         items(&link["classes"]).iter().map(|it| format!("  class     {}\n", described(it)));
@@ -97,7 +99,7 @@ pub(super) fn setting_lines(link: &Value) -> String {
     classes.chain(cap.map(|text| format!("  cap       {text}\n"))).collect()
 }
 
-/// Prints what the link and each of its classes hold and have sent.
+/// Prints the backlog and traffic counters of the link and of each of its classes.
 pub(super) fn print_traffic(metrics: &Value) {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
     let row = |name: String, buffer: &Value, counts: [u64; 3], ratio: &Value| {
@@ -142,7 +144,7 @@ pub(super) fn print_traffic(metrics: &Value) {
         let resets_at = std::time::Duration::from_millis(number(&volume["resets_at_ms"]));
         let resets_at = humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + resets_at);
         let (percent, used) = (used.saturating_mul(100) / limit.max(1), size(used));
-        out::print(format!("\nVolume: {percent} % used ({used}); it begins anew at {resets_at}\n"));
+        out::print(format!("\nVolume: {percent} % used ({used}); resets at {resets_at}\n"));
     }
 }
 
@@ -151,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_is_shown_as_it_is_written() {
+    fn class_flag_round_trips_and_bad_syntax_is_rejected() {
         let text = "data,topic=a/#,topic=b/+,priority=2,max_age=6h,buffer_share=50%,live_first";
         assert_eq!(class(text).map(|class| described(&class)).as_deref(), Ok(text));
         for wrong in ["topic=a/#", "data", "data,a/#", "data,topic=a,latest=false"] {

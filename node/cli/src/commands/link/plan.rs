@@ -1,11 +1,12 @@
-//! What `link apply` would do: wanted links against those that are there. Pure.
+//! Computes the steps of `link apply` by comparing the desired links with the existing ones. No
+//! I/O.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
-/// Fields that a link may lack; their going is a change too.
+/// Optional fields of a link. Removing one of them also counts as a change.
 const OPTIONAL: [&str; 13] = [
     "classes",
     "cap",
@@ -21,17 +22,17 @@ const OPTIONAL: [&str; 13] = [
     "transit",
     "compression",
 ];
-/// Counts on its own.
+/// A counter that the node maintains. It is ignored in comparisons.
 const COUNTER: &str = "ps_actor_incarnation";
 
-/// A link of the file: as it is written, and as it is understood.
+/// A link from the file, as raw JSON and as parsed configuration.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) body: Value,
     pub(crate) link: LinkConfig,
 }
 
-/// What happens to one link.
+/// The planned action for one link.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Step {
@@ -50,7 +51,7 @@ pub(crate) enum Step {
     Unchanged {
         name: String,
     },
-    /// It is not in the file, and stays.
+    /// The link exists but is not in the file, and is kept.
     #[strum(serialize = "not in the file")]
     Extra {
         name: String,
@@ -77,10 +78,11 @@ impl Step {
     }
 }
 
-/// The steps in the order in which they are taken: who goes makes room for who comes.
+/// Returns the steps in execution order. Deletions come first, so that old links cannot conflict
+/// with new ones.
 ///
-/// A password in clear cannot be compared with the stored one; `set_secrets` sends links that have
-/// one in any case.
+/// A plain-text password cannot be compared with the stored one. With `set_secrets`, links that
+/// have a password are always updated.
 pub(crate) fn plan(
     wanted: &[Wanted],
     present: &[Value],
@@ -109,7 +111,7 @@ pub(crate) fn plan(
         };
         steps.push(step);
     }
-    // Stable: the order of the file within each kind.
+    // The sort is stable, so steps of the same kind keep their file order.
     steps.sort_by_key(|step| match step {
         Step::Delete { .. } => 0,
         Step::Update { .. } => 1,
@@ -121,7 +123,7 @@ pub(crate) fn plan(
 
 fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool) -> Vec<String> {
     let mut want = link.to_json(Reveal::Redacted);
-    keep_marks(&mut want, body, present);
+    keep_redacted(&mut want, body, present);
     let names = want.as_object().into_iter().flat_map(|fields| fields.keys().map(String::as_str));
     let names: BTreeSet<&str> = names.chain(OPTIONAL).filter(|name| *name != COUNTER).collect();
     let differs =
@@ -129,15 +131,16 @@ fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool
     names.into_iter().filter(differs).map(str::to_owned).collect()
 }
 
-/// A file that was made of what a node shows has marks for secrets: they stand for what is stored.
-fn keep_marks(want: &mut Value, body: &Value, present: &Value) {
+/// Treats redaction placeholders as equal to the stored secrets. They occur in files made from a
+/// node's output.
+fn keep_redacted(want: &mut Value, body: &Value, present: &Value) {
     let (Some(body), Value::Object(want)) = (body.as_object(), want) else { return };
     for (name, given) in body {
         match (want.get_mut(name), present.get(name)) {
-            (None, Some(there)) if given == REDACTED => {
-                want.insert(name.clone(), there.clone());
+            (None, Some(existing)) if given == REDACTED => {
+                want.insert(name.clone(), existing.clone());
             }
-            (Some(want), Some(there)) => keep_marks(want, given, there),
+            (Some(want), Some(existing)) => keep_redacted(want, given, existing),
             _ => {}
         }
     }
@@ -175,10 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_equal_stays_and_what_differs_names_its_fields() {
+    fn plan_skips_equal_links_and_lists_changed_fields() {
         let (a, b) = (wanted("a", json!({})), wanted("b", json!({ "username": "u" })));
-        let there = [present(&a, 3), present(&wanted("b", json!({ "pool_size": 3 })), 4)];
-        let steps = plan(&[a, b, wanted("c", json!({}))], &there, false, false);
+        let existing = [present(&a, 3), present(&wanted("b", json!({ "pool_size": 3 })), 4)];
+        let steps = plan(&[a, b, wanted("c", json!({}))], &existing, false, false);
         let fields = vec!["pool_size".to_owned(), "username".to_owned()];
         assert_eq!(
             steps,
@@ -191,31 +194,31 @@ mod tests {
     }
 
     #[test]
-    fn only_prune_deletes_what_the_file_does_not_name() {
-        let there = [present(&wanted("old", json!({})), 7)];
-        let stays = plan(&[], &there, false, false);
+    fn links_missing_from_the_file_are_deleted_only_with_prune() {
+        let existing = [present(&wanted("old", json!({})), 7)];
+        let stays = plan(&[], &existing, false, false);
         assert_eq!(stays, [Step::Extra { name: "old".into() }]);
         assert!(!stays[0].changes());
-        let goes = plan(&[wanted("new", json!({}))], &there, true, false);
+        let goes = plan(&[wanted("new", json!({}))], &existing, true, false);
         assert_eq!(goes[0], Step::Delete { name: "old".into(), revision: 7 });
         assert_eq!(goes[1], Step::Create { name: "new".into() });
     }
 
     #[test]
-    fn a_file_made_of_what_a_node_shows_changes_nothing() {
+    fn applying_a_nodes_redacted_output_changes_nothing() {
         let ssl = json!({ "enable": true, "keyfile": "k", "password": "of the key" });
         let secrets = json!({ "username": "u", "password": "p", "ssl": ssl });
-        let there = [present(&wanted("a", secrets), 1)];
-        let shown = wanted("a", there[0].clone());
-        assert_eq!(plan(&[shown], &there, false, false), [Step::Unchanged { name: "a".into() }]);
+        let existing = [present(&wanted("a", secrets), 1)];
+        let shown = wanted("a", existing[0].clone());
+        assert_eq!(plan(&[shown], &existing, false, false), [Step::Unchanged { name: "a".into() }]);
     }
 
     #[test]
-    fn a_password_is_sent_again_only_when_asked_for() {
+    fn password_is_resent_only_with_set_secrets() {
         let make = || wanted("a", json!({ "username": "u", "password": "p" }));
-        let there = [present(&make(), 1)];
-        assert!(!plan(&[make()], &there, false, false)[0].changes());
-        let again = plan(&[make()], &there, false, true);
+        let existing = [present(&make(), 1)];
+        assert!(!plan(&[make()], &existing, false, false)[0].changes());
+        let again = plan(&[make()], &existing, false, true);
         assert!(matches!(&again[0], Step::Update { fields, .. } if fields == &["password"]));
     }
 }

@@ -1,4 +1,4 @@
-//! Carries out `spanmq link …`.
+//! Implements `spanmq link …`.
 
 use serde_json::{Map, Value, json};
 use spanmq_config::ClusterName;
@@ -38,7 +38,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Edit(edit) => {
             let changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
             if changes.iter().all(Map::is_empty) {
-                return Err(Failure::new(Exit::Usage, "nothing to change was given"));
+                return Err(Failure::new(Exit::Usage, "no changes given; pass at least one setting or --file"));
             }
             change_link(remote, &edit.name, &changes.map(Value::Object))
         }
@@ -57,17 +57,17 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
 
 fn act(remote: &RemoteArgs, name: &str, action: &str) -> Result<Exit, Failure> {
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    Ok(shown(&client.post(&format!("{}/{action}", one(name)), &json!({}))?, remote))
+    Ok(shown(&client.post(&format!("{}/{action}", link_path(name)), &json!({}))?, remote))
 }
 
 fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let question = format!("Delete link {} with what its buffers hold?", rm.name);
+    let question = format!("Delete link {} and its buffered messages?", rm.name);
     confirm(rm.yes, &question, "not deleted")?;
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let is_one_sided = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
-    client.delete(&one(&rm.name))?;
+    let is_one_sided = client.get(&link_path(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
+    client.delete(&link_path(&rm.name))?;
     let rest = if is_one_sided { "" } else { "; delete it on the other side too" };
-    out::notice(format!("link {} is deleted{rest}", rm.name));
+    out::notice(format!("link {} was deleted{rest}", rm.name));
     Ok(Exit::Ok)
 }
 
@@ -79,15 +79,16 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         link.entry("topics").or_insert(json!([]));
     }
     if !link.contains_key("topics") || !link.contains_key("server") {
-        let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for \
-                            what this one wants from it (in a file also `\"topics\": []`: nothing)";
+        let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for the \
+             topics to receive from it (to receive nothing, put `\"topics\": []` in a file)";
         return Err(Failure::new(Exit::Usage, what));
     }
     link.insert("name".to_owned(), json!(add.name));
     let client = Client::for_links(&Target::of(remote)?, remote)?;
     let made = client.post("/cluster/links", &link.into());
     let has_default_name = match &made {
-        // The client id defaults to this cluster's name. An MQTT link does not need distinct names.
+        // The client ID defaults to this cluster's name. An MQTT link does not need distinct
+        // cluster names.
         Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
         Err(failure) => {
             add.name.as_deref() == Some(ClusterName::DEFAULT)
@@ -100,20 +101,20 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     Ok(shown(&made?, remote))
 }
 
-/// EMQX's path of a link, which no name shadows.
-fn one(name: &str) -> String {
+/// The EMQX-style API path of a link. Unlike the short path, it cannot clash with another endpoint.
+fn link_path(name: &str) -> String {
     format!("/cluster/links/link/{}", segment(name))
 }
 
 fn change_link(remote: &RemoteArgs, name: &str, changes: &[Value]) -> Result<Exit, Failure> {
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let mut link = client.get(&one(name))?;
+    let mut link = client.get(&link_path(name))?;
     for change in changes {
         edit(&mut link, change);
     }
-    // What somebody else has changed meanwhile is not undone, nor what was changed since the file
-    // was made, where that names its revision.
-    let path = one(name);
+    // The revision check protects concurrent changes. If the file names a revision, it also
+    // protects changes made since the file was written.
+    let path = link_path(name);
     let revision = link["revision"].as_u64().ok_or_else(|| Failure::unexpected(&path))?;
     Ok(shown(&client.put_if(&path, &link, revision)?, remote))
 }
@@ -123,41 +124,41 @@ fn set_enabled(remote: &RemoteArgs, name: &str, enable: bool) -> Result<Exit, Fa
 }
 
 fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    // The dialect whose status is one word: running, disconnected, …
-    let look = |client: &Client| client.get(&format!("/cluster/links/{}", segment(&args.name)));
+    // Use the endpoint that reports the status as one word: running, disconnected, …
+    let fetch = |client: &Client| client.get(&format!("/cluster/links/{}", segment(&args.name)));
     let Some(wanted) = args.wait else {
         let client = Client::new(remote)?;
-        let link = look(&client)?;
+        let link = fetch(&client)?;
         let printed = shown(&link, remote);
         if remote.output == Format::Table
-            && let Ok(report) = client.get(&format!("{}/metrics", one(&args.name)))
+            && let Ok(report) = client.get(&format!("{}/metrics", link_path(&args.name)))
         {
             print_traffic(&report["metrics"]);
         }
         if remote.output == Format::Table && link["retained"] != "sync" {
-            tell_stored(&client, &args.name);
+            warn_of_stale_retained(&client, &args.name);
         }
         return Ok(printed);
     };
-    let (link, met) = wait_for(remote, look, |link| wanted.is_met_by(link))?;
+    let (link, met) = wait_for(remote, fetch, |link| wanted.is_met_by(link))?;
     let printed = shown(&link, remote);
     let what = || format!("link {} is {}", args.name, status(&link));
     if met { Ok(printed) } else { Err(Failure::new(Exit::ConditionNotMet, what())) }
 }
 
-/// Names retained values of the remote that version 0.1.0 has stored here. Nothing renews them.
-fn tell_stored(client: &Client, link: &str) {
+/// Warns about retained messages that version 0.1.0 stored from this link. They are never updated.
+fn warn_of_stale_retained(client: &Client, link: &str) {
     let query = [("link", Some(link)), ("limit", Some("10"))];
     let Ok(found) = client.get_query("/retainer/messages", &query) else { return };
-    let topics: Vec<_> = items(&found["data"]).iter().map(|one| cell(&one["topic"])).collect();
+    let topics: Vec<_> = items(&found["data"]).iter().map(|row| cell(&row["topic"])).collect();
     if !topics.is_empty() {
         let more = if found["meta"]["hasnext"] == true || topics.len() > 10 { ", …" } else { "" };
         let topics = topics.into_iter().take(10).collect::<Vec<_>>().join(", ");
         out::warning(
             None,
             format!(
-                "this cluster keeps old retained values of {link}, which nothing renews ({topics}{more}); \
-                 `spanmq retained rm --link {link}` deletes them"
+                "this cluster has stale retained messages from {link} that are no longer updated \
+                 ({topics}{more}); `spanmq retained rm --link {link}` deletes them"
             ),
         );
     }
@@ -165,7 +166,7 @@ fn tell_stored(client: &Client, link: &str) {
 
 fn run_test(remote: &RemoteArgs, name: &str) -> Result<Exit, Failure> {
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let link = client.get(&one(name))?;
+    let link = client.get(&link_path(name))?;
     let probe = client.post("/cluster/links/test", &link)?;
     let exit = if probe["ok"] == true { Exit::Ok } else { Exit::ConditionNotMet };
     if remote.output != Format::Table {

@@ -9,7 +9,7 @@ use super::{Inbound, Settings};
 use crate::Exit;
 use crate::terminal::failure::Failure;
 
-/// The file, and the flags over it.
+/// The link settings from the file, overridden by the flags.
 pub(crate) fn settings(given: &Settings) -> Result<Map<String, Value>, Failure> {
     let mut link = Value::Object(from_file(given)?);
     merge(&mut link, &Value::Object(from_flags(given)?));
@@ -71,7 +71,7 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         set("ssl", ssl.into());
     }
     if !given.inbound.is_empty() {
-        // The flags say the whole rule.
+        // The flags replace the whole inbound rule, so clear the fields that they do not set.
         let mut rule: Map<String, Value> =
             Inbound::FIELDS.iter().map(|field| ((*field).to_owned(), Value::Null)).collect();
         rule.extend(given.inbound.iter().map(|part| (part.field.to_owned(), json!(part.value))));

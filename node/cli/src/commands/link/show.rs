@@ -12,7 +12,7 @@ use crate::terminal::out::{Format, printable};
 use crate::terminal::table::table;
 use crate::terminal::table::{cell, items};
 
-/// What is doubtful, and what to do about it.
+/// Formats a link warning together with its advice.
 pub(crate) fn warned(warning: &Value) -> String {
     let advice = warning["advice"].as_str().map(|advice| format!(" {}", printable(advice)));
     cell(&warning["message"]) + &advice.unwrap_or_default()
@@ -23,7 +23,7 @@ pub(crate) fn topics(link: &Value) -> String {
     topics.join(" ")
 }
 
-/// The status by the nodes that answer, as in the web UI.
+/// The link's status across the reachable nodes, as in the web UI.
 pub(crate) fn status(link: &Value) -> String {
     let word = printable(LinkSummary::of(link).status);
     match (link["enable"] == false, link["paused"] == true) {
@@ -44,12 +44,12 @@ pub(crate) fn list(links: &Value, format: Format) -> Exit {
     };
     let printed =
         table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row));
-    // The same nodes are unreachable for every link.
+    // All links report the same unreachable nodes, so check only the first link.
     for node in LinkSummary::of(&links[0]).unreachable {
         let node = printable(node);
         out::warning(
             None,
-            format!("{node} does not answer; the status is that of the other nodes"),
+            format!("{node} does not answer; the status covers only the other nodes"),
         );
     }
     printed
@@ -112,7 +112,7 @@ fn optional_lines(link: &Value) -> String {
         lines += &format!("  {:<9} {text}\n", field.replace('_', " "));
     }
     if link["mqtt"]["on_demand"] == true {
-        lines += "  sends     only what has subscribers at the hub\n";
+        lines += "  sends     only messages that have subscribers at the hub\n";
     }
     lines += &(sink::setting_lines(link) + &budget::setting_lines(link));
     if let Some(sync) = link.get("retained_sync") {
@@ -147,7 +147,7 @@ pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
         }
     }
     if items(&answer["links"]).is_empty() {
-        lines += "  there is no link\n";
+        lines += "  no links are configured\n";
     }
     out::print(lines)
 }

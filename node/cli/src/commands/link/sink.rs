@@ -1,4 +1,4 @@
-//! Links to HTTP and Kafka: their flags, and what `link show` says of them.
+//! Links to HTTP and Kafka: their flags, and their output in `link show`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::terminal::table::cell;
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct SinkArgs {
-    /// Topic for the messages that an HTTP or Kafka link gives up
+    /// Topic for messages that an HTTP or Kafka link cannot deliver
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
     /// HTTP method [default: POST]
@@ -18,13 +18,13 @@ pub(crate) struct SinkArgs {
     /// an empty value removes the header
     #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
     http_header: Vec<(String, String)>,
-    /// ${payload}, or JSON with placeholders [default: all fields as JSON]
+    /// Request body: ${payload}, or JSON with placeholders [default: all fields as JSON]
     #[arg(long, value_name = "TEMPLATE")]
     http_body: Option<String>,
-    /// Send up to so many messages in one request, as a JSON array
+    /// Maximum number of messages per request, sent as a JSON array
     #[arg(long, value_name = "COUNT")]
     http_batch_size: Option<u32>,
-    /// File with the secret that signs each request; `-` reads standard input
+    /// File with the secret for signing each request (HMAC); `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub(super) hmac_secret_file: Option<PathBuf>,
     /// Kafka topic; may have placeholders
@@ -33,19 +33,19 @@ pub(crate) struct SinkArgs {
     /// Key of each record [default: ${clientid}]
     #[arg(long, value_name = "TEMPLATE")]
     kafka_key: Option<String>,
-    /// ${.} for all fields, or JSON with placeholders [default: ${payload}]
+    /// Value of each record: ${.} for all fields, or JSON with placeholders [default: ${payload}]
     #[arg(long, value_name = "TEMPLATE")]
     kafka_value: Option<String>,
     /// Compression of Kafka's record batches [default: none]
     #[arg(long, value_name = "CODEC", value_parser = ["none", "gzip", "snappy", "lz4"])]
     kafka_compression: Option<String>,
-    /// How --username and the password are sent to Kafka [default: plain]
+    /// SASL mechanism for logging in to Kafka with --username and the password [default: plain]
     #[arg(long, value_name = "MECHANISM", value_parser = ["plain", "scram-sha-256", "scram-sha-512"])]
     kafka_sasl: Option<String>,
 }
 
 impl SinkArgs {
-    /// A merge patch.
+    /// The flags as a JSON merge patch for the link.
     pub(super) fn settings(&self, hmac_secret: Option<&str>) -> Value {
         let mut patch = json!({});
         let given = [
@@ -73,7 +73,7 @@ impl SinkArgs {
 }
 
 fn header(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once(':').ok_or("write the name, a colon and the value")?;
+    let (name, value) = text.split_once(':').ok_or("expected NAME: VALUE")?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 

@@ -21,14 +21,14 @@ use crate::terminal::table::{self, cell, cells};
 
 /// Invites a site to this hub, and prints the token for `spanmq link accept`.
 ///
-/// Only the site dials, so it needs no open port. The token works for one site, which may use the
-/// given topics and no others.
+/// Only the site opens connections, so it needs no open port. The token is valid for one site,
+/// which may use only the given topics.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link invite plant-17 --topic 'plants/17/#' --server hub.example:8883
   spanmq link invite plant-18 --prefix plants/18/ --from-site 'data/#' --to-site 'orders/#'
-  spanmq link invite plant-17 --replace   a new token on the same terms")]
+  spanmq link invite plant-17 --replace   issues a new token with the same settings")]
 pub(crate) struct InviteArgs {
     /// Name of the site
     name: String,
@@ -41,29 +41,30 @@ pub(crate) struct InviteArgs {
     /// Topic filter that the site sends; may be repeated
     #[arg(long, value_name = "FILTER")]
     from_site: Vec<String>,
-    /// Precedes the site's topics at the hub
+    /// Prefix of the site's topics at the hub
     #[arg(long, value_name = "TOPIC/")]
     prefix: Option<String>,
     /// The site keeps copies of the retained messages that it may receive
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     sync_retained: Option<bool>,
-    /// The site sends only what has subscribers at the hub, and retained messages
+    /// The site sends only retained messages and messages that have subscribers at the hub
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     on_demand: Option<bool>,
-    /// HOST:PORT that the site dials, several separated by commas [default: those of the members]
+    /// HOST:PORT that the site connects to; separate several with commas [default: the addresses of
+    /// the members]
     #[arg(long, value_name = "ADDR")]
     server: Option<String>,
-    /// The site verifies the hub by the CA of its listener (the default) or by the roots of the
-    /// site's system, or does without TLS
+    /// How the site verifies the hub: with the CA of the hub's listener (the default), with the CAs
+    /// of the site's system, or not at all (no TLS)
     #[arg(long, value_name = "HOW", value_parser = ["listener", "system", "plaintext"])]
     trust: Option<String>,
-    /// The site verifies the hub by the CA certificates in this PEM file
+    /// PEM file with the CA certificates that the site uses to verify the hub
     #[arg(long, value_name = "FILE", conflicts_with = "trust")]
     hub_ca: Option<PathBuf>,
     /// Time within which the site must accept
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
     valid_for: Duration,
-    /// Revoke the site's previous token and disconnect it; its queue and other settings stay
+    /// Revoke the site's previous token and disconnect it; its queue and other settings are kept
     #[arg(long)]
     replace: bool,
 }
@@ -81,12 +82,12 @@ pub(crate) struct AcceptArgs {
     /// Name of the link [default: the hub's cluster name]
     #[arg(long)]
     name: Option<String>,
-    /// Only show what the token says
+    /// Only show the contents of the token
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Lists the sites of this hub: which are connected, since when, and what waits on either side.
+/// Lists the sites of this hub with their connection status and the backlog on each side.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -100,7 +101,7 @@ pub(crate) struct SitesArgs {
     paging: PagingArgs,
 }
 
-/// Revokes an invitation: disconnects the site and discards the messages that wait for it.
+/// Revokes an invitation: disconnects the site and discards the messages queued for it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -124,7 +125,7 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
     });
-    // A hub of an older release refuses the field.
+    // Send the field only if it is set, because hubs of older releases reject it.
     if let Some(on_demand) = args.on_demand {
         body["on_demand"] = json!(on_demand);
     }
@@ -138,17 +139,18 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
     }
     let token = issued["token"].as_str().unwrap_or_default();
     let terms = Invitation::parse(token).map_err(|_| Failure::unexpected("/sites"))?.terms;
-    out::notice(format!("{} will dial {} ({})", args.name, terms.server, security(&terms)));
+    out::notice(format!("{} will connect to {} ({})", args.name, terms.server, security(&terms)));
     if args.server.is_none()
         && ["127.", "localhost", "[::1]"].iter().any(|own| terms.server.starts_with(own))
     {
         out::warning(
             None,
-            "only this machine reaches that address; give another with --server and --replace",
+            "that address is reachable only from this machine; invite again with --server and \
+             --replace",
         );
     }
     out::notice(format!(
-        "run `spanmq link accept TOKEN` there before {}; the token is shown only now",
+        "run `spanmq link accept TOKEN` at the site before {}; the token cannot be shown again",
         cell(&issued["site"]["expires_at"])
     ));
     Ok(out::print(format!("{token}\n")))
@@ -157,7 +159,7 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
 fn security(terms: &Terms) -> String {
     match terms.fingerprints() {
         _ if terms.plaintext => "without TLS".to_owned(),
-        none if none.is_empty() => "TLS, with the roots of the site's system".to_owned(),
+        none if none.is_empty() => "TLS, with the CAs of the site's system".to_owned(),
         fingerprints => format!("TLS, CA fingerprint SHA-256 {}", fingerprints.join(", ")),
     }
 }
@@ -214,9 +216,9 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
 }
 
 pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let question = format!("Revoke site {} and discard the messages that wait for it?", args.name);
+    let question = format!("Revoke site {} and discard its queued messages?", args.name);
     confirm(args.yes, &question, "not revoked")?;
     Client::new(remote)?.delete(&format!("/sites/{}", segment(&args.name)))?;
-    out::notice(format!("site {} is revoked", args.name));
+    out::notice(format!("site {} was revoked", args.name));
     Ok(Exit::Ok)
 }

@@ -1,4 +1,4 @@
-//! Carries out `spanmq link watch`: follows the events of a node.
+//! Implements `spanmq link watch` by following a node's event stream.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read as _};
@@ -17,22 +17,22 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::table::{cell, items};
 
-/// Pause before a stream that ended is opened again; nodes end them every 15 minutes.
-const AGAIN: Duration = Duration::from_millis(500);
-/// Nodes say something every five seconds, if only that they are there.
+/// Delay before reopening a stream that has ended. Nodes close streams every 15 minutes.
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// Idle timeout of the event stream. Nodes send at least a keep-alive every five seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Longest line of a stream.
+/// Maximum length of a line in the event stream.
 const LINE_BYTES_MAX: u64 = 64 * 1_024 * 1_024;
 
-/// Its name and its data.
+/// The name and data of a server-sent event.
 type Event = (String, String);
 
 pub(crate) fn run_watch(args: &WatchArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    out::end_when_unread();
-    let mut told = BTreeMap::new();
+    out::exit_when_stdout_closes();
+    let mut reported = BTreeMap::new();
     let mut silent_since = Instant::now();
     loop {
-        let ended = follow(args, remote, &mut told, &mut silent_since);
+        let ended = follow(args, remote, &mut reported, &mut silent_since);
         match ended {
             Ok(Some(exit)) => return Ok(exit),
             Ok(None) => {}
@@ -40,19 +40,20 @@ pub(crate) fn run_watch(args: &WatchArgs, remote: &RemoteArgs) -> Result<Exit, F
             Err(failure) if silent_since.elapsed() >= remote.timeout => return Err(failure),
             Err(_) => {}
         }
-        std::thread::sleep(AGAIN);
+        std::thread::sleep(RECONNECT_DELAY);
     }
 }
 
-/// One stream, until it ends or there is nothing more to wait for.
+/// Prints the changes from one event stream. Returns an exit code if the command is done, or `None`
+/// if the stream ended.
 fn follow(
     args: &WatchArgs,
     remote: &RemoteArgs,
-    told: &mut BTreeMap<String, Value>,
+    reported: &mut BTreeMap<String, Value>,
     silent_since: &mut Instant,
 ) -> Result<Option<Exit>, Failure> {
     let events = listen(Client::new(remote)?)?;
-    // A node that is cut off sends nothing, not even the end.
+    // Use a timeout, because a partitioned node cannot even close the stream.
     while let Ok(Some((event, data))) = events.recv_timeout(SILENCE_MAX) {
         *silent_since = Instant::now();
         if event != "links" {
@@ -62,35 +63,36 @@ fn follow(
             serde_json::from_str(&data).map_err(|_| Failure::unexpected("/events"))?;
         if let Some(name) = &args.name
             && !items(&links).iter().any(|link| link["name"] == name.as_str())
-            && !told.contains_key(name)
+            && !reported.contains_key(name)
         {
             return Err(Failure::new(Exit::NotFound, format!("link {name:?} does not exist")));
         }
-        for change in changes(told, items(&links), args.name.as_deref()) {
+        for change in changes(reported, items(&links), args.name.as_deref()) {
             if out::print(line(&change, remote.output)) != Exit::Ok {
                 return Ok(Some(Exit::Failed));
             }
         }
-        let so = |until: WaitFor| !told.is_empty() && told.values().all(|it| until.is_met_by(it));
-        if args.until.is_some_and(so) {
+        let is_reached = |until: WaitFor| !reported.is_empty() && reported.values().all(|it| until.is_met_by(it));
+        if args.until.is_some_and(is_reached) {
             return Ok(Some(Exit::Ok));
         }
     }
     Ok(None)
 }
 
-/// Reads a stream in a thread of its own; none is its end.
+/// Reads the event stream in a separate thread. `None` marks the end of the stream.
 fn listen(client: Client) -> Result<Receiver<Option<Event>>, Failure> {
     let mut stream = BufReader::new(client.stream("/events")?);
     let (sender, receiver) = sync_channel(1);
     std::thread::spawn(move || {
-        // Ends when nobody listens any more, or with the process.
+        // The thread ends when the receiver is dropped or the process exits.
         while sender.send(next_event(&mut stream)).is_ok() {}
     });
     Ok(receiver)
 }
 
-/// Name and data of the next event, both empty for a comment; none at the end of the stream.
+/// Reads the next event's name and data. Both are empty for a comment. `None` at the end of the
+/// stream.
 fn next_event(stream: &mut impl BufRead) -> Option<Event> {
     let (mut event, mut data) = (String::new(), String::new());
     loop {
@@ -110,24 +112,24 @@ fn next_event(stream: &mut impl BufRead) -> Option<Event> {
     }
 }
 
-/// The links that differ from what was told, which is brought up to date; `status` of one that has
-/// gone is `deleted`.
-fn changes(told: &mut BTreeMap<String, Value>, links: &[Value], only: Option<&str>) -> Vec<Value> {
+/// Returns the links that differ from `reported`, and updates `reported`. A link that no longer
+/// exists gets the status `deleted`.
+fn changes(reported: &mut BTreeMap<String, Value>, links: &[Value], only: Option<&str>) -> Vec<Value> {
     let wanted = |name: &str| only.is_none_or(|only| only == name);
     let mut changed = Vec::new();
     let mut present = BTreeMap::new();
     for link in links {
         let name = link["name"].as_str().unwrap_or_default();
         if wanted(name) {
-            if told.get(name) != Some(link) {
+            if reported.get(name) != Some(link) {
                 changed.push(link.clone());
             }
             present.insert(name.to_owned(), link.clone());
         }
     }
-    let gone = told.keys().filter(|name| !present.contains_key(*name));
-    changed.extend(gone.map(|name| json!({ "name": name, "status": "deleted" })));
-    *told = present;
+    let deleted = reported.keys().filter(|name| !present.contains_key(*name));
+    changed.extend(deleted.map(|name| json!({ "name": name, "status": "deleted" })));
+    *reported = present;
     changed
 }
 
@@ -160,10 +162,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_read_across_comments_and_the_end() {
+    fn event_parser_handles_comments_and_end_of_stream() {
         let mut text =
             &b":\n\nevent: links\ndata: [1]\n\n:\n\nevent: alarms\r\ndata: []\r\n\r\nevent: x\n"[..];
-        assert_eq!(next_event(&mut text), Some(Event::default()), "it is there");
+        assert_eq!(next_event(&mut text), Some(Event::default()), "a keep-alive comment");
         assert_eq!(next_event(&mut text), Some(("links".to_owned(), "[1]".to_owned())));
         assert_eq!(next_event(&mut text), Some(Event::default()));
         assert_eq!(next_event(&mut text), Some(("alarms".to_owned(), "[]".to_owned())));
@@ -171,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_told_once_and_a_deletion_too() {
-        let mut told = BTreeMap::new();
+    fn changes_and_deletions_are_reported_once() {
+        let mut reported = BTreeMap::new();
         let a = json!({ "name": "a", "status": "running" });
         let b = json!({ "name": "b", "status": "running" });
-        assert_eq!(changes(&mut told, &[a.clone(), b.clone()], None), [a.clone(), b.clone()]);
-        assert_eq!(changes(&mut told, &[a.clone(), b.clone()], None), [] as [Value; 0]);
-        let gone = changes(&mut told, std::slice::from_ref(&b), None);
-        assert_eq!(gone, [json!({ "name": "a", "status": "deleted" })]);
+        assert_eq!(changes(&mut reported, &[a.clone(), b.clone()], None), [a.clone(), b.clone()]);
+        assert_eq!(changes(&mut reported, &[a.clone(), b.clone()], None), [] as [Value; 0]);
+        let deleted = changes(&mut reported, std::slice::from_ref(&b), None);
+        assert_eq!(deleted, [json!({ "name": "a", "status": "deleted" })]);
         assert_eq!(changes(&mut BTreeMap::new(), &[a, b.clone()], Some("b")), [b]);
     }
 }
