@@ -1,4 +1,5 @@
-//! Workloads between two places: over a link, over a bridge, between nodes of one cluster.
+//! Workloads whose messages cross a link, a bridge, or the connection between two nodes of a
+//! cluster.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use anyhow::Context;
 use crate::broker::{Broker, Recipe};
 use crate::clients::{Clients, FILTER, ms};
 use crate::pair::{Pair, Setup};
-use crate::process::Watched;
+use crate::process::Monitored;
 use crate::report::{Numbers, Run};
 use crate::scenario::Shape;
 use crate::wire::Version;
@@ -17,69 +18,69 @@ use crate::{
     retained, sinks, slow_line,
 };
 
-/// Names and meanings, as shown by `bench list` and in the report.
+/// Workload names and descriptions, as shown by `bench list` and in the report.
 const WORKLOADS: &[(&str, &str)] = &[
     ("ret", "10,000 retained messages stored, then read by a late subscriber to #"),
     (
         "login",
-        "10,000 clients with passwords that give up after 8 s: new ones, then the same again",
+        "10,000 password logins with a client timeout of 8 s: first uncached, then cached",
     ),
     ("loginhttp", "10,000 logins through an HTTP service that takes 100 ms, with pool_size = 128"),
-    ("noisy", "connects and retained publishes on a node of three, beside each kind of flood"),
-    ("dur", "q1 to persistent sessions, by what an acknowledgement survives"),
-    ("x0", "q0 with publisher and subscriber on different nodes of three"),
-    ("x1", "q1 the same way"),
-    ("xmix0", "x0 with another topic for each message of a write, as from a gateway"),
-    ("xmix1", "x1 the same way"),
+    ("noisy", "connect and retained publish latency on one of three nodes, under each flood"),
+    ("dur", "q1 to persistent sessions, for each durability setting"),
+    ("x0", "q0 in a three-node cluster, with publisher and subscriber on different nodes"),
+    ("x1", "x0 at QoS 1"),
+    ("xmix0", "x0 with a different topic for each message of a write, as a gateway sends them"),
+    ("xmix1", "xmix0 at QoS 1"),
     ("xlat0", "lat at QoS 0 between nodes"),
-    ("xlat1", "lat the same way"),
-    ("xrest", "GET /cluster/links with 100 links, through each node of three"),
+    ("xlat1", "lat at QoS 1 between nodes"),
+    ("xrest", "GET /cluster/links with 100 links, through each of three nodes"),
     ("l0", "q0 across a link: publishers in one cluster, subscribers in the other"),
     ("l1", "q1 across a link"),
-    ("llat", "QoS 1 in an open loop at 2,000 messages/s: local, across, and what crossing adds"),
-    ("lbytes", "bytes on the link (TCP payload, both ways) while nobody wants 90 % of 2,000 msg/s"),
+    ("llat", "QoS 1 latency at 2,000 messages/s (open loop): local, across a link, difference"),
+    ("lbytes", "link bytes (TCP payload, both ways) at 2,000 msg/s, 90 % without a subscriber"),
     ("ljson", "bytes on the link for JSON readings on 200 topics, 20 a second"),
-    ("lbacklog", "the same for 10,000 readings that have waited during a cut"),
-    ("lrandom", "the same for 64 random bytes, 1,000 a second"),
-    ("llatest", "a class with `latest`: a million updates of 1,000 topics during a cut"),
+    ("lbacklog", "bytes on the link for a backlog of 10,000 readings after an outage"),
+    ("lrandom", "bytes on the link for payloads of 64 random bytes, 1,000 a second"),
+    ("llatest", "a class with `latest`: a million updates of 1,000 topics during an outage"),
     ("lhttp", "5,000 messages a second to nginx, one in each request; then a backlog"),
-    ("lhttpbatch", "the same with 20,000 a second, in batches"),
-    ("lkafka", "the same with 100,000 a second, to librdkafka's mock cluster"),
-    ("lboot", "all routes told over a new link; --routes says how many"),
-    ("lcut", "1,000 msg/s QoS 1, the link cut meanwhile; --cut and --cut-seconds say how"),
-    ("lwan0", "l0 over 150 ms of round trip that lose one packet in a thousand; needs root"),
-    ("lwan1", "l1 the same way"),
-    ("lwancut", "lcut the same way, silent; --cut-seconds says how long"),
-    ("lwan20k", "a backlog of --seconds over 20 kbit/s with 1.5 s of round trip; needs root"),
-    ("lwan256k", "the same over 256 kbit/s with 600 ms and 1 % loss"),
-    ("lwan10m", "the same over 10 Mbit/s with 100 ms"),
-    ("lwanalarm", "alarms of a higher class behind 100 MB, over 20 kB/s with 600 ms of round trip"),
+    ("lhttpbatch", "lhttp with 20,000 messages a second, in batches"),
+    ("lkafka", "100,000 messages a second to librdkafka's mock Kafka cluster; then a backlog"),
+    ("lboot", "initial route sync over a new link; --routes sets the number of routes"),
+    ("lcut", "1,000 msg/s at QoS 1 during a link outage; see --cut and --cut-seconds"),
+    ("lwan0", "l0 over a WAN with a round trip of 150 ms and 0.1 % packet loss; needs root"),
+    ("lwan1", "lwan0 at QoS 1"),
+    ("lwancut", "lcut over the WAN of lwan0, dropping all packets for --cut-seconds"),
+    ("lwan20k", "a backlog worth --seconds over 20 kbit/s with a round trip of 1.5 s; needs root"),
+    ("lwan256k", "lwan20k over 256 kbit/s with a round trip of 600 ms and 1 % loss"),
+    ("lwan10m", "lwan20k over 10 Mbit/s with a round trip of 100 ms"),
+    ("lwanalarm", "high-priority alarms behind a 100 MB backlog, at 20 kB/s and 600 ms round trip"),
 ];
 
-/// Those of this module, and those of a cluster.
+/// The workloads of this module, followed by the cluster workloads.
 pub(crate) fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
     WORKLOADS.iter().chain(cluster::WORKLOADS)
 }
 
-/// Knobs of these workloads.
+/// Command-line options of the link and cluster workloads.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
-    /// Another spanmq binary, whose clusters and links run in the same rounds.
+    /// A second spanmq binary to compare with; its clusters and links run in the same rounds.
     #[arg(long = "baseline", alias = "older", value_name = "PATH")]
     pub(crate) older: Option<String>,
-    /// Also two clusters of three nodes each.
+    /// Also runs link workloads between two clusters of three nodes each.
     #[arg(long)]
     pub(crate) three: bool,
-    /// Routes of lboot and xroute, several times.
+    /// Route counts for lboot and xroute; each count gets its own run.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000])]
     pub(crate) routes: Vec<usize>,
     /// How lcut cuts the link.
     #[arg(long, value_enum, default_value = "silent")]
     pub(crate) cut: crate::proxy::Cut,
-    /// How long lcut cuts it.
+    /// How long lcut keeps the link cut, in seconds.
     #[arg(long, default_value_t = 3)]
     pub(crate) cut_seconds: u64,
-    /// Only the rows of noisy, lwan20k, lwan256k and lwan10m whose names contain this.
+    /// Runs only those rows of noisy, lwan20k, lwan256k and lwan10m whose names contain this text.
     #[arg(long)]
     pub(crate) row: Option<String>,
 }
@@ -90,18 +91,18 @@ impl Options {
     }
 }
 
-/// What `workload` is run with, ours first.
+/// The setups that `workload` runs against, SpanMQ first.
 pub(crate) fn setups(
     workload: &str,
     binary: &str,
     recipes: &[Recipe],
     options: &Options,
 ) -> Vec<Setup> {
-    let peer = recipes.iter().any(|recipe| recipe.name == "mosquitto");
+    let mosquitto = recipes.iter().any(|recipe| recipe.name == "mosquitto");
     let binary = binary.to_owned();
     match workload {
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
-        // The last one is what the others are compared with.
+        // The last setup in a list is the baseline for the ratios.
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
         _ if sinks::rate(workload).is_some() => return vec![Setup::Sink { binary }],
         "noisy" => {
@@ -111,18 +112,18 @@ pub(crate) fn setups(
         }
         "dur" => {
             let each = ["local_fsync", "local", "memory"];
-            return each.map(|survives| Setup::Single(Recipe::durable(&binary, survives))).into();
+            return each.map(|level| Setup::Single(Recipe::durable(&binary, level))).into();
         }
         "lwan0" | "lwan1" | "lwancut" => {
-            let setups = [Some(Some(binary)), peer.then_some(None)];
-            return setups.into_iter().flatten().map(|binary| Setup::Overseas { binary }).collect();
+            let setups = [Some(Some(binary)), mosquitto.then_some(None)];
+            return setups.into_iter().flatten().map(|binary| Setup::OverWan { binary }).collect();
         }
         _ if slow_line::line(workload).is_some() => {
-            let all = slow_line::Carrier::all(&binary, peer).into_iter();
+            let all = slow_line::Transport::all(&binary, mosquitto).into_iter();
             return all.filter(|it| options.has_row(&it.name())).map(Setup::SlowLine).collect();
         }
         _ if classes::WORKLOADS.contains(&workload) => {
-            let all = [slow_line::Carrier::ClusterLink, slow_line::Carrier::MqttLinkOut];
+            let all = [slow_line::Transport::ClusterLink, slow_line::Transport::MqttLinkOut];
             return all.map(|link| Setup::SlowLine(link(binary.clone()))).into();
         }
         _ if workload.starts_with('x') => {
@@ -147,16 +148,17 @@ pub(crate) fn setups(
     if options.three && workload != "lboot" {
         setups.push(linked(binary, 3, false));
     }
-    if peer && workload != "lboot" {
+    if mosquitto && workload != "lboot" {
         setups.push(Setup::Bridge { everything: false });
     }
-    if peer && workload == "lbytes" {
+    if mosquitto && workload == "lbytes" {
         setups.push(Setup::Bridge { everything: true });
     }
     setups
 }
 
-/// Runs `workload` once with fresh processes; several runs where it has steps of its own.
+/// Runs `workload` once with fresh processes. A workload with several steps returns one `Run` per
+/// step.
 pub(crate) fn run(
     workload: &str,
     setup: &Setup,
@@ -166,10 +168,10 @@ pub(crate) fn run(
 ) -> anyhow::Result<Vec<Run>> {
     let named = |workload: String, numbers| Run { workload, setup: setup.name(), numbers };
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
-    if let Setup::SlowLine(carrier) = setup {
+    if let Setup::SlowLine(transport) = setup {
         return match slow_line::line(workload) {
-            Some(line) => slow_line::run(line, carrier, version, length).map(one),
-            None => classes::run(workload, carrier, version, length).map(one),
+            Some(line) => slow_line::run(line, transport, version, length).map(one),
+            None => classes::run(workload, transport, version, length).map(one),
         };
     }
     match workload {
@@ -260,14 +262,16 @@ fn throughput(
     ])
 }
 
-/// 20 pairs at 2,000 messages/s in all.
-fn open_loop(unheard: usize) -> anyhow::Result<Shape> {
+/// An open loop of 20 publishers at 2,000 messages/s in total. `unmatched` of them have no
+/// subscriber.
+fn open_loop(unmatched: usize) -> anyhow::Result<Shape> {
     let shape = shape("q1").context("q1 has a shape")?;
-    let (publishers, subscribers) = (20, 20 - unheard);
-    Ok(Shape { publishers, subscribers, unheard, rate: Some(2_000.0), burst: 1, ..shape })
+    let (publishers, subscribers) = (20, 20 - unmatched);
+    Ok(Shape { publishers, subscribers, unmatched, rate: Some(2_000.0), burst: 1, ..shape })
 }
 
-/// The same processes, clients and rate, once inside of the first place and once across.
+/// Measures latency twice with the same processes and rate: within the sending side, then across
+/// the link.
 fn latency(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<Numbers> {
     let pair = Pair::start(setup, FILTER, false)?;
     let mut local = Clients::connect(&pair.from, &pair.from, "local", version, open_loop(0)?)?;
@@ -288,7 +292,7 @@ fn latency(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<
 }
 
 fn bytes(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<Numbers> {
-    // A bridge has to be told what is wanted; a link finds out.
+    // A bridge must be configured with the exact filter; a link derives it from the subscriptions.
     let filter = match setup {
         Setup::Bridge { .. } => "bench/wanted/#",
         _ => FILTER,
@@ -296,13 +300,13 @@ fn bytes(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<Nu
     let pair = Pair::start(setup, filter, true)?;
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, open_loop(18)?)?;
     clients.run(Duration::from_secs(1))?;
-    let (before, handed) = (pair.link_bytes(), pair.forwarded()?);
+    let (before, forwarded_before) = (pair.link_bytes(), pair.forwarded()?);
     let messages = clients.run(length)?;
-    // Acknowledgements of the last messages and the counters that are read now.
+    // Wait for the last messages to be acknowledged, so that the counters below include them.
     std::thread::sleep(Duration::from_millis(500));
     let bytes = (pair.link_bytes() - before) as f64;
     let useful = messages.delivered() as f64;
-    let forwarded = match (pair.forwarded()?.zip(handed), setup) {
+    let forwarded = match (pair.forwarded()?.zip(forwarded_before), setup) {
         (Some((now, before)), _) => (now - before) as f64,
         (None, Setup::Bridge { everything: true }) => messages.sent() as f64,
         (None, _) => useful,

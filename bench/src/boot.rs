@@ -1,4 +1,4 @@
-//! lboot: a new link tells all routes of a cluster that already has its subscribers.
+//! lboot: the initial route sync over a new link, from a cluster that already has its subscribers.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use anyhow::Context;
 use crate::event_loop::Net;
 use crate::fleet::eventually;
 use crate::pair::fleets;
-use crate::process::Watched;
+use crate::process::Monitored;
 use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::Version;
 
 const CLIENTS: usize = 100;
-/// A million routes on a busy machine.
+/// Timeout, long enough for a million routes on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
 pub(crate) fn run(binary: &str, routes: usize, version: Version) -> anyhow::Result<Numbers> {
@@ -26,7 +26,7 @@ pub(crate) fn run(binary: &str, routes: usize, version: Version) -> anyhow::Resu
     let filters = (0..CLIENTS).map(filters).collect();
     net.run(&mut Subscribing::new(version, 0, filters, 0), LIMIT)?;
     a.link(b.name, &b.mqtt(), &[])?;
-    // The subscriptions are routes of the other cluster's own first; that is not measured here.
+    // Wait until `b` is idle, so that creating its own routes is not part of the measurement.
     let (mut before, mut quiet) = (b.cpu()?, Instant::now());
     while quiet.elapsed() < Duration::from_secs(1) {
         std::thread::sleep(Duration::from_millis(100));

@@ -10,12 +10,13 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 
 use crate::event_loop::Net;
-use crate::process::{Process, Watched};
+use crate::process::{Process, Monitored};
 use crate::{ocean, tls};
 
-/// Unacknowledged messages that a broker may have with one client.
+/// The maximum number of unacknowledged messages from a broker to one client.
 pub(crate) const WINDOW: u16 = 1_000;
-/// The same beside FlashMQ, which would drop messages of `fanin` with [`WINDOW`].
+/// The in-flight window in comparisons with FlashMQ, which drops messages in `fanin` with
+/// [`WINDOW`].
 pub(crate) const WIDEST_WINDOW: u16 = u16::MAX;
 
 /// How to start a broker. `{host}`, `{port}` and `{dir}` in the command are replaced.
@@ -25,14 +26,14 @@ pub(crate) struct Recipe {
     pub(crate) command: String,
     /// Written to `{dir}/broker.conf` before the start.
     pub(crate) config: Option<String>,
-    /// More configuration, for a TLS listener on `{tls_port}`.
+    /// Additional configuration for a TLS listener on `{tls_port}`.
     pub(crate) tls: Option<&'static str>,
     /// A command that prints the version in its first line.
     version_command: String,
 }
 
 impl Recipe {
-    /// A broker of which only the start command is known.
+    /// A recipe for any other broker, given only its start command.
     pub(crate) fn other(name: &str, command: &str) -> Self {
         let program = command.split_whitespace().next().unwrap_or_default();
         let version_command = format!("{program} version");
@@ -45,7 +46,8 @@ impl Recipe {
         }
     }
 
-    /// FlashMQ. It drops what exceeds its window or its buffers, so they are wide open.
+    /// The recipe for FlashMQ. It drops messages that exceed its window or buffers, so both limits
+    /// are very high.
     pub(crate) fn flashmq(binary: &str) -> Self {
         let config = format!(
             "allow_anonymous true\nlog_level none\nmax_qos_msg_pending_per_client {WIDEST_WINDOW}\n\
@@ -58,7 +60,7 @@ impl Recipe {
                    fullchain {dir}/cert.pem\nprivkey {dir}/key.pem\n}\n";
         Self {
             name: "FlashMQ".into(),
-            // It leaves a lock file in its home.
+            // FlashMQ leaves a lock file in `$HOME`.
             command: format!("env HOME={{dir}} {binary} --config-file {{dir}}/broker.conf"),
             config: Some(config),
             tls: Some(tls),
@@ -66,7 +68,7 @@ impl Recipe {
         }
     }
 
-    /// The installed mosquitto, set as in docs/benchmarks.md.
+    /// The installed mosquitto, configured as described in docs/benchmarks.md.
     pub(crate) fn mosquitto() -> Self {
         Self::mosquitto_with("mosquitto", WINDOW)
     }
@@ -87,7 +89,7 @@ impl Recipe {
         }
     }
 
-    /// The name, and the version if the program tells it.
+    /// The broker's name, followed by its version if the program reports one.
     pub(crate) fn title(&self) -> String {
         let (program, flag) = self.version_command.rsplit_once(' ').unwrap_or_default();
         let output = Command::new(program).arg(flag).output().map(|o| o.stdout).unwrap_or_default();
@@ -97,7 +99,7 @@ impl Recipe {
         version.map_or_else(|| self.name.clone(), |version| format!("{} {version}", self.name))
     }
 
-    /// [`Recipe::mosquitto`] with a bridge that sends what matches `filter` to `remote`.
+    /// [`Recipe::mosquitto`] with a bridge that forwards messages matching `filter` to `remote`.
     pub(crate) fn mosquitto_bridge(filter: &str, remote: SocketAddr) -> Self {
         Self::mosquitto().bridged(filter, remote, 5)
     }
@@ -112,12 +114,12 @@ impl Recipe {
         Self { config: self.config.map(|config| config + &bridge), ..self }
     }
 
-    /// One SpanMQ node in `--dev`, with the window that the peer has.
+    /// One SpanMQ node in `--dev` mode, with the same in-flight window as mosquitto.
     pub(crate) fn spanmq(binary: &str) -> Self {
         Self::spanmq_with(binary, WINDOW)
     }
 
-    /// [`Recipe::spanmq`] with another window.
+    /// [`Recipe::spanmq`] with the given in-flight window.
     pub(crate) fn spanmq_with(binary: &str, window: u16) -> Self {
         let command = format!(
             "{binary} start --config {{dir}}/broker.conf --dev --init --node-name bench@127.0.0.1 --data-dir {{dir}}/data \
@@ -132,7 +134,7 @@ impl Recipe {
         Self { config: Some(config), tls: Some(tls), ..Self::other("spanmq", &command) }
     }
 
-    /// [`Recipe::spanmq`], where an acknowledgement survives as much as `durability` says.
+    /// [`Recipe::spanmq`] with the given `durability` setting.
     pub(crate) fn durable(binary: &str, durability: &str) -> Self {
         let mut recipe = Self::spanmq(binary);
         recipe.name = format!("spanmq, {durability}");
@@ -141,7 +143,7 @@ impl Recipe {
     }
 }
 
-/// A running broker; dropped, it is killed and its folder removed.
+/// A running broker. Dropping it kills the process and removes its folder.
 pub(crate) struct Broker {
     process: Process,
     pub(crate) address: SocketAddr,
@@ -154,17 +156,18 @@ impl Broker {
         Self::start_at(recipe, Ipv4Addr::LOCALHOST.into())
     }
 
-    /// [`Broker::start`] with another loopback address, which may lie beyond the ocean.
+    /// [`Broker::start`] on the given loopback address, which may be at the far end of the emulated
+    /// WAN.
     pub(crate) fn start_at(recipe: &Recipe, host: IpAddr) -> anyhow::Result<Self> {
         Self::launch(recipe, host, false)
     }
 
-    /// [`Broker::start`]; with `is_tls`, its address is that of a TLS listener.
+    /// Like [`Broker::start`], but with `is_tls` the broker's `address` is a TLS listener.
     pub(crate) fn start_with(recipe: &Recipe, is_tls: bool) -> anyhow::Result<Self> {
         Self::launch(recipe, Ipv4Addr::LOCALHOST.into(), is_tls)
     }
 
-    /// A generator that speaks what the address expects.
+    /// A load generator that uses TLS if this broker's listener does.
     pub(crate) fn net(&self) -> anyhow::Result<Net> {
         Net::with_tls(self.tls.clone())
     }
@@ -174,7 +177,7 @@ impl Broker {
         let free = || TcpListener::bind("127.0.0.1:0");
         let (port, tls_port) = (free()?.local_addr()?.port(), free()?.local_addr()?.port());
         let tls = is_tls.then(|| tls::issue(dir.path())).transpose()?;
-        let listener = if is_tls { recipe.tls.context("--other knows no TLS")? } else { "" };
+        let listener = if is_tls { recipe.tls.context("no TLS with --other")? } else { "" };
         let fill = |text: &str| {
             text.replace("{host}", &host.to_string())
                 .replace("{port}", &port.to_string())
@@ -188,28 +191,29 @@ impl Broker {
         let process = Process::start(&command, &dir.path().join("log"))?;
         let address = SocketAddr::from((host, if is_tls { tls_port } else { port }));
         let mut broker = Self { process, address, tls, _dir: dir };
-        broker.wait_until_it_listens(&recipe.name)?;
+        broker.wait_until_listening(&recipe.name)?;
         broker.wait_until_idle()?;
         Ok(broker)
     }
 
-    /// A broker may listen before it has started; the rest of its start must not count.
+    /// Waits until the broker stops using CPU. It may listen before its startup is complete, and
+    /// the remaining startup work must not be measured.
     fn wait_until_idle(&self) -> anyhow::Result<()> {
-        const LOOK: Duration = Duration::from_millis(50);
+        const POLL: Duration = Duration::from_millis(50);
         for _ in 0..40 {
             let before = self.cpu()?;
-            std::thread::sleep(LOOK);
-            if self.cpu()? - before < LOOK / 10 {
+            std::thread::sleep(POLL);
+            if self.cpu()? - before < POLL / 10 {
                 break;
             }
         }
         Ok(())
     }
 
-    fn wait_until_it_listens(&mut self, name: &str) -> anyhow::Result<()> {
+    fn wait_until_listening(&mut self, name: &str) -> anyhow::Result<()> {
         let start = Instant::now();
-        while ocean::beside(self.address.ip(), || TcpStream::connect(self.address))?.is_err() {
-            self.process.still_runs().with_context(|| format!("{name} does not start"))?;
+        while ocean::in_netns(self.address.ip(), || TcpStream::connect(self.address))?.is_err() {
+            self.process.ensure_running().with_context(|| format!("{name} does not start"))?;
             if start.elapsed() > Duration::from_secs(20) {
                 bail!("{name} does not listen on {} after 20 s", self.address);
             }
@@ -219,7 +223,7 @@ impl Broker {
     }
 }
 
-impl Watched for Broker {
+impl Monitored for Broker {
     fn cpu(&self) -> anyhow::Result<Duration> {
         self.process.cpu()
     }

@@ -1,5 +1,5 @@
-//! lwanalarm: how long an urgent message takes behind a backlog. llatest: what `latest` leaves of a
-//! million updates.
+//! Traffic class workloads. lwanalarm: the latency of an urgent message behind a backlog. llatest:
+//! how many of a million updates a class with `latest` still sends.
 
 use std::time::{Duration, Instant};
 
@@ -9,53 +9,53 @@ use serde_json::json;
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE, eventually};
-use crate::ocean::{Line, Ocean};
+use crate::ocean::{Line, Wan};
 use crate::proxy::{Cut, Proxy};
 use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
-use crate::slow_line::{Carrier, link};
+use crate::slow_line::{Transport, link};
 use crate::wire::{self, Packet, Version};
 
 pub(crate) const WORKLOADS: [&str; 2] = ["lwanalarm", "llatest"];
 
 /// 20 kB/s.
-const LINE: Line = Line { kbit_per_s: Some(160), round_trip_ms: 600, lost_of: None };
+const LINE: Line = Line { kbit_per_s: Some(160), round_trip_ms: 600, loss_one_in: None };
 const BACKLOG: (usize, usize) = (100_000, 1_000);
 const UPDATES: (usize, usize) = (1_000_000, 100);
 const TOPICS: usize = 1_000;
 const ALARM: &str = "bench/alarm";
-/// Of the one publisher; below the broker's Receive Maximum.
+/// The publisher's in-flight limit, which is below the broker's Receive Maximum.
 const UNACKNOWLEDGED_MAX: usize = 500;
-/// The positions of the connections.
+/// Connection indices of the publisher and the subscriber.
 const PUBLISHER: usize = 0;
 const SUBSCRIBER: usize = 1;
 
 pub(crate) fn run(
     workload: &str,
-    carrier: &Carrier,
+    transport: &Transport,
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
-    let (Carrier::ClusterLink(binary) | Carrier::MqttLinkOut(binary)) = carrier else {
-        bail!("{} has no classes", carrier.name());
+    let (Transport::ClusterLink(binary) | Transport::MqttLinkOut(binary)) = transport else {
+        bail!("{} has no classes", transport.name());
     };
     match workload {
-        "lwanalarm" => alarms(binary, carrier, version, length),
-        _ => latest(binary, carrier, version),
+        "lwanalarm" => alarms(binary, transport, version, length),
+        _ => latest(binary, transport, version),
     }
 }
 
 fn alarms(
     binary: &str,
-    carrier: &Carrier,
+    transport: &Transport,
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
-    let ocean = Ocean::start(LINE)?;
+    let ocean = Wan::start(LINE)?;
     let a = Fleet::start_at(binary, "bench-a", 1, ocean.near)?;
     let b = Fleet::start_at(binary, "bench-b", 1, ocean.far)?;
     let classes = json!([{ "name": "alarms", "topics": [ALARM], "priority": 9 }]);
-    link(carrier, (&a, &b), &b.mqtt(), json!({ "classes": classes }))?;
+    link(transport, (&a, &b), &b.mqtt(), json!({ "classes": classes }))?;
     let (mut net, mut traffic) = (clients(&a, &b, version)?, Traffic::new(version, BACKLOG.1));
     net.run(traffic.more(BACKLOG.0), 5 * SETTLE)?;
     let (start, before) = (Instant::now(), traffic.arrived);
@@ -74,11 +74,11 @@ fn alarms(
     ])
 }
 
-fn latest(binary: &str, carrier: &Carrier, version: Version) -> anyhow::Result<Numbers> {
+fn latest(binary: &str, transport: &Transport, version: Version) -> anyhow::Result<Numbers> {
     let (a, b) = crate::pair::fleets(binary, 1)?;
     let proxy = Proxy::start(b.mqtt()[0])?;
     let classes = json!([{ "name": "state", "topics": [FILTER], "latest": true }]);
-    link(carrier, (&a, &b), &[proxy.address], json!({ "classes": classes }))?;
+    link(transport, (&a, &b), &[proxy.address], json!({ "classes": classes }))?;
     let (mut net, mut traffic) = (clients(&a, &b, version)?, Traffic::new(version, UPDATES.1));
     proxy.cut(Cut::Closed);
     let mut most = 0;
@@ -98,7 +98,7 @@ fn latest(binary: &str, carrier: &Carrier, version: Version) -> anyhow::Result<N
     Ok(vec![("messages crossed", traffic.arrived as f64), ("most MB on disk", most as f64 / 1e6)])
 }
 
-/// A publisher at `a`, and a subscriber at `b` that it reaches.
+/// Connects a publisher to `a` and a subscriber to `b`, and waits until messages get through.
 fn clients(a: &Fleet, b: &Fleet, version: Version) -> anyhow::Result<Net> {
     let mut net = Net::new()?;
     net.connect(&a.mqtt(), version, &["bench-p".to_owned()], 1, false)?;
@@ -111,7 +111,7 @@ fn clients(a: &Fleet, b: &Fleet, version: Version) -> anyhow::Result<Net> {
     Ok(net)
 }
 
-/// Random payloads on changing topics, and perhaps alarms at random times.
+/// Publishes random payloads on random topics, and optionally alarms at random intervals.
 struct Traffic {
     version: Version,
     payload: Vec<u8>,
@@ -120,7 +120,7 @@ struct Traffic {
     unacknowledged: usize,
     arrived: usize,
     next_alarm: Option<Instant>,
-    /// When each was published, and how long it took.
+    /// For each alarm, its publish time and, once it has arrived, its latency.
     alarms: Vec<(Instant, Option<Duration>)>,
     end: Instant,
 }

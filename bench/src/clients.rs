@@ -1,4 +1,4 @@
-//! Publishers in one place and their subscribers in another.
+//! Publishers on the sending side of a setup, and their subscribers on the receiving side.
 
 use std::time::Duration;
 
@@ -8,11 +8,12 @@ use crate::event_loop::Net;
 use crate::scenario::{Messages, Probing, Shape, Subscribing};
 use crate::wire::Version;
 
-/// What a link carries here.
+/// The topic filter of the benchmark's links and bridges.
 pub(crate) const FILTER: &str = "bench/#";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Publishers and subscribers that have heard each other, each pair on a topic of its own.
+/// Connected publishers and subscribers, one topic per pair. Each subscriber has received a probe
+/// message.
 pub(crate) struct Clients {
     net: Net,
     topics: Vec<String>,
@@ -34,7 +35,7 @@ impl Clients {
         };
         net.connect(from, version, &names("p", shape.publishers), 90, false)?;
         net.connect(to, version, &names("s", shape.subscribers), 90, shape.keep)?;
-        let topic = |i| match i < shape.publishers - shape.unheard {
+        let topic = |i| match i < shape.publishers - shape.unmatched {
             true => format!("{prefix}/wanted/{i}"),
             false => format!("{prefix}/other/{i}"),
         };
@@ -45,7 +46,7 @@ impl Clients {
         let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
         net.run(&mut subscribing, LIMIT)?;
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
-        net.run(&mut probing, LIMIT).context("messages do not get across")?;
+        net.run(&mut probing, LIMIT).context("probe messages do not reach the subscribers")?;
         if let Some(rate) = shape.rate {
             net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
         }

@@ -8,7 +8,7 @@ use crate::report::Numbers;
 use crate::wire::Version;
 use crate::{handshakes, ranking, retained, workload};
 
-/// Workload, name of its figure, which end wins, and label.
+/// The table rows: workload, name of the figure, whether low or high is better, and label.
 const ROWS: &[(&str, &str, Best, &str)] = &[
     ("q0", "cpu", Low, "50 pairs, QoS 0, µs"),
     ("q1", "cpu", Low, "50 pairs, QoS 1, µs"),
@@ -32,7 +32,7 @@ const ROWS: &[(&str, &str, Best, &str)] = &[
     ("hs", "resumed cpu", Low, "resumption, µs"),
 ];
 
-/// The workloads that `names` choose, each with whether it runs over TLS.
+/// The workloads selected by `names`, each with a flag that says whether it runs over TLS.
 pub(crate) fn select(names: &[String]) -> anyhow::Result<Vec<(&'static str, bool)>> {
     let mut known: Vec<&str> = ROWS.iter().map(|row| row.0).collect();
     known.dedup();
@@ -53,7 +53,7 @@ pub(crate) fn select(names: &[String]) -> anyhow::Result<Vec<(&'static str, bool
     Ok(chosen)
 }
 
-/// The table, and the runs that failed: one of them does not cost the figures of all others.
+/// Returns the table and a list of the failed runs. A failed run does not abort the others.
 pub(crate) fn run(
     chosen: &[(&str, bool)],
     recipes: &[Recipe],
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_narrow_workloads_and_transports_independently() {
+    fn names_select_workloads_and_transports_independently() {
         let of = |text: &str| {
             select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
         };

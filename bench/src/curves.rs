@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use crate::ranking::grouped;
 use crate::report::Numbers;
 
-/// The first so many numbers of a point are drawn, each in a panel 300 wide.
+/// How many figures of each point are plotted. Each gets a panel that is 300 units wide.
 const PANELS: usize = 3;
 const COLOURS: [&str; 2] = ["#0072b2", "#d55e00"];
 
-/// One run. Neighbours with the same kind of `sessions` form a curve.
+/// The result of one run. Consecutive points with the same `sessions` value form a curve.
 pub(crate) struct Point {
     pub(crate) sessions: &'static str,
     pub(crate) size: usize,
@@ -31,7 +31,8 @@ pub(crate) fn table(points: &[Point]) -> String {
     out
 }
 
-/// Both axes are linear and start at zero, so that proportional growth is a straight line.
+/// Plots the points. Both axes are linear and start at zero, so proportional growth is a straight
+/// line.
 pub(crate) fn svg(points: &[Point]) -> String {
     let mut out = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {} 230' font-family='sans-serif' \
@@ -46,7 +47,7 @@ pub(crate) fn svg(points: &[Point]) -> String {
     out + "</svg>\n"
 }
 
-/// 200 wide and 140 high, with the origin at the lower left.
+/// Plots one figure in an area 200 wide and 140 high, with the origin at the lower left.
 fn panel(points: &[Point], column: usize) -> String {
     let right = points.iter().map(|point| point.size as f64).fold(1.0, f64::max);
     let top = points.iter().map(|point| point.numbers[column].1).fold(f64::EPSILON, f64::max);
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_run_is_a_row_and_a_point_on_the_curve_of_its_sessions() {
+    fn each_run_becomes_a_table_row_and_a_curve_point() {
         let points = [("clean", 1_000, 5.0), ("clean", 2_000, 10.0), ("persistent", 2_000, 20.0)]
             .map(|(sessions, size, value)| Point { sessions, size, numbers: vec![("MB", value)] });
         assert!(table(&points).contains("| MB |\n|---|---|---|\n| clean | 1,000 | 5 |\n"));

@@ -1,5 +1,5 @@
-//! lcut: numbered messages while the link is cut: what is lost, repeated, out of order, and how
-//! soon it goes on after the heal.
+//! lcut: publishes numbered messages during a link outage. Counts lost, duplicated and reordered
+//! messages, and measures how soon delivery resumes afterwards.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
-use crate::ocean::{Line, Ocean};
+use crate::ocean::{Line, Wan};
 use crate::pair::{Pair, Setup};
 use crate::proxy::{Cut, Proxy};
 use crate::report::Numbers;
@@ -17,35 +17,35 @@ use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 10;
 const RATE: f64 = 1_000.0;
-/// Publishing before the cut and after the heal.
+/// How long to publish before and after the outage.
 const AROUND: Duration = Duration::from_secs(5);
-/// After the last publish, silence of so long means that nothing more comes.
+/// Once publishing has ended, no more messages are expected after this long without a delivery.
 const SILENCE: Duration = Duration::from_secs(15);
 
 /// One publisher's messages, numbered from 0.
 #[derive(Default)]
-struct Lane {
+struct Stream {
     sent: usize,
     next_id: u16,
-    /// By packet id: numbers without PUBACK.
+    /// The numbers of unacknowledged messages, by packet ID.
     open: HashMap<u16, usize>,
     acknowledged: Vec<usize>,
-    /// By number: copies that arrived.
+    /// How often each message was delivered, by message number.
     arrived: Vec<u32>,
     newest: Option<usize>,
 }
 
-/// What is cut.
-enum Way<'a> {
+/// The network path on which the outage is injected.
+enum Route<'a> {
     Proxies(&'a [Proxy], Cut),
-    Ocean,
+    Wan,
 }
 
-impl Way<'_> {
+impl Route<'_> {
     fn cut(&self) -> anyhow::Result<()> {
         match self {
             Self::Proxies(proxies, cut) => proxies.iter().for_each(|proxy| proxy.cut(*cut)),
-            Self::Ocean => Ocean::lose(Some(1))?,
+            Self::Wan => Wan::set_loss(Some(1))?,
         }
         Ok(())
     }
@@ -53,15 +53,15 @@ impl Way<'_> {
     fn heal(&self) -> anyhow::Result<()> {
         match self {
             Self::Proxies(proxies, _) => proxies.iter().for_each(Proxy::heal),
-            Self::Ocean => Ocean::lose(Line::OCEAN.lost_of)?,
+            Self::Wan => Wan::set_loss(Line::LONG_HAUL.loss_one_in)?,
         }
         Ok(())
     }
 }
 
-struct Cutting<'a> {
+struct Outage<'a> {
     version: Version,
-    way: Way<'a>,
+    route: Route<'a>,
     start: Instant,
     cut_at: Instant,
     heal_at: Instant,
@@ -69,9 +69,9 @@ struct Cutting<'a> {
     is_cut: bool,
     healed: bool,
     sent: u64,
-    /// Of each publisher when the link was healed.
+    /// How many messages each publisher had sent when the outage ended.
     sent_at_heal: Vec<usize>,
-    lanes: Vec<Lane>,
+    streams: Vec<Stream>,
     reordered: u64,
     last_arrival: Instant,
     first_after: Option<Duration>,
@@ -79,13 +79,13 @@ struct Cutting<'a> {
     failed: Option<anyhow::Error>,
 }
 
-impl<'a> Cutting<'a> {
-    fn new(version: Version, way: Way<'a>, length: Duration) -> Self {
+impl<'a> Outage<'a> {
+    fn new(version: Version, route: Route<'a>, length: Duration) -> Self {
         let start = Instant::now();
         let (cut_at, heal_at) = (start + AROUND, start + AROUND + length);
         Self {
             version,
-            way,
+            route,
             start,
             cut_at,
             heal_at,
@@ -94,7 +94,7 @@ impl<'a> Cutting<'a> {
             healed: false,
             sent: 0,
             sent_at_heal: vec![0; PUBLISHERS],
-            lanes: (0..PUBLISHERS).map(|_| Lane::default()).collect(),
+            streams: (0..PUBLISHERS).map(|_| Stream::default()).collect(),
             reordered: 0,
             last_arrival: start,
             first_after: None,
@@ -106,48 +106,48 @@ impl<'a> Cutting<'a> {
     fn switch(&mut self, now: Instant) -> anyhow::Result<()> {
         if !self.is_cut && now >= self.cut_at {
             self.is_cut = true;
-            self.way.cut()?;
+            self.route.cut()?;
         }
         if !self.healed && now >= self.heal_at {
             self.healed = true;
             self.heal_at = now;
-            self.sent_at_heal = self.lanes.iter().map(|lane| lane.sent).collect();
-            self.way.heal()?;
+            self.sent_at_heal = self.streams.iter().map(|stream| stream.sent).collect();
+            self.route.heal()?;
         }
         Ok(())
     }
 
     fn send(&mut self, net: &mut Outputs<'_>) {
         let publisher = usize::try_from(self.sent).unwrap_or(0) % PUBLISHERS;
-        let lane = &mut self.lanes[publisher];
-        lane.next_id = lane.next_id.checked_add(1).unwrap_or(1);
-        lane.open.insert(lane.next_id, lane.sent);
+        let stream = &mut self.streams[publisher];
+        stream.next_id = stream.next_id.checked_add(1).unwrap_or(1);
+        stream.open.insert(stream.next_id, stream.sent);
         let mut payload = [b'x'; 64];
-        payload[..8].copy_from_slice(&(lane.sent as u64).to_be_bytes());
+        payload[..8].copy_from_slice(&(stream.sent as u64).to_be_bytes());
         payload[8..16].copy_from_slice(&(publisher as u64).to_be_bytes());
         let (out, topic) = (net.out(publisher), topic(publisher));
-        wire::publish(out, self.version, &topic, (1, false), lane.next_id, &payload);
-        lane.sent += 1;
-        lane.arrived.push(0);
+        wire::publish(out, self.version, &topic, (1, false), stream.next_id, &payload);
+        stream.sent += 1;
+        stream.arrived.push(0);
         self.sent += 1;
     }
 
     fn on_arrival(&mut self, payload: &[u8]) -> anyhow::Result<()> {
         let word = |at: usize| -> anyhow::Result<u64> {
-            let bytes = payload.get(at..at + 8).context("a message that nobody sent")?;
+            let bytes = payload.get(at..at + 8).context("received an unknown message")?;
             Ok(u64::from_be_bytes(bytes.try_into()?))
         };
-        // What came from probing has no publisher.
-        let Some(lane) = self.lanes.get_mut(usize::try_from(word(8)?)?) else { return Ok(()) };
+        // Ignore probe messages, which have no valid publisher index.
+        let Some(stream) = self.streams.get_mut(usize::try_from(word(8)?)?) else { return Ok(()) };
         let (number, now) = (usize::try_from(word(0)?)?, Instant::now());
-        let copies = lane.arrived.get_mut(number).context("a number that nobody sent")?;
+        let copies = stream.arrived.get_mut(number).context("received an unsent message number")?;
         *copies += 1;
         self.last_arrival = now;
         if *copies > 1 {
             return Ok(());
         }
-        self.reordered += u64::from(lane.newest.is_some_and(|newest| number < newest));
-        lane.newest = lane.newest.max(Some(number));
+        self.reordered += u64::from(stream.newest.is_some_and(|newest| number < newest));
+        stream.newest = stream.newest.max(Some(number));
         if self.healed {
             let after = now - self.heal_at;
             self.first_after.get_or_insert(after);
@@ -159,24 +159,24 @@ impl<'a> Cutting<'a> {
         Ok(())
     }
 
-    fn count(&self, of: impl Fn(&Lane) -> usize) -> f64 {
-        self.lanes.iter().map(of).sum::<usize>() as f64
+    fn count(&self, of: impl Fn(&Stream) -> usize) -> f64 {
+        self.streams.iter().map(of).sum::<usize>() as f64
     }
 
-    fn lost(lane: &Lane) -> usize {
-        lane.acknowledged.iter().filter(|number| lane.arrived[**number] == 0).count()
+    fn lost(stream: &Stream) -> usize {
+        stream.acknowledged.iter().filter(|number| stream.arrived[**number] == 0).count()
     }
 
     fn numbers(&self) -> Numbers {
-        let repeated = |lane: &Lane| {
-            lane.arrived.iter().map(|copies| copies.saturating_sub(1) as usize).sum::<usize>()
+        let repeated = |stream: &Stream| {
+            stream.arrived.iter().map(|copies| copies.saturating_sub(1) as usize).sum::<usize>()
         };
         let seconds = |time: Option<Duration>| time.map_or(f64::NAN, |t| t.as_secs_f64());
         vec![
             ("lost", self.count(Self::lost)),
             ("repeated", self.count(repeated)),
             ("out of order", self.reordered as f64),
-            ("acknowledged", self.count(|lane| lane.acknowledged.len())),
+            ("acknowledged", self.count(|stream| stream.acknowledged.len())),
             ("published", self.sent as f64),
             ("first after heal s", seconds(self.first_after)),
             ("backlog done after s", seconds(self.last_after)),
@@ -184,7 +184,7 @@ impl<'a> Cutting<'a> {
     }
 }
 
-impl Scenario for Cutting<'_> {
+impl Scenario for Outage<'_> {
     fn on_packet(
         &mut self,
         net: &mut Outputs<'_>,
@@ -199,9 +199,9 @@ impl Scenario for Cutting<'_> {
                 self.on_arrival(payload)?;
             }
             Packet::Ack { kind: 4, id } => {
-                let lane = self.lanes.get_mut(index).context("PUBACK for a subscriber")?;
-                if let Some(number) = lane.open.remove(&id) {
-                    lane.acknowledged.push(number);
+                let stream = self.streams.get_mut(index).context("PUBACK for a subscriber")?;
+                if let Some(number) = stream.open.remove(&id) {
+                    stream.acknowledged.push(number);
                 }
             }
             other => bail!("unexpected packet {other:?} on connection {index}"),
@@ -230,9 +230,9 @@ impl Scenario for Cutting<'_> {
         if Instant::now() < self.end {
             return false;
         }
-        let whole = |lane: &Lane| lane.open.is_empty() && Self::lost(lane) == 0;
+        let whole = |stream: &Stream| stream.open.is_empty() && Self::lost(stream) == 0;
         self.last_arrival.elapsed() > SILENCE
-            || self.last_arrival.elapsed() > Duration::from_secs(1) && self.lanes.iter().all(whole)
+            || self.last_arrival.elapsed() > Duration::from_secs(1) && self.streams.iter().all(whole)
     }
 }
 
@@ -246,8 +246,8 @@ pub(crate) fn run(
     cut: Cut,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
-    let is_overseas = matches!(setup, Setup::Overseas { .. });
-    let pair = Pair::start(setup, FILTER, !is_overseas)?;
+    let is_over_wan = matches!(setup, Setup::OverWan { .. });
+    let pair = Pair::start(setup, FILTER, !is_over_wan)?;
     let mut net = Net::new()?;
     let names = |role: &str, count| (0..count).map(|i| format!("{role}{i}")).collect::<Vec<_>>();
     net.connect(&pair.from, version, &names("bench-p", PUBLISHERS), 90, false)?;
@@ -258,8 +258,8 @@ pub(crate) fn run(
     let topics = (0..PUBLISHERS).map(topic).collect();
     net.run(&mut Probing::new(version, topics, 1, 1), limit)?;
     net.tick_every(Duration::from_secs_f64(1.0 / RATE))?;
-    let way = if is_overseas { Way::Ocean } else { Way::Proxies(&pair.proxies, cut) };
-    let mut scenario = Cutting::new(version, way, length);
+    let route = if is_over_wan { Route::Wan } else { Route::Proxies(&pair.proxies, cut) };
+    let mut scenario = Outage::new(version, route, length);
     net.run(&mut scenario, AROUND * 2 + length + Duration::from_secs(120))?;
     scenario.failed.take().map_or(Ok(()), Err)?;
     Ok(scenario.numbers())

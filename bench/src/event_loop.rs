@@ -1,5 +1,5 @@
-//! One thread, many connections: reads all that is there, lets the scenario answer into output
-//! buffers, then writes each dirty connection once.
+//! A single-threaded event loop for many connections. Each tick reads all available input, lets the
+//! scenario fill the output buffers, and then writes once to each connection that has output.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -19,29 +19,29 @@ use crate::ocean;
 use crate::tls::Stream;
 use crate::wire::{self, Packet, Version};
 
-/// The clock of open loops; no connection has this number.
+/// The poll token of the timer that paces open-loop workloads. No connection has this index.
 const TICK: Token = Token(usize::MAX);
 
 /// One MQTT connection.
 struct Connection {
     stream: Stream,
     version: Version,
-    /// Start of a packet that is not whole yet.
+    /// The bytes received so far of an incomplete packet.
     input: Vec<u8>,
-    /// The socket took less than all; waiting until it is writable.
+    /// Set after a partial write, until the socket is writable again.
     blocked: bool,
 }
 
-/// What a scenario does with packets. `index` is the connection's number.
+/// The callbacks of a workload. `index` identifies the connection.
 pub(crate) trait Scenario {
-    /// A packet came in; answers go to `net.out(index)`.
+    /// Handles a received packet. Replies are written to `net.out(index)`.
     fn on_packet(
         &mut self,
         net: &mut Outputs<'_>,
         index: usize,
         packet: Packet<'_>,
     ) -> anyhow::Result<()>;
-    /// A connection has ended, or could not be made.
+    /// Handles a connection that was closed or could not be established.
     fn on_close(&mut self, _net: &mut Outputs<'_>, index: usize) -> anyhow::Result<()> {
         bail!("the broker closed connection {index}")
     }
@@ -51,7 +51,7 @@ pub(crate) trait Scenario {
     fn done(&self) -> bool;
 }
 
-/// The output side of all connections while a packet is looked at.
+/// A scenario's access to the output buffers of all connections.
 pub(crate) struct Outputs<'a> {
     buffers: &'a mut [Vec<u8>],
     dirty: &'a mut Vec<usize>,
@@ -67,19 +67,20 @@ impl Outputs<'_> {
         &mut self.buffers[index]
     }
 
-    /// Ends connection `index` and makes it anew, to `address`. What is written from now on goes there.
+    /// Closes connection `index` and reconnects it to `address`. Later output goes to the new
+    /// connection.
     pub(crate) fn redial(&mut self, index: usize, address: SocketAddr) {
         self.buffers[index].clear();
         self.redials.push((index, address));
     }
 }
 
-/// All connections of one generator.
+/// All connections of one load generator.
 pub(crate) struct Net {
     poll: Poll,
     events: Events,
     connections: Vec<Connection>,
-    /// By connection: bytes not written yet.
+    /// For each connection, the bytes that have not been written yet.
     outputs: Vec<Vec<u8>>,
     dirty: Vec<usize>,
     redials: Vec<(usize, SocketAddr)>,
@@ -107,8 +108,8 @@ impl Net {
         })
     }
 
-    /// Ticks come at least this often: waiting for a socket is exact to a millisecond only, which
-    /// an open loop would show as latency of the broker.
+    /// Wakes the loop at least once per `period`. The poll timeout has only millisecond precision,
+    /// which an open-loop workload would report as broker latency.
     pub(crate) fn tick_every(&mut self, period: Duration) -> anyhow::Result<()> {
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
@@ -124,13 +125,13 @@ impl Net {
         self.connections.len()
     }
 
-    /// Connections whose TLS handshake resumed a session.
+    /// The number of connections whose TLS handshake resumed a session.
     pub(crate) fn resumed(&self) -> usize {
         self.connections.iter().filter(|connection| connection.stream.is_resumed()).count()
     }
 
-    /// Connects the clients `names`, `window` at a time, spread over `addresses` in turn, and waits
-    /// for each CONNACK.
+    /// Connects the clients in `names` round-robin to `addresses`, and waits for every CONNACK. At
+    /// most `window` connects are pending at a time.
     pub(crate) fn connect(
         &mut self,
         addresses: &[SocketAddr],
@@ -146,10 +147,11 @@ impl Net {
             while next < names.len() && next - scenario.done < window {
                 let address = addresses[next % addresses.len()];
                 let dial = || dial(address, next / addresses.len());
-                let stream = ocean::beside(address.ip(), dial)?.context("broker refuses TCP")?;
+                let stream = ocean::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
-                // No TIME_WAIT: the ports of one run would slow down the connects of the next.
+                // Avoid TIME_WAIT: ports left over from one run would slow down the connects of the
+                // next.
                 socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
                 let mut stream = TcpStream::from_std(stream);
                 let token = Token(first + next);
@@ -199,7 +201,7 @@ impl Net {
         };
         for event in &self.events {
             if event.token() == TICK {
-                // Read, so that the next expiration is an event again.
+                // Read the timer, so that its next expiration raises an event again.
                 let _ = self.ticker.as_ref().map(TimerFd::wait);
                 continue;
             }
@@ -227,7 +229,7 @@ impl Net {
         Ok(())
     }
 
-    /// Without waiting, as a server that is flooded may take seconds to accept.
+    /// Reconnects without blocking, because a flooded server may take seconds to accept.
     fn redial(&mut self, index: usize, address: SocketAddr) -> anyhow::Result<()> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -249,7 +251,7 @@ impl Net {
             match connection.stream.write(&out[written..]) {
                 Ok(count) => written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // Reading tells the scenario.
+                // The next read reports the closed connection to the scenario.
                 Err(error) if is_closed(&error) => {
                     out.clear();
                     return Ok(());
@@ -259,7 +261,8 @@ impl Net {
         }
         out.drain(..written);
         if !out.is_empty() || connection.stream.wants_write() {
-            // Edge-triggered: asking again makes the next writable moment an event.
+            // Polling is edge-triggered, so register again to get an event when the socket is
+            // writable.
             connection.blocked = true;
             let both = Interest::READABLE | Interest::WRITABLE;
             self.poll.registry().reregister(&mut connection.stream.socket, Token(index), both)?;
@@ -268,8 +271,9 @@ impl Net {
     }
 }
 
-/// Connection `number` to `address`. Linux searches long for a port once half of its 28,000 lead
-/// to one server, so late connections come from another loopback address, one for each server.
+/// Opens the `number`th connection to `address`. Linux is slow to find a free port once half of its
+/// 28,000 ephemeral ports are connected to one server. Later connections therefore use another
+/// loopback source address, one per server.
 fn dial(address: SocketAddr, number: usize) -> std::io::Result<std::net::TcpStream> {
     if number < 10_000 {
         return std::net::TcpStream::connect(address);
@@ -305,7 +309,8 @@ impl Connection {
         }
     }
 
-    /// Packets that are whole in `bytes` are read in place; only a cut one is copied.
+    /// Parses complete packets in place. Bytes are copied only for a packet that is split across
+    /// reads.
     fn feed(
         &mut self,
         bytes: &[u8],

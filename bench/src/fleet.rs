@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::ocean;
-use crate::process::{Process, Watched};
+use crate::process::{Process, Monitored};
 
-/// A start, a join or a link on a busy machine may take so long.
+/// Timeout for a node start, a join or a link setup, generous enough for a busy machine.
 pub(crate) const SETTLE: Duration = Duration::from_secs(60);
 /// The default of `cluster.voters_max`.
 const VOTERS_MAX: usize = 5;
 const KEY: &str = "bench:bench-secret-on-loopback-only";
-/// Links may link, everybody may do everything else.
+/// Only link clients may use `$LINK/#`. All other topics are open to every client.
 const ACL: &str = "\
 {allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.
 {allow, all, all, [\"#\"]}.
@@ -41,22 +41,23 @@ struct Node {
     addresses: Addresses,
 }
 
-/// A running cluster; dropped, its processes are killed and its folder removed.
+/// A running cluster. Dropping it kills its processes and removes its folder.
 pub(crate) struct Fleet {
     pub(crate) name: &'static str,
-    /// Where all of it listens.
+    /// The IP address that all nodes listen on.
     host: IpAddr,
     nodes: Vec<Node>,
     dir: TempDir,
 }
 
 impl Fleet {
-    /// Starts `size` nodes one after the other and waits until all of them vote.
+    /// Starts `size` nodes one after the other, and waits until they are Raft voters.
     pub(crate) fn start(binary: &str, name: &'static str, size: usize) -> anyhow::Result<Self> {
         Self::start_at(binary, name, size, Ipv4Addr::LOCALHOST.into())
     }
 
-    /// [`Fleet::start`] with another loopback address, which may lie beyond the ocean.
+    /// [`Fleet::start`] on the given loopback address, which may be at the far end of the emulated
+    /// WAN.
     pub(crate) fn start_at(
         binary: &str,
         name: &'static str,
@@ -83,16 +84,17 @@ impl Fleet {
             let node = fleet.start_node(binary, number);
             fleet.nodes.push(node.with_context(|| format!("node {number} of {name}"))?);
         }
-        fleet.all_vote()?;
-        fleet.has_copies()?;
+        fleet.wait_for_voters()?;
+        fleet.wait_for_copies()?;
         Ok(fleet)
     }
 
-    /// Waits until no home is being copied or on its way back to its node.
-    pub(crate) fn has_copies(&self) -> anyhow::Result<()> {
+    /// Waits until every home is fully replicated and is served by its own node.
+    pub(crate) fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
-            // 0.1.0 has no copies, and answers with an error that lists no homes.
+            // Version 0.1.0 does not replicate sessions. It returns an error, which counts as an
+            // empty list.
             let mut homes = all["homes"].as_array().into_iter().flatten();
             anyhow::ensure!(
                 homes.all(|home| home["state"] == "ok" && home["server"] == home["home"]),
@@ -102,7 +104,8 @@ impl Fleet {
         })
     }
 
-    /// Drains a node until its home is elsewhere, and lets it take clients again.
+    /// Drains a node until its home has moved away, then ends the drain and waits for the home to
+    /// return.
     pub(crate) fn drain_and_return(&self, node: usize) -> anyhow::Result<()> {
         let path = format!("/nodes/n{}@{}/drain", node + 1, self.host);
         agent()
@@ -116,11 +119,11 @@ impl Fleet {
         })?;
         std::thread::sleep(Duration::from_secs(1));
         agent().delete(self.url(&path)).header("authorization", authorization()).call()?;
-        self.has_copies()
+        self.wait_for_copies()
     }
 
-    /// Waits until as many members vote as may.
-    pub(crate) fn all_vote(&self) -> anyhow::Result<()> {
+    /// Waits until all members are voters, up to `VOTERS_MAX`.
+    pub(crate) fn wait_for_voters(&self) -> anyhow::Result<()> {
         let (name, size) = (self.name, self.nodes.len().min(VOTERS_MAX));
         eventually(SETTLE, || {
             let members = self.get("/nodes")?;
@@ -132,14 +135,14 @@ impl Fleet {
         })
     }
 
-    /// One more node, which joins the others.
+    /// Starts one more node, which joins the cluster.
     pub(crate) fn grow(&mut self, binary: &str) -> anyhow::Result<()> {
         let node = self.start_node(binary, self.nodes.len() + 1)?;
         self.nodes.push(node);
         Ok(())
     }
 
-    /// SIGKILL for one node.
+    /// Sends SIGKILL to one node.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node].process.kill();
     }
@@ -149,7 +152,7 @@ impl Fleet {
         self.nodes.get(node).context("no such node")?.process.memory()
     }
 
-    /// CPU time of all nodes but one, which may be dead.
+    /// The CPU time of all nodes except `node`, which may be dead.
     pub(crate) fn cpu_without(&self, node: usize) -> anyhow::Result<Duration> {
         let others = self.nodes.iter().enumerate().filter(|(position, _)| *position != node);
         others.map(|(_, node)| node.process.cpu()).sum()
@@ -161,8 +164,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Kills all nodes, starts them at once with their data and ports, and tells how long it takes
-    /// from then until all of them accept clients.
+    /// Kills all nodes and restarts them together with their data and ports. Returns the time from
+    /// the restart until all of them accept clients.
     pub(crate) fn time_to_ready(&mut self, binary: &str) -> anyhow::Result<Duration> {
         self.nodes.iter_mut().for_each(|node| node.process.kill());
         let start = Instant::now();
@@ -174,7 +177,7 @@ impl Fleet {
         for node in &mut self.nodes {
             let url = format!("http://{}/api/v5/readyz?verbose", node.addresses.api);
             eventually(SETTLE * 2, || {
-                node.process.still_runs()?;
+                node.process.ensure_running()?;
                 let mut response = agent().get(&url).call()?;
                 let checks = response.body_mut().read_to_string()?;
                 anyhow::ensure!(response.status() == 200, "not ready: {checks}");
@@ -184,12 +187,13 @@ impl Fleet {
         Ok(start.elapsed())
     }
 
-    /// Who leads, by what `node` knows.
+    /// The index of the Raft leader, according to `node`.
     pub(crate) fn leader(&self, node: usize) -> anyhow::Result<usize> {
         leader(self.nodes[node].addresses.api)
     }
 
-    /// How long it takes until `node` knows another leader than `old`, from now on.
+    /// Starts a thread that measures how long it takes until `node` reports a leader other than
+    /// `old`.
     pub(crate) fn next_leader(
         &self,
         node: usize,
@@ -198,7 +202,7 @@ impl Fleet {
         let (api, start) = (self.nodes[node].addresses.api, Instant::now());
         std::thread::spawn(move || {
             eventually(SETTLE, || {
-                anyhow::ensure!(leader(api)? != old, "the old leader is still known");
+                anyhow::ensure!(leader(api)? != old, "the old leader is still reported");
                 Ok(())
             })?;
             Ok(start.elapsed())
@@ -206,7 +210,7 @@ impl Fleet {
     }
 
     /// Waits until each node knows `count` routes or more.
-    pub(crate) fn know_routes(&self, count: usize, limit: Duration) -> anyhow::Result<()> {
+    pub(crate) fn wait_for_routes(&self, count: usize, limit: Duration) -> anyhow::Result<()> {
         for node in 0..self.nodes.len() {
             eventually(limit, || {
                 let known = self.gauge(node, "spanmq_routes")?;
@@ -217,7 +221,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Clients connected to all nodes.
+    /// The total number of connected clients on all nodes.
     pub(crate) fn connections(&self) -> anyhow::Result<usize> {
         (0..self.nodes.len()).map(|node| self.gauge(node, "spanmq_connections")).sum()
     }
@@ -249,7 +253,7 @@ impl Fleet {
 
     fn start_node(&self, binary: &str, number: usize) -> anyhow::Result<Node> {
         let file: PathBuf = self.dir.path().join(format!("n{number}/addresses.json"));
-        // Of an earlier run.
+        // Remove the address file of an earlier run.
         let _ = fs::remove_file(&file);
         let any_port = std::array::from_fn(|_| format!("{}:0", self.host));
         let mut process = self.spawn(binary, number, any_port)?;
@@ -259,13 +263,13 @@ impl Fleet {
             if let Ok(addresses) = serde_json::from_slice(&text) {
                 return Ok(Node { process, addresses });
             }
-            process.still_runs()?;
+            process.ensure_running()?;
             anyhow::ensure!(start.elapsed() < SETTLE, "not ready after {SETTLE:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Where clients connect, by node.
+    /// The MQTT address of each node.
     pub(crate) fn mqtt(&self) -> Vec<SocketAddr> {
         let tcp = |node: &Node| node.addresses.mqtt.get("tcp:default").copied();
         self.nodes.iter().filter_map(tcp).collect()
@@ -296,13 +300,13 @@ impl Fleet {
         body["clientid"] = format!("clink-{}-", self.name).into();
         let url = self.url("/cluster/links");
         let request = agent().post(url).header("authorization", authorization());
-        let mut response = ocean::beside(self.host, || request.send_json(body))??;
+        let mut response = ocean::in_netns(self.host, || request.send_json(body))??;
         let text = response.body_mut().read_to_string()?;
         anyhow::ensure!(response.status() == 201, "the link to {remote} was refused: {text}");
         Ok(())
     }
 
-    /// `pause` or `resume`.
+    /// Applies `action`, which is `pause` or `resume`, to the link `name`.
     pub(crate) fn act_on_link(&self, name: &str, action: &str) -> anyhow::Result<()> {
         let request = agent().post(self.url(&format!("/cluster/links/link/{name}/{action}")));
         let status =
@@ -311,7 +315,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds a link to an address where nobody listens.
+    /// Adds a link to a closed port, so that it never connects.
     pub(crate) fn dead_link(&self, name: &str) -> anyhow::Result<()> {
         let body = json!({
             "name": name,
@@ -328,7 +332,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// All links with their state, as one node tells.
+    /// All links with their status, as reported by `node`.
     pub(crate) fn list_links(&self, node: usize) -> anyhow::Result<Value> {
         let api = self.nodes.get(node).context("no such node")?.addresses.api;
         let request = agent().get(format!("http://{api}/api/v5/cluster/links"));
@@ -345,7 +349,7 @@ impl Fleet {
         })
     }
 
-    /// Numbers of the link to `remote`, of all nodes together.
+    /// The metrics of the link to `remote`, aggregated over all nodes.
     pub(crate) fn link_metrics(&self, remote: &str) -> anyhow::Result<Value> {
         Ok(self.get(&format!("/cluster/links/{remote}/metrics"))?["metrics"].take())
     }
@@ -372,11 +376,11 @@ impl Fleet {
 
     fn get(&self, path: &str) -> anyhow::Result<Value> {
         let request = agent().get(self.url(path)).header("authorization", authorization());
-        Ok(ocean::beside(self.host, || request.call())??.body_mut().read_json()?)
+        Ok(ocean::in_netns(self.host, || request.call())??.body_mut().read_json()?)
     }
 }
 
-impl Watched for Fleet {
+impl Monitored for Fleet {
     fn cpu(&self) -> anyhow::Result<Duration> {
         self.nodes.iter().map(|node| node.process.cpu()).sum()
     }
@@ -386,14 +390,14 @@ impl Watched for Fleet {
     }
 }
 
-/// Position of the leader that the node behind `api` knows.
+/// The index of the Raft leader, according to the node whose REST API is at `api`.
 fn leader(api: SocketAddr) -> anyhow::Result<usize> {
     let request = agent().get(format!("http://{api}/api/v5/cluster"));
     let cluster: Value =
         request.header("authorization", authorization()).call()?.body_mut().read_json()?;
     let name = cluster["leader"].as_str().context("there is no leader")?;
     let number = name.strip_prefix('n').and_then(|name| name.split('@').next());
-    let number: usize = number.context("a node of ours")?.parse()?;
+    let number: usize = number.context("unexpected node name")?.parse()?;
     number.checked_sub(1).context("numbers start with 1")
 }
 
@@ -406,7 +410,7 @@ fn authorization() -> String {
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(KEY))
 }
 
-/// Asks again every 20 ms until `probe` succeeds; after `limit` the last refusal is the error.
+/// Calls `probe` every 20 ms until it succeeds. After `limit`, returns its last error.
 pub(crate) fn eventually(
     limit: Duration,
     mut probe: impl FnMut() -> anyhow::Result<()>,
@@ -416,7 +420,7 @@ pub(crate) fn eventually(
         match probe() {
             Ok(()) => return Ok(()),
             Err(error) if start.elapsed() > limit => {
-                return Err(error.context(format!("still so after {limit:?}")));
+                return Err(error.context(format!("timed out after {limit:?}")));
             }
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }

@@ -1,18 +1,20 @@
-//! Clients connect with full TLS handshakes, leave, and return with their tickets.
+//! hs: clients connect with full TLS handshakes, disconnect, and reconnect with their session
+//! tickets.
 
 use std::time::{Duration, Instant};
 
 use crate::broker::Broker;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::Version;
 
 const CLIENTS: usize = 2_000;
 
-/// Each handshake counts up to its CONNACK. Resumptions have no figures unless all were such.
+/// Measures each handshake up to its CONNACK. Resumption figures are reported only if every client
+/// resumed.
 pub(crate) fn run(broker: &Broker, version: Version) -> anyhow::Result<Numbers> {
     let wave = |names: &[String]| -> anyhow::Result<(f64, f64, usize)> {
-        // For the broker to see off the wave before.
+        // Give the broker time to close the connections of the previous wave.
         std::thread::sleep(Duration::from_millis(150));
         let mut net = broker.net()?;
         let (cpu, start) = (broker.cpu()?, Instant::now());

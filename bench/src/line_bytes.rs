@@ -1,4 +1,5 @@
-//! ljson, lbacklog, lrandom: TCP payload in both directions for each QoS 1 message that crosses.
+//! ljson, lbacklog, lrandom: TCP payload bytes in both directions per QoS 1 message sent over a
+//! link.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ pub(crate) fn run(
     net.run(&mut probing, SETTLE)?;
     net.tick_every(Duration::from_millis(1))?;
     let mut readings = Readings::new(version, workload == "lrandom");
-    // A link that has run for a while has seen its topics.
+    // Warm up, so that the link has already seen the topics, as a long-running link would have.
     net.run(readings.more(TOPICS, 200.0), SETTLE)?;
     let per_s = if workload == "ljson" { 20.0 } else { 1_000.0 };
     let count =
@@ -56,7 +57,7 @@ pub(crate) fn run(
     Ok(vec![("bytes each", (pair.link_bytes() - before) as f64 / count as f64)])
 }
 
-/// Each publisher has its share of the topics, and the topic of each message is drawn at random.
+/// Publishes sensor readings on randomly chosen topics. Each topic belongs to one publisher.
 struct Readings {
     version: Version,
     is_random: bool,
@@ -120,7 +121,7 @@ impl Scenario for Readings {
         match packet {
             Packet::Publish { id, payload, .. } => {
                 wire::ack(net.out(index), 4, id);
-                // Probes are shorter.
+                // Do not count probe messages, which are shorter than 64 bytes.
                 self.arrived += usize::from(payload.len() >= 64);
             }
             Packet::Ack { kind: 4, .. } => self.acknowledged = self.sent.min(self.acknowledged + 1),

@@ -1,4 +1,5 @@
-//! xrest: how long `GET /cluster/links` takes with many links, which asks every node for its part.
+//! xrest: the latency of `GET /cluster/links` with many links. The request gathers status from
+//! every node.
 
 use std::time::{Duration, Instant};
 
@@ -6,14 +7,14 @@ use anyhow::Context;
 use hdrhistogram::Histogram;
 
 use crate::fleet::Fleet;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 
 const LINKS: usize = 100;
 const IDLE: Duration = Duration::from_secs(2);
 
-/// One caller at a time, through each node in turn. Nobody listens where the links lead, so that they
-/// try again and again meanwhile.
+/// Sends one request at a time, to each node in turn. The links point to a closed port, so they
+/// keep reconnecting during the run.
 pub(crate) fn run(binary: &str, length: Duration) -> anyhow::Result<Numbers> {
     let fleet = Fleet::start(binary, "bench", 3)?;
     for number in 0..LINKS {
@@ -22,7 +23,7 @@ pub(crate) fn run(binary: &str, length: Duration) -> anyhow::Result<Numbers> {
     for node in 0..3 {
         fleet.list_links(node)?;
     }
-    // What the links cost by themselves.
+    // Measure the CPU that the links use without any requests, to subtract it later.
     let cpu = fleet.cpu()?;
     std::thread::sleep(IDLE);
     let idle = fleet.cpu()?.saturating_sub(cpu).as_secs_f64() / IDLE.as_secs_f64();

@@ -1,5 +1,6 @@
-//! login: clients with passwords come all at once, give up after 8 s and try again a second later, as
-//! client libraries do: first to a node that has verified none of them, then once more.
+//! login: clients with passwords connect all at once. Like real client libraries, they time out
+//! after 8 s and retry a second later. The storm runs twice: first with an empty password cache,
+//! then with a warm one.
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
@@ -11,30 +12,30 @@ use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
 use crate::broker::{Broker, Recipe};
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Login, Packet, Version};
 
 const CLIENTS: usize = 10_000;
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often patience and memory are looked at.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often client timeouts are checked and the broker's memory is sampled.
+const POLL: Duration = Duration::from_millis(50);
 const LIMIT: Duration = Duration::from_secs(900);
 const PASSWORD: &str = "secret";
-/// What the node would store for it. All users have the same one, as making thousands takes minutes; it
-/// checks each of them all the same.
+/// The stored hash of `PASSWORD`. All users share it, because computing thousands of hashes takes
+/// minutes. The node still verifies each user separately.
 const HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$ASNFZ4mrze8BI0VniavN7w$AyBHjXKT6i0uwFvRxkeKaJ4K1Ir66t7M3JZFNDTdY/c";
 
 struct Client {
     stream: Option<TcpStream>,
-    greeted: bool,
-    /// When the present try or pause ends.
+    sent_connect: bool,
+    /// When the current attempt times out, or the pause before the next attempt ends.
     until: Instant,
-    is_in: bool,
+    logged_in: bool,
 }
 
-/// Runs both storms against one node.
+/// Runs the uncached and the cached login storm against one node.
 pub(crate) fn run(recipe: &Recipe) -> anyhow::Result<Numbers> {
     let dir = tempfile::tempdir()?;
     let users = dir.path().join("users.csv");
@@ -49,8 +50,8 @@ pub(crate) fn run(recipe: &Recipe) -> anyhow::Result<Numbers> {
         )
     });
     let broker = Broker::start(&recipe)?;
-    let new = storm(&broker, PATIENCE).context("new clients")?;
-    let back = storm(&broker, PATIENCE).context("clients that come back")?;
+    let new = storm(&broker, TIMEOUT).context("new clients")?;
+    let back = storm(&broker, TIMEOUT).context("reconnecting clients")?;
     Ok(vec![
         ("new: s until all are in", new.took),
         ("CPU s", new.cpu),
@@ -70,31 +71,31 @@ pub(crate) struct Storm {
     pub(crate) memory_max: f64,
 }
 
-pub(crate) fn storm(broker: &Broker, patience: Duration) -> anyhow::Result<Storm> {
+pub(crate) fn storm(broker: &Broker, timeout: Duration) -> anyhow::Result<Storm> {
     let (start, cpu) = (Instant::now(), broker.cpu()?);
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(1024);
-    let client = || Client { stream: None, greeted: false, until: start, is_in: false };
+    let client = || Client { stream: None, sent_connect: false, until: start, logged_in: false };
     let mut clients: Vec<Client> = std::iter::repeat_with(client).take(CLIENTS).collect();
-    let (mut inside, mut tries, mut memory_max, mut looked) = (0, 0, 0, None);
-    while inside < CLIENTS {
+    let (mut admitted, mut tries, mut memory_max, mut polled) = (0, 0, 0, None);
+    while admitted < CLIENTS {
         let now = Instant::now();
-        anyhow::ensure!(now - start < LIMIT, "{inside} of {CLIENTS} are in after {LIMIT:?}");
-        if looked.is_none_or(|at| now - at >= LOOK) {
-            looked = Some(now);
+        anyhow::ensure!(now - start < LIMIT, "{admitted} of {CLIENTS} logged in after {LIMIT:?}");
+        if polled.is_none_or(|at| now - at >= POLL) {
+            polled = Some(now);
             memory_max = memory_max.max(broker.memory()?);
             for (number, client) in clients.iter_mut().enumerate() {
-                if !client.is_in && client.until <= now {
+                if !client.logged_in && client.until <= now {
                     tries += u32::from(
-                        client.go_on(now, patience, || connect(&poll, broker.address, number))?,
+                        client.on_timer(now, timeout, || connect(&poll, broker.address, number))?,
                     );
                 }
             }
         }
-        poll.poll(&mut events, Some(LOOK))?;
+        poll.poll(&mut events, Some(POLL))?;
         for event in &events {
             let number = event.token().0;
-            inside += usize::from(clients[number].comes_in(number));
+            admitted += usize::from(clients[number].on_event(number));
         }
     }
     Ok(Storm {
@@ -106,59 +107,61 @@ pub(crate) fn storm(broker: &Broker, patience: Duration) -> anyhow::Result<Storm
 }
 
 impl Client {
-    /// Patience or a pause has ended; whether the next try begins.
-    fn go_on(
+    /// Ends a timed-out attempt, or starts a new one after the pause. Returns whether an attempt
+    /// was started.
+    fn on_timer(
         &mut self,
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         connect: impl FnOnce() -> anyhow::Result<TcpStream>,
     ) -> anyhow::Result<bool> {
         if self.stream.take().is_some() {
             self.until = now + PAUSE;
             return Ok(false);
         }
-        (self.stream, self.greeted, self.until) = (Some(connect()?), false, now + patience);
+        (self.stream, self.sent_connect, self.until) = (Some(connect()?), false, now + timeout);
         Ok(true)
     }
 
-    /// Something has happened on its connection; whether it is in now.
-    fn comes_in(&mut self, number: usize) -> bool {
-        let Some(stream) = self.stream.as_mut().filter(|_| !self.is_in) else { return false };
-        let answer = match std::mem::replace(&mut self.greeted, true) {
+    /// Handles an event on the client's socket. Returns whether this event completed the login.
+    fn on_event(&mut self, number: usize) -> bool {
+        let Some(stream) = self.stream.as_mut().filter(|_| !self.logged_in) else { return false };
+        let answer = match std::mem::replace(&mut self.sent_connect, true) {
             true => answer(stream),
-            false => say_hello(stream, number).map(|()| None),
+            false => send_connect(stream, number).map(|()| None),
         };
         match answer {
             Ok(None) => {}
-            Ok(Some(0)) => self.is_in = true,
-            // Refused, or closed without a word.
+            Ok(Some(0)) => self.logged_in = true,
+            // The CONNECT was refused, or the connection closed without a CONNACK.
             Ok(Some(_)) | Err(_) => {
                 (self.stream, self.until) = (None, Instant::now() + PAUSE);
             }
         }
-        self.is_in
+        self.logged_in
     }
 }
 
 fn connect(poll: &Poll, address: SocketAddr, number: usize) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
-    // Closed with a reset: thousands of tries would use up the ports of the machine.
+    // Close with a reset, because thousands of sockets in TIME_WAIT would use up the machine's
+    // ports.
     SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
     let both = Interest::READABLE | Interest::WRITABLE;
     poll.registry().register(&mut stream, Token(number), both)?;
     Ok(stream)
 }
 
-/// The connection is there: CONNECT, which fits into any socket's buffer.
-fn say_hello(stream: &mut TcpStream, number: usize) -> std::io::Result<()> {
+/// Sends CONNECT on a new connection. The packet is small enough for any socket buffer.
+fn send_connect(stream: &mut TcpStream, number: usize) -> std::io::Result<()> {
     let name = format!("device-{number}");
-    let mut hello = Vec::new();
+    let mut connect_packet = Vec::new();
     let login = Login { username: &name, password: PASSWORD };
-    wire::connect(&mut hello, Version::V311, &name, false, Some(login));
-    stream.write_all(&hello)
+    wire::connect(&mut connect_packet, Version::V311, &name, false, Some(login));
+    stream.write_all(&connect_packet)
 }
 
-/// The code of CONNACK, once it is there.
+/// Reads the CONNACK's return code. Returns `None` if nothing has arrived yet.
 fn answer(stream: &mut TcpStream) -> std::io::Result<Option<u8>> {
     let mut buffer = [0; 16];
     let size = match stream.read(&mut buffer) {

@@ -1,5 +1,5 @@
-//! loginhttp: 10,000 clients log in at once through an HTTP service that takes 100 ms, while a built-in
-//! user keeps logging in beside them.
+//! loginhttp: 10,000 clients log in at once through an HTTP service that takes 100 ms per request.
+//! Meanwhile a built-in user logs in repeatedly.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,8 +12,8 @@ use crate::report::Numbers;
 use crate::wire::{self, Login, Version};
 
 const SERVICE_TIME: Duration = Duration::from_millis(100);
-/// Longer than the node lets a CONNECT wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The clients' login timeout. It is longer than the node's own timeout for a pending CONNECT.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(recipe: &Recipe) -> anyhow::Result<Numbers> {
@@ -42,7 +42,7 @@ pub(crate) fn run(recipe: &Recipe) -> anyhow::Result<Numbers> {
             }
             times
         });
-        let storm = storm(&broker, PATIENCE);
+        let storm = storm(&broker, TIMEOUT);
         done.store(true, Ordering::Relaxed);
         (storm, other.join().expect("the probe does not panic"))
     });
@@ -77,15 +77,15 @@ fn serve(mut stream: &TcpStream) -> std::io::Result<()> {
 
 /// How long a login of the built-in user takes; `None` if it fails.
 fn log_in(address: SocketAddr) -> Option<Duration> {
-    let (start, mut hello, mut connack) = (Instant::now(), Vec::new(), [0; 4]);
+    let (start, mut packet, mut connack) = (Instant::now(), Vec::new(), [0; 4]);
     wire::connect(
-        &mut hello,
+        &mut packet,
         Version::V311,
         "other",
         false,
         Some(Login { username: "other", password: "secret" }),
     );
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.write_all(&hello).and_then(|()| stream.read_exact(&mut connack)).ok()?;
+    stream.write_all(&packet).and_then(|()| stream.read_exact(&mut connack)).ok()?;
     (connack[3] == 0).then(|| start.elapsed())
 }

@@ -1,5 +1,5 @@
-//! `cargo run --release -p spanmq-bench`: workloads against SpanMQ and other brokers, in
-//! interleaved rounds (A B A B …), medians of which are compared.
+//! `cargo run --release -p spanmq-bench`: runs workloads against SpanMQ and other brokers in
+//! interleaved rounds (A B A B …), and compares the medians.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod across;
@@ -55,23 +55,23 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// The workloads and what they do.
+    /// Lists the workloads and what they do.
     List,
     /// Runs workloads and prints medians and ratios.
     Run(RunArgs),
-    /// The same, and puts the results into docs/benchmarks.md.
+    /// Like `run`, and also writes the results into docs/benchmarks.md.
     Report(RunArgs),
-    /// One table of SpanMQ beside its peers, without and with TLS.
+    /// Prints one table that compares SpanMQ with other brokers, without and with TLS.
     Compare(CompareArgs),
-    /// Memory, CPU at rest and time to ready of six nodes, by the number of idle connections.
+    /// Measures memory, idle CPU and restart time of six nodes, by the number of idle connections.
     Scale(scale::Args),
-    /// A mix of workloads without results, for the profile of `cargo xtask binary`.
+    /// Runs a mix of workloads without results, to train the profile of `cargo xtask binary`.
     Train {
         /// The spanmq binary.
         #[arg(long)]
         spanmq: String,
     },
-    /// A child process of `scale`.
+    /// Holds idle connections open; `scale` runs it as a child process.
     #[command(hide = true)]
     Hold {
         address: std::net::SocketAddr,
@@ -86,13 +86,14 @@ struct Brokers {
     /// The spanmq binary; build it with `cargo build --release`.
     #[arg(long, default_value = "target/release/spanmq")]
     spanmq: String,
-    /// Another broker as `name=command`; `{port}` and `{dir}` are replaced. Single brokers only.
+    /// Another broker as `name=command`; `{port}` and `{dir}` are replaced. Only for single-broker
+    /// workloads.
     #[arg(long)]
     other: Vec<String>,
     /// Leaves mosquitto out.
     #[arg(long)]
     no_mosquitto: bool,
-    /// The mosquitto binary for single brokers; bridges use the installed one.
+    /// The mosquitto binary for single-broker workloads; bridges use the installed one.
     #[arg(long, value_name = "PATH", default_value = "mosquitto")]
     mosquitto: String,
     /// Adds FlashMQ, and widens the in-flight window of all single brokers to 65,535.
@@ -101,11 +102,11 @@ struct Brokers {
 }
 
 impl Brokers {
-    /// Ours first.
+    /// The recipes of all selected brokers, SpanMQ first.
     fn recipes(&self) -> anyhow::Result<Vec<Recipe>> {
         anyhow::ensure!(
             std::path::Path::new(&self.spanmq).is_file(),
-            "{} is not there; build it with `cargo build --release -p spanmq`",
+            "{} does not exist; build it with `cargo build --release -p spanmq`",
             self.spanmq
         );
         let window = if self.flashmq.is_some() { WIDEST_WINDOW } else { WINDOW };
@@ -115,7 +116,7 @@ impl Brokers {
             recipes.push(Recipe::mosquitto_with(&self.mosquitto, window));
         }
         for text in &self.other {
-            let (name, command) = text.split_once('=').context("--other wants name=command")?;
+            let (name, command) = text.split_once('=').context("--other expects name=command")?;
             recipes.push(Recipe::other(name, command));
         }
         Ok(recipes)
@@ -124,12 +125,12 @@ impl Brokers {
 
 #[derive(clap::Args)]
 struct CompareArgs {
-    /// Only these of q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, ret1k, load, load1k, hs;
-    /// only `plain` or `tls`.
+    /// Runs only these rows: q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, ret1k, load, load1k,
+    /// hs. Add `plain` or `tls` to run only that transport.
     rows: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,
-    /// Interleaved rounds.
+    /// Number of interleaved rounds.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Measured seconds of each run.
@@ -138,7 +139,7 @@ struct CompareArgs {
     /// MQTT version: 311 or 5.
     #[arg(long, default_value = "311", value_parser = ["311", "5"])]
     mqtt: String,
-    /// Also puts the table into this page, unless a run failed.
+    /// Also writes the table into this Markdown file, unless a run failed.
     #[arg(long)]
     report: Option<std::path::PathBuf>,
 }
@@ -146,7 +147,8 @@ struct CompareArgs {
 impl CompareArgs {
     fn run(self) -> anyhow::Result<()> {
         let (chosen, recipes) = (compare::select(&self.rows)?, self.brokers.recipes()?);
-        // A wrong path shows now, not after ten minutes.
+        // Start each broker once, so that a wrong path fails immediately instead of after ten
+        // minutes.
         recipes.iter().try_for_each(|recipe| broker::Broker::start(recipe).map(drop))?;
         let conditions = page::Conditions::now(&recipes, self.rounds, self.seconds, &self.mqtt);
         let length = Duration::from_secs(self.seconds);
@@ -161,12 +163,12 @@ impl CompareArgs {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// Names from `bench list`, or `all`, which leaves out those that need root.
+    /// Workload names from `bench list`, or `all` for every workload that does not need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,
-    /// Interleaved rounds.
+    /// Number of interleaved rounds.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Measured seconds of each run.
@@ -175,11 +177,11 @@ struct RunArgs {
     /// MQTT version: 311 or 5.
     #[arg(long, default_value = "5", value_parser = ["311", "5"])]
     mqtt: String,
-    /// One JSON object per run instead of the table.
+    /// Prints one JSON object per run instead of the table.
     #[arg(long)]
     json: bool,
-    /// Also puts the results into this page, with machine, versions and command; other text and the
-    /// sections of other workloads stay.
+    /// Also writes the results into this Markdown file, with machine, versions and command. Other
+    /// text and the sections of other workloads are kept.
     #[arg(long)]
     report: Option<std::path::PathBuf>,
     #[command(flatten)]
@@ -213,7 +215,7 @@ fn version(mqtt: &str) -> Version {
     if mqtt == "5" { Version::V5 } else { Version::V311 }
 }
 
-/// Sections of the page that a command of their own fills, and their meanings.
+/// Names and descriptions of the report sections that `bench compare` and `bench scale` write.
 const SECTIONS: &[(&str, &str)] = &[
     (
         "compare",
@@ -224,11 +226,11 @@ const SECTIONS: &[(&str, &str)] = &[
     (
         "scale",
         "Idle connections without subscriptions or pings, spread over six nodes. Memory and CPU are \
-         those of all nodes. For the restart all are killed, and ready means `/readyz` of the last",
+         those of all nodes. For the restart all nodes are killed; ready means that all pass `/readyz`",
     ),
 ];
 
-/// All names and meanings.
+/// The names and descriptions of all workloads.
 fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
     workload::WORKLOADS.iter().chain(across::workloads())
 }
@@ -237,8 +239,8 @@ fn main() -> anyhow::Result<()> {
     process::allow_descriptors().context("cannot raise the limit of open files")?;
     let args = match Args::parse().task {
         Task::List => {
-            for (name, meaning) in workloads() {
-                println!("{name:<6} {meaning}");
+            for (name, description) in workloads() {
+                println!("{name:<6} {description}");
             }
             return Ok(());
         }
@@ -259,7 +261,7 @@ fn main() -> anyhow::Result<()> {
     let recipes = args.brokers.recipes()?;
     let conditions = page::Conditions::now(&recipes, args.rounds, args.seconds, &args.mqtt);
     let outcomes = single_brokers(&args, &recipes)?;
-    let runs = between_places(&args, &recipes)?;
+    let runs = across_nodes(&args, &recipes)?;
     if !args.json {
         if !outcomes.is_empty() {
             println!("{}", report::table(&outcomes, &recipes));
@@ -309,7 +311,7 @@ fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<work
     Ok(outcomes)
 }
 
-fn between_places(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<report::Run>> {
+fn across_nodes(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<report::Run>> {
     let mut runs = Vec::new();
     for (name, _) in across::workloads().filter(|(name, _)| args.wants(name)) {
         let setups = across::setups(name, &args.brokers.spanmq, recipes, &args.across);

@@ -1,4 +1,5 @@
-//! noisy: how long the other clients of a node wait while one client floods it, for each kind of flood.
+//! noisy: the latency that other clients see while one client floods their node, for each kind of
+//! flood.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
@@ -12,12 +13,12 @@ use crate::report::Numbers;
 use crate::wire::{self, Version::V311};
 
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Before the measurement, so that the flood has filled what it can.
-const LEAD: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the flood runs before the measurement starts, so that it has filled the node's queues.
+const WARM_UP: Duration = Duration::from_secs(2);
 const STORED_TOPICS: usize = 100_000;
 
-/// What the noisy client does, as fast as the node lets it.
+/// The kind of traffic that the noisy client sends, as fast as the node accepts it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Flood {
     Retained,
@@ -31,7 +32,7 @@ pub(crate) enum Flood {
 }
 
 impl Flood {
-    /// The quiet node is last, so that it is the base of the ratios.
+    /// `Nothing` is last, because the last row is the baseline for the ratios.
     pub(crate) const ALL: [Self; 8] = [
         Self::Retained,
         Self::LargeRetained,
@@ -56,7 +57,7 @@ impl Flood {
         }
     }
 
-    /// What it sends again and again on one connection.
+    /// The packets that this flood sends repeatedly on one connection.
     fn burst(self) -> Vec<u8> {
         let mut out = Vec::new();
         for number in 1..=50 {
@@ -81,25 +82,25 @@ impl Flood {
     }
 
     fn play(self, address: SocketAddr, is_done: &AtomicBool) -> anyhow::Result<()> {
-        let (burst, goes_on) = (self.burst(), || !is_done.load(Ordering::Relaxed));
+        let (burst, is_running) = (self.burst(), || !is_done.load(Ordering::Relaxed));
         if let Self::Reconnects | Self::LargeWills = self {
-            let mut hello = Vec::new();
+            let mut packet = Vec::new();
             match self {
                 Self::LargeWills => {
-                    wire::connect_with_will_v311(&mut hello, "noisy", &vec![0; 60_000])
+                    wire::connect_with_will_v311(&mut packet, "noisy", &vec![0; 60_000])
                 }
-                _ => wire::connect(&mut hello, V311, "noisy", true, None),
+                _ => wire::connect(&mut packet, V311, "noisy", true, None),
             }
-            while goes_on() {
-                // A refusal does not stop it.
-                let _ = open(address, &hello);
+            while is_running() {
+                // Keep reconnecting even if the node refuses the connection.
+                let _ = open(address, &packet);
             }
         } else if !burst.is_empty() {
             let mut stream = connect(address, "noisy")?;
             let mut answers = stream.try_clone()?;
             answers.set_read_timeout(None)?;
             std::thread::spawn(move || std::io::copy(&mut answers, &mut std::io::sink()));
-            while goes_on() {
+            while is_running() {
                 stream.write_all(&burst)?;
             }
             stream.shutdown(Shutdown::Both)?;
@@ -108,21 +109,21 @@ impl Flood {
     }
 }
 
-fn open(address: SocketAddr, hello: &[u8]) -> anyhow::Result<TcpStream> {
+fn open(address: SocketAddr, packet: &[u8]) -> anyhow::Result<TcpStream> {
     let (mut stream, mut connack) = (TcpStream::connect(address)?, [0; 4]);
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(hello)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(packet)?;
     stream.read_exact(&mut connack)?;
     ensure!(connack[3] == 0, "CONNACK {}", connack[3]);
     Ok(stream)
 }
 
-/// With a persistent session, whose changes go through Raft.
+/// Connects with a persistent session, whose changes go through Raft.
 fn connect(address: SocketAddr, client_id: &str) -> anyhow::Result<TcpStream> {
-    let mut hello = Vec::new();
-    wire::connect(&mut hello, V311, client_id, true, None);
-    open(address, &hello)
+    let mut packet = Vec::new();
+    wire::connect(&mut packet, V311, client_id, true, None);
+    open(address, &packet)
 }
 
 fn retain(stream: &mut TcpStream, topic: &str) -> anyhow::Result<()> {
@@ -142,7 +143,8 @@ fn store_topics(address: SocketAddr) -> anyhow::Result<()> {
     retain(&mut writer, "stored")
 }
 
-/// The milliseconds of each connect, and of the retained QoS 1 publish after it.
+/// Returns the sorted latencies in ms of the connects, and of the retained QoS 1 publish after
+/// each.
 fn probe(address: SocketAddr, length: Duration) -> anyhow::Result<[Vec<f64>; 2]> {
     let (end, mut times) = (Instant::now() + length, [Vec::new(), Vec::new()]);
     while Instant::now() < end {
@@ -166,7 +168,7 @@ pub(crate) fn run(binary: &str, flood: Flood, length: Duration) -> anyhow::Resul
     }
     let megabytes = || anyhow::Ok(fleet.memory_of(0)? as f64 / 1e6);
     let measure = || {
-        std::thread::sleep(LEAD);
+        std::thread::sleep(WARM_UP);
         anyhow::Ok((megabytes()?, probe(address, length)?, megabytes()?))
     };
     let (before, [connects, publishes], after) = std::thread::scope(|scope| {

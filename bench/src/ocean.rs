@@ -1,7 +1,7 @@
-//! The lwan workloads: two places in network namespaces of their own, with a wire between them that delays,
-//! loses and limits packets.
+//! The emulated WAN of the lwan workloads: two network namespaces, "near" and "far", joined by a
+//! virtual line with delay, packet loss and a rate limit.
 //!
-//! A place is known by its loopback address, so nodes run there as everywhere (`--dev`).
+//! Each side has its own loopback address, so nodes can run with `--dev` as in the other workloads.
 
 use std::env;
 use std::fs::File;
@@ -18,11 +18,12 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 
-/// A limited line queues two round trips of data, and at least 16 full packets.
+/// The minimum queue of a rate-limited line: 16 full packets. Otherwise it queues two round trips
+/// of data.
 const QUEUE_BYTES_MIN: u32 = 24_000;
 const NEAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 1));
 const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 2));
-/// Set for the program that runs in a network of its own.
+/// The environment variable that is set once this program runs in its own network namespace.
 const INSIDE: &str = "SPANMQ_BENCH_NETNS";
 const TOOLS: [(&str, &str); 6] = [
     ("unshare", "util-linux"),
@@ -33,37 +34,37 @@ const TOOLS: [(&str, &str); 6] = [
     ("wirefilter", "vde2"),
 ];
 
-/// The far namespace, and who keeps it.
-static BEYOND: Mutex<Option<(File, u32)>> = Mutex::new(None);
+/// The far network namespace, and the ID of the process that keeps it alive.
+static FAR_NAMESPACE: Mutex<Option<(File, u32)>> = Mutex::new(None);
 
-/// The wire, which is the same both ways.
+/// The properties of the emulated line, which are the same in both directions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Line {
-    /// Counting all headers, from Ethernet's on.
+    /// The rate limit, including Ethernet and all other headers.
     pub(crate) kbit_per_s: Option<u32>,
     pub(crate) round_trip_ms: u32,
-    /// Of so many packets one is lost.
-    pub(crate) lost_of: Option<u32>,
+    /// On average, one in this many packets is dropped.
+    pub(crate) loss_one_in: Option<u32>,
 }
 
 impl Line {
-    pub(crate) const OCEAN: Self =
-        Self { kbit_per_s: None, round_trip_ms: 150, lost_of: Some(1_000) };
+    pub(crate) const LONG_HAUL: Self =
+        Self { kbit_per_s: None, round_trip_ms: 150, loss_one_in: Some(1_000) };
 }
 
-/// Both places and the wire; dropped, all of it is gone.
-pub(crate) struct Ocean {
+/// Both ends of the emulated WAN and the line between them. Dropping it tears them down.
+pub(crate) struct Wan {
     pub(crate) near: IpAddr,
     pub(crate) far: IpAddr,
     _processes: Vec<Process>,
     _dir: TempDir,
 }
 
-/// Starts this program again in a network of its own, so that nothing changes in that of the machine;
-/// does not return when that works.
+/// Re-executes this program in a new network namespace, so that the host's network stays untouched.
+/// Returns `Ok` only if it already runs there.
 ///
 /// # Errors
-/// What is missing: a tool, or the right.
+/// When a tool is missing, or the user is not root.
 pub(crate) fn enter() -> anyhow::Result<()> {
     if env::var_os(INSIDE).is_some() {
         return Ok(());
@@ -88,11 +89,11 @@ pub(crate) fn enter() -> anyhow::Result<()> {
     Err(error).context("the network namespace cannot be entered")
 }
 
-impl Ocean {
+impl Wan {
     pub(crate) fn start(line: Line) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let at = |name: &str| dir.path().join(name);
-        // Each ends when its input closes, also when this program is killed.
+        // Each helper process exits when its stdin closes, even if this program is killed.
         let keeper = Process::start("unshare --net cat", &at("keeper"))?;
         let pid = keeper.id();
         let mut processes = vec![keeper];
@@ -105,8 +106,8 @@ impl Ocean {
         }
         run(&format!("ip link set far0 netns {pid}"))?;
         *lock() = Some((File::open(format!("/proc/{pid}/ns/net"))?, pid));
-        land("near0", NEAR, line)?;
-        beside(FAR, || land("far0", FAR, line))??;
+        configure("near0", NEAR, line)?;
+        in_netns(FAR, || configure("far0", FAR, line))??;
         let (near, far) = (at("near"), at("far"));
         let delay_ms = line.round_trip_ms / 2;
         let wire = format!("wirefilter -v {}:{} -d {delay_ms}", near.display(), far.display());
@@ -114,15 +115,15 @@ impl Ocean {
         Ok(Self { near: NEAR, far: FAR, _processes: processes, _dir: dir })
     }
 
-    /// Changes the loss towards the near place. With 1, nothing passes and nobody is told.
-    pub(crate) fn lose(lost_of: Option<u32>) -> anyhow::Result<()> {
-        filter("near0", lost_of)
+    /// Sets the packet loss towards the near side. `Some(1)` silently drops every packet.
+    pub(crate) fn set_loss(loss_one_in: Option<u32>) -> anyhow::Result<()> {
+        filter("near0", loss_one_in)
     }
 
-    /// TCP connections that both places have opened so far.
+    /// The number of TCP connections that both sides have opened so far.
     pub(crate) fn connections_opened() -> anyhow::Result<u64> {
         let opened = |place| {
-            let text = beside(place, || std::fs::read_to_string("/proc/thread-self/net/snmp"))??;
+            let text = in_netns(place, || std::fs::read_to_string("/proc/thread-self/net/snmp"))??;
             let mut rows = text.lines().filter(|row| row.starts_with("Tcp:"));
             let (names, values) = rows.next().zip(rows.next()).context("no TCP counters")?;
             let mut counters = names.split(' ').zip(values.split(' '));
@@ -133,25 +134,26 @@ impl Ocean {
     }
 }
 
-impl Drop for Ocean {
+impl Drop for Wan {
     fn drop(&mut self) {
         *lock() = None;
     }
 }
 
 fn lock() -> std::sync::MutexGuard<'static, Option<(File, u32)>> {
-    BEYOND.lock().unwrap_or_else(PoisonError::into_inner)
+    FAR_NAMESPACE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `work` where `place` is at home: sockets that it opens stay there.
-pub(crate) fn beside<T>(place: IpAddr, work: impl FnOnce() -> T) -> anyhow::Result<T> {
+/// Runs `work` in the network namespace of the address `place`. Sockets that it opens stay in that
+/// namespace.
+pub(crate) fn in_netns<T>(place: IpAddr, work: impl FnOnce() -> T) -> anyhow::Result<T> {
     if place != FAR {
         return Ok(work());
     }
     let home = File::open("/proc/thread-self/ns/net")?;
     {
-        let beyond = lock();
-        let (far, _) = beyond.as_ref().context("there is no ocean")?;
+        let guard = lock();
+        let (far, _) = guard.as_ref().context("the emulated WAN is not running")?;
         setns(far, CloneFlags::CLONE_NEWNET)?;
     }
     let result = work();
@@ -159,7 +161,7 @@ pub(crate) fn beside<T>(place: IpAddr, work: impl FnOnce() -> T) -> anyhow::Resu
     Ok(result)
 }
 
-/// The command line that starts `command` at `place`.
+/// The command line that starts `command` in the network namespace of the address `place`.
 pub(crate) fn command_at(place: IpAddr, command: &str) -> String {
     match lock().as_ref().filter(|_| place == FAR) {
         Some((_, pid)) => format!("nsenter --net=/proc/{pid}/ns/net {command}"),
@@ -167,9 +169,10 @@ pub(crate) fn command_at(place: IpAddr, command: &str) -> String {
     }
 }
 
-/// Gives the network that this thread is in its end of the wire. What is no address of its own must
-/// leave over the wire, though the kernel takes all of 127.0.0.0/8 for its own.
-fn land(device: &str, address: IpAddr, line: Line) -> anyhow::Result<()> {
+/// Configures this end of the line in the calling thread's namespace. The kernel treats all of
+/// 127.0.0.0/8 as local, so the local route is narrowed to send the other side's address over the
+/// line.
+fn configure(device: &str, address: IpAddr, line: Line) -> anyhow::Result<()> {
     run("ip link set lo up")?;
     std::fs::write(format!("/proc/sys/net/ipv4/conf/{device}/route_localnet"), "1")?;
     run(
@@ -180,18 +183,18 @@ fn land(device: &str, address: IpAddr, line: Line) -> anyhow::Result<()> {
     run(&format!("ip link set {device} up"))?;
     if let Some(rate) = line.kbit_per_s {
         let limit = (rate * line.round_trip_ms / 4).max(QUEUE_BYTES_MIN);
-        // One full packet, or 10 ms of a faster line.
+        // The token bucket holds one full packet, or 10 ms of traffic if that is more.
         let burst = (rate * 10 / 8).max(1_600);
         run(&format!(
             "tc qdisc add dev {device} root tbf rate {rate}kbit burst {burst} limit {limit}"
         ))?;
     }
-    filter(device, line.lost_of)
+    filter(device, line.loss_one_in)
 }
 
-/// Of `lost_of` packets that come in one is dropped.
-fn filter(device: &str, lost_of: Option<u32>) -> anyhow::Result<()> {
-    let drop = lost_of.map(|of| format!("iifname {device} numgen random mod {of} < 1 drop"));
+/// Drops one in `loss_one_in` incoming packets on `device`, at random.
+fn filter(device: &str, loss_one_in: Option<u32>) -> anyhow::Result<()> {
+    let drop = loss_one_in.map(|of| format!("iifname {device} numgen random mod {of} < 1 drop"));
     let drop = drop.unwrap_or_default();
     let rules = format!(
         "table inet ocean\ndelete table inet ocean\ntable inet ocean {{\nchain loss {{\n\
@@ -207,21 +210,21 @@ fn filter(device: &str, lost_of: Option<u32>) -> anyhow::Result<()> {
 fn run(command: &str) -> anyhow::Result<()> {
     let mut words = command.split_whitespace();
     let output = Command::new(words.next().context("a command")?).args(words).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "`{command}`: {}", said.trim());
+    let message = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "`{command}`: {}", message.trim());
     Ok(())
 }
 
-/// Of process `pid`, or of this one.
+/// The network namespace of process `pid`, or of this process if `pid` is 0.
 fn namespace_of(pid: u32) -> Option<std::path::PathBuf> {
     let pid = if pid == 0 { "self".to_owned() } else { pid.to_string() };
     std::fs::read_link(format!("/proc/{pid}/ns/net")).ok()
 }
 
-fn wait_for(mut is_there: impl FnMut() -> bool) -> anyhow::Result<()> {
+fn wait_for(mut is_ready: impl FnMut() -> bool) -> anyhow::Result<()> {
     let start = Instant::now();
-    while !is_there() {
-        anyhow::ensure!(start.elapsed() < Duration::from_secs(10), "the wire does not get ready");
+    while !is_ready() {
+        anyhow::ensure!(start.elapsed() < Duration::from_secs(10), "the WAN is not ready in 10 s");
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())

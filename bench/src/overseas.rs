@@ -1,4 +1,5 @@
-//! lwan0, lwan1: how much a link carries over an ocean, and what it adds to the path at a tenth of the goal.
+//! lwan0, lwan1: a link's throughput over the emulated WAN, and the latency that it adds at a tenth
+//! of the target rate.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
@@ -10,17 +11,17 @@ use hdrhistogram::Histogram;
 use crate::clients::{Clients, FILTER, ms};
 use crate::ocean;
 use crate::pair::{Pair, Setup};
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::shape;
 
-/// Until the path is full: congestion control needs some round trips for that.
+/// Warm-up time: congestion control needs several round trips to reach full speed.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// Connections of a link.
+/// The number of plain TCP connections in the baseline, the same as a link uses.
 const STREAMS: usize = 8;
-/// What a message of 64 bytes takes on its way.
+/// The size on the wire of a message with a 64-byte payload.
 const RECORD_BYTES: usize = 128;
 
 pub(crate) fn run(
@@ -38,10 +39,11 @@ pub(crate) fn run(
     clients.run(WARM_UP)?;
     let calm = clients.run(length)?;
     drop(clients);
-    let path = path(pair.to.first().context("a place")?.ip(), tenth, length)?;
+    let path = path(pair.to.first().context("no subscriber address")?.ip(), tenth, length)?;
 
-    // Or the window of the publishers would be measured. What a loss has held back comes at once, and has to
-    // fit into the queue of a subscriber.
+    // A smaller publisher window would limit the throughput. The window cannot be unlimited either:
+    // messages held back by a packet loss arrive all at once, and must fit into the subscriber's
+    // queue.
     let flood = Shape { window: 1_000, ..shape };
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, flood)?;
     clients.run(WARM_UP)?;
@@ -58,9 +60,9 @@ pub(crate) fn run(
     ])
 }
 
-/// How long as many bytes as those messages take over plain TCP connections, in µs.
+/// The baseline: latencies in µs for the same rate and size of records over plain TCP connections.
 fn path(far: IpAddr, rate: f64, length: Duration) -> anyhow::Result<Histogram<u64>> {
-    let listener = ocean::beside(far, || TcpListener::bind((far, 0)))??;
+    let listener = ocean::in_netns(far, || TcpListener::bind((far, 0)))??;
     let start = Instant::now();
     let (mut streams, mut readers) = (Vec::new(), Vec::new());
     for _ in 0..STREAMS {
@@ -94,7 +96,7 @@ fn path(far: IpAddr, rate: f64, length: Duration) -> anyhow::Result<Histogram<u6
     Ok(all)
 }
 
-/// When each record was due, and how much later it came.
+/// Returns each record's scheduled send time and its latency.
 fn read(mut stream: TcpStream, start: Instant) -> std::io::Result<Vec<(Duration, Duration)>> {
     let (mut waits, mut record) = (Vec::new(), [0; RECORD_BYTES]);
     while stream.read_exact(&mut record).is_ok() {

@@ -1,5 +1,5 @@
-//! The published page: text that people wrote, and a section for each workload, which alone is
-//! replaced when that workload has run again. Each tells what it was measured on.
+//! Updates the published benchmark page. Each workload has a generated section that states its
+//! measurement conditions. A run replaces only its own sections, and keeps the surrounding text.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use crate::broker::Recipe;
 use crate::steal::Ticks;
 
-/// What the numbers of one call hold for.
+/// The conditions under which one invocation measured its results.
 pub(crate) struct Conditions {
     text: String,
     command: String,
@@ -17,7 +17,8 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Machine, versions and command. Taken before the first run, so that the load is not our own.
+    /// Records machine, versions and command. Call it before the first run, so that the load
+    /// average excludes the benchmark.
     pub(crate) fn now(recipes: &[Recipe], rounds: usize, seconds: u64, mqtt: &str) -> Self {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let cpu = read("/proc/cpuinfo");
@@ -53,7 +54,7 @@ impl fmt::Display for Conditions {
     }
 }
 
-/// Puts the new tables into the page, which is made if it is not there.
+/// Writes the new tables into the page, and creates the page if it does not exist.
 pub(crate) fn write(
     path: &Path,
     conditions: &Conditions,
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_run_replaces_its_own_section_and_nothing_else() {
+    fn new_run_replaces_only_its_own_section() {
         let page = merge("# Benchmarks\n\nWords.\n", "q0", "old q0\n");
         let page = merge(&page, "q1", "old q1\n");
         assert!(

@@ -1,5 +1,5 @@
-//! Two places and what carries messages from the first to the second: linked SpanMQ clusters, one
-//! SpanMQ cluster, or a mosquitto with a bridge to another.
+//! A sending side, a receiving side, and the path between them: two linked SpanMQ clusters, the
+//! nodes of one cluster, or two bridged mosquittos.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,32 +8,32 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, Recipe};
 use crate::fleet::Fleet;
-use crate::ocean::{Line, Ocean};
-use crate::process::Watched;
+use crate::ocean::{Line, Wan};
+use crate::process::Monitored;
 use crate::proxy::Proxy;
 
-/// What is told apart in the tables.
+/// The broker arrangement that a workload runs against. Each is one row in the result tables.
 #[derive(Debug, Clone)]
 pub(crate) enum Setup {
-    /// One broker, which is both places.
+    /// One broker, which serves both publishers and subscribers.
     Single(Recipe),
     /// One node with a link to HTTP or Kafka.
     Sink { binary: String },
-    /// Two linked clusters of so many nodes, perhaps of an older version.
+    /// Two linked clusters of `nodes` nodes each. `is_older` marks the `--baseline` binary.
     Linked { binary: String, nodes: usize, is_older: bool },
     /// Two linked nodes with `compression = off`.
     Uncompressed { binary: String },
     /// A node that sends to another over an MQTT link, as a site does.
     Site { binary: String },
-    /// One cluster of three; messages go from each node to the next.
+    /// One three-node cluster. Each subscriber is on the node after its publisher's.
     Cluster { binary: String, is_older: bool },
-    /// mosquitto with a bridge for everything, or for just the wanted filter.
+    /// Two mosquittos with a bridge for `#`, or for just the subscribed filter.
     Bridge { everything: bool },
-    /// Two linked nodes, or two mosquittos with a bridge, with an ocean between them.
-    Overseas { binary: Option<String> },
-    /// A row of the tables of slow lines, which start their own places.
-    SlowLine(crate::slow_line::Carrier),
-    /// A cluster of three, with one client that floods it.
+    /// Two linked nodes, or two bridged mosquittos if `binary` is `None`, across the emulated WAN.
+    OverWan { binary: Option<String> },
+    /// A row of a slow-line or traffic class workload. These workloads start their own brokers.
+    SlowLine(crate::slow_line::Transport),
+    /// A three-node cluster, with one client that floods it.
     Noisy { binary: String, flood: crate::noisy::Flood },
 }
 
@@ -52,9 +52,9 @@ impl Setup {
             Self::Cluster { .. } => "three nodes".to_owned(),
             Self::Bridge { everything: true } => "mosquitto bridge on #".to_owned(),
             Self::Bridge { everything: false } => "mosquitto bridge, exact filter".to_owned(),
-            Self::Overseas { binary: Some(_) } => "SpanMQ link".to_owned(),
-            Self::Overseas { binary: None } => "mosquitto bridge".to_owned(),
-            Self::SlowLine(carrier) => carrier.name(),
+            Self::OverWan { binary: Some(_) } => "SpanMQ link".to_owned(),
+            Self::OverWan { binary: None } => "mosquitto bridge".to_owned(),
+            Self::SlowLine(transport) => transport.name(),
         }
     }
 }
@@ -66,22 +66,22 @@ enum Parts {
     Bridge(Broker, Broker),
 }
 
-/// Both places, running.
+/// The running sending and receiving sides of a setup.
 pub(crate) struct Pair {
     parts: Parts,
     /// Where publishers connect.
     pub(crate) from: Vec<SocketAddr>,
     /// Where subscribers connect.
     pub(crate) to: Vec<SocketAddr>,
-    /// What the link goes through, when that was asked for.
+    /// The proxies that the link's connections go through. Empty unless `through_proxy` was set.
     pub(crate) proxies: Vec<Proxy>,
-    /// What lies between both places, if it is that.
-    _ocean: Option<Ocean>,
+    /// The emulated WAN between the two sides, if the setup uses one.
+    _ocean: Option<Wan>,
 }
 
 impl Pair {
-    /// Starts a setup. A link or bridge on an exact filter carries `filter`; with `through_proxy`
-    /// all of its connections go through [`Pair::proxies`].
+    /// Starts a setup whose link or exact-filter bridge forwards `filter`. With `through_proxy`,
+    /// all connections between the two sides go through [`Pair::proxies`].
     pub(crate) fn start(setup: &Setup, filter: &str, through_proxy: bool) -> anyhow::Result<Self> {
         let mut proxies = Vec::new();
         let mut reach = |targets: &[SocketAddr]| match through_proxy {
@@ -119,23 +119,23 @@ impl Pair {
                 let (from, to) = (vec![local.address], vec![remote.address]);
                 (Parts::Bridge(local, remote), from, to)
             }
-            Setup::Overseas { binary: Some(binary) } => {
-                let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
+            Setup::OverWan { binary: Some(binary) } => {
+                let Wan { near, far, .. } = *ocean.insert(Wan::start(Line::LONG_HAUL)?);
                 let a = Fleet::start_at(binary, "bench-a", 1, near)?;
                 let b = Fleet::start_at(binary, "bench-b", 1, far)?;
                 linked(a, b, filter, json!({}), |servers| Ok(servers.to_vec()))?
             }
-            Setup::Overseas { binary: None } => {
-                let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
+            Setup::OverWan { binary: None } => {
+                let Wan { near, far, .. } = *ocean.insert(Wan::start(Line::LONG_HAUL)?);
                 let remote = Broker::start_at(&Recipe::mosquitto(), far)?;
                 let bridge = Recipe::mosquitto_bridge(filter, remote.address);
                 let local = Broker::start_at(&bridge, near)?;
                 let (from, to) = (vec![local.address], vec![remote.address]);
                 (Parts::Bridge(local, remote), from, to)
             }
-            Setup::SlowLine(carrier) => anyhow::bail!("{} is no pair", carrier.name()),
+            Setup::SlowLine(transport) => anyhow::bail!("{} is not a pair", transport.name()),
             Setup::Noisy { .. } | Setup::Sink { .. } => {
-                anyhow::bail!("{} is no pair", setup.name())
+                anyhow::bail!("{} is not a pair", setup.name())
             }
         };
         Ok(Self { parts, from, to, proxies, _ocean: ocean })
@@ -146,13 +146,14 @@ impl Pair {
         self.proxies.iter().map(Proxy::bytes).sum()
     }
 
-    /// Messages that the first place has handed to its link so far, where it counts them.
+    /// The number of messages that the sending side has forwarded so far. `None` unless the setup
+    /// is a SpanMQ link.
     pub(crate) fn forwarded(&self) -> anyhow::Result<Option<u64>> {
         let Parts::Linked(a, b) = &self.parts else { return Ok(None) };
         Ok(a.link_metrics(b.name)?["forwarding"]["success"].as_u64())
     }
 
-    fn sides(&self) -> Vec<&dyn Watched> {
+    fn sides(&self) -> Vec<&dyn Monitored> {
         match &self.parts {
             Parts::Single(broker) => vec![broker],
             Parts::Linked(a, b) => vec![a, b],
@@ -162,7 +163,7 @@ impl Pair {
     }
 }
 
-impl Watched for Pair {
+impl Monitored for Pair {
     fn cpu(&self) -> anyhow::Result<Duration> {
         self.sides().iter().map(|side| side.cpu()).sum()
     }
@@ -172,7 +173,8 @@ impl Watched for Pair {
     }
 }
 
-/// Links two clusters, `b` of which wants `filter`; `reach` says where the nodes of one are reached.
+/// Links two clusters so that `b` receives `filter` from `a`. `reach` maps node addresses to the
+/// addresses that the link dials.
 fn linked(
     a: Fleet,
     b: Fleet,
@@ -216,7 +218,7 @@ fn through_proxies(
     Ok(addresses)
 }
 
-/// Two clusters that know nothing of each other yet.
+/// Starts two clusters that are not linked yet.
 pub(crate) fn fleets(binary: &str, nodes: usize) -> anyhow::Result<(Fleet, Fleet)> {
     Ok((Fleet::start(binary, "bench-a", nodes)?, Fleet::start(binary, "bench-b", nodes)?))
 }

@@ -1,4 +1,4 @@
-//! A child process under test, watched from outside.
+//! A child process under test, and its CPU and memory usage.
 
 use std::fs;
 use std::path::Path;
@@ -19,18 +19,18 @@ pub(crate) fn allow_descriptors() -> nix::Result<()> {
     setrlimit(Resource::RLIMIT_NOFILE, soft.max(hard.min(DESCRIPTORS)), hard)
 }
 
-/// What a run is charged with.
-pub(crate) trait Watched {
+/// The processes whose CPU time and memory a run measures.
+pub(crate) trait Monitored {
     /// User and system time of all processes so far.
     fn cpu(&self) -> anyhow::Result<Duration>;
     /// Resident memory of all processes in bytes.
     fn memory(&self) -> anyhow::Result<u64>;
 }
 
-/// One process; dropped, it is killed.
+/// A child process that is killed on drop.
 pub(crate) struct Process {
     child: Child,
-    /// SpanMQ's nodes end when this closes, also when the generator is killed.
+    /// A SpanMQ node exits when this pipe closes, so it does not outlive a killed load generator.
     _stdin: Option<ChildStdin>,
     log: std::path::PathBuf,
 }
@@ -56,24 +56,25 @@ impl Process {
         self.child.id()
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
     /// # Errors
-    /// When the process has ended; with what it said.
-    pub(crate) fn still_runs(&mut self) -> anyhow::Result<()> {
+    /// When the process has exited. The error includes its output.
+    pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
         let Some(status) = self.child.try_wait()? else { return Ok(()) };
         let log = fs::read_to_string(&self.log).unwrap_or_default();
-        anyhow::bail!("it ended ({status}):\n{log}")
+        anyhow::bail!("the process exited ({status}):\n{log}")
     }
 }
 
-impl Watched for Process {
+impl Monitored for Process {
     fn cpu(&self) -> anyhow::Result<Duration> {
-        // Nanoseconds; `/proc/PID/stat` counts in 10 ms, which is all that some workloads take.
+        // This clock counts nanoseconds. `/proc/PID/stat` counts in 10 ms, which some workloads
+        // take in total.
         let clock = clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         Ok(clock.now()?.into())
     }

@@ -1,5 +1,5 @@
-//! A TCP proxy that counts the bytes of a link and cuts it. Threads, no runtime: it serves a dozen
-//! connections of a test, and its CPU time is the generator's, not the brokers'.
+//! A TCP proxy that counts a link's bytes and can cut the link. It uses plain threads, because it
+//! serves only a dozen connections, and its CPU time is not charged to the brokers.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,16 +12,16 @@ use std::sync::{Condvar, Mutex, PoisonError};
 /// How a link is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Cut {
-    /// No byte passes, nothing is closed: a dead cable.
+    /// No bytes pass, but connections stay open, as with an unplugged cable.
     Silent,
-    /// Every connection is closed, and new ones at once.
+    /// All connections are closed, and new ones are closed immediately.
     Closed,
 }
 
 #[derive(Default)]
 struct State {
     cut: Option<Cut>,
-    over: bool,
+    stopped: bool,
     open: Vec<TcpStream>,
 }
 
@@ -37,15 +37,15 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits while the link is silent; false when the proxy is gone.
+    /// Blocks during a silent cut. Returns false if the proxy has been dropped.
     fn may_pass(&self) -> bool {
-        let silent = |state: &mut State| state.cut == Some(Cut::Silent) && !state.over;
+        let silent = |state: &mut State| state.cut == Some(Cut::Silent) && !state.stopped;
         let state = self.changed.wait_while(self.lock(), silent);
-        !state.unwrap_or_else(PoisonError::into_inner).over
+        !state.unwrap_or_else(PoisonError::into_inner).stopped
     }
 }
 
-/// A running proxy; dropped, it closes what goes through it.
+/// A running proxy. Dropping it closes all proxied connections.
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
     shared: Arc<Shared>,
@@ -59,10 +59,11 @@ impl Proxy {
         let accepting = shared.clone();
         thread::Builder::new().name("proxy".into()).spawn(move || {
             for near in listener.incoming().flatten() {
-                if accepting.lock().over {
+                if accepting.lock().stopped {
                     return;
                 }
-                // Closed again when the far side, a thread or a descriptor is not to be had.
+                // If the target is unreachable, or threads or descriptors run out, just close the
+                // connection.
                 let _ = serve(&accepting, near, target);
             }
         })?;
@@ -91,11 +92,11 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
-        state.over = true;
+        state.stopped = true;
         close_all(&mut state);
         drop(state);
         self.shared.changed.notify_all();
-        // Wakes the thread that accepts, so that it ends.
+        // Wake the accept thread so that it exits.
         let _ = TcpStream::connect(self.address);
     }
 }
@@ -127,7 +128,8 @@ fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream) {
         if !shared.may_pass() {
             break;
         }
-        // Before they pass: whoever has got bytes must find them counted.
+        // Count before forwarding, so that the counter always includes the bytes that a receiver
+        // has got.
         shared.bytes.fetch_add(count as u64, Ordering::Relaxed);
         if to.write_all(&buffer[..count]).is_err() {
             break;
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_counted_kept_back_while_silent_and_refused_while_closed() {
+    fn proxy_counts_bytes_and_applies_silent_and_closed_cuts() {
         let proxy = Proxy::start(echo()).expect("started");
         let mut stream = TcpStream::connect(proxy.address).expect("connected");
         let mut answer = [0; 4];
@@ -166,15 +168,15 @@ mod tests {
         proxy.cut(Cut::Silent);
         stream.set_read_timeout(Some(Duration::from_millis(100))).expect("set");
         stream.write_all(b"held").expect("written");
-        assert!(stream.read_exact(&mut answer).is_err(), "a silent link answers nothing");
+        assert!(stream.read_exact(&mut answer).is_err(), "no reply during a silent cut");
         proxy.heal();
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
-        stream.read_exact(&mut answer).expect("the held bytes come");
+        stream.read_exact(&mut answer).expect("held bytes arrive after the cut");
         assert_eq!(&answer, b"held");
 
         proxy.cut(Cut::Closed);
         assert!(!matches!(stream.read(&mut answer), Ok(1..)), "the open connection has ended");
-        let mut again = TcpStream::connect(proxy.address).expect("the proxy itself lives");
+        let mut again = TcpStream::connect(proxy.address).expect("the proxy still accepts");
         assert!(!matches!(again.read(&mut answer), Ok(1..)));
     }
 }

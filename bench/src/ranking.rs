@@ -2,7 +2,7 @@
 
 use crate::report::{cell, median};
 
-/// Which end of a figure wins.
+/// Whether a low or a high value of a figure is better.
 #[derive(Clone, Copy)]
 pub(crate) enum Best {
     Low,
@@ -11,11 +11,12 @@ pub(crate) enum Best {
 
 pub(crate) fn header(brokers: &[String]) -> String {
     let rule = "---|".repeat(brokers.len() + 2);
-    format!("| | {} | SpanMQ ÷ best peer |\n|{rule}\n", brokers.join(" | "))
+    format!("| | {} | SpanMQ ÷ best other |\n|{rule}\n", brokers.join(" | "))
 }
 
-/// `rounds` are by broker, NaN where a round gave no figure; such a broker is not ranked. The ratio
-/// of rates is inverted, so that above 1 always means that SpanMQ is worse.
+/// Formats one row. `rounds` holds each broker's values, with NaN for a round without a result;
+/// such a broker is not ranked. The ratio of rates is inverted, so that above 1 always means that
+/// SpanMQ is worse.
 pub(crate) fn row(label: &str, best: Best, rounds: Vec<Vec<f64>>) -> String {
     let whole = |all: Vec<f64>| if all.iter().any(|v| v.is_nan()) { f64::NAN } else { median(all) };
     let values: Vec<f64> = rounds.into_iter().map(whole).collect();
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_median_of_a_cost_is_bold() {
+    fn lowest_median_cost_is_shown_in_bold() {
         let rounds = vec![vec![1.5, 90.0, 1.0], vec![6.0], vec![3.0]];
         assert_eq!(row("q0", Best::Low, rounds), "| q0 | **1.50** | 6 | 3 | 0.50 |\n");
     }
@@ -59,13 +60,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_lacks_a_round_is_not_ranked() {
+    fn broker_with_a_missing_round_is_not_ranked() {
         let rounds = vec![vec![4.0], vec![1.0, 1.0, f64::NAN], vec![2.0]];
         assert_eq!(row("r", Best::Low, rounds), "| r | 4 | – | **2** | 2.00 |\n");
     }
 
     #[test]
-    fn a_ratio_needs_both_sides() {
+    fn ratio_is_omitted_without_spanmq_or_another_broker() {
         assert_eq!(row("r", Best::Low, vec![vec![], vec![2.0]]), "| r | – | **2** | – |\n");
         assert_eq!(row("r", Best::Low, vec![vec![2.0]]), "| r | **2** | – |\n");
     }

@@ -1,11 +1,11 @@
-//! Medians of rounds, and ratios to the first other broker.
+//! Result tables: medians over the rounds, and ratios to a baseline broker or setup.
 
 use std::fmt::Write as _;
 
 use crate::broker::Recipe;
 use crate::workload::{Outcome, WORKLOADS};
 
-/// One run: named numbers, the first of which is what ratios compare.
+/// The named figures of one run. Ratios compare the first figure.
 pub(crate) type Numbers = Vec<(&'static str, f64)>;
 
 /// One run of one setup, as printed by `--json`.
@@ -21,7 +21,8 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// One Markdown row per workload and broker; ratios compare CPU with the last broker named.
+/// One Markdown row per workload and broker. Ratios compare CPU time with that of the second
+/// recipe.
 pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
     let mut out = String::from(
         "| workload | broker | operations/s | CPU µs each | ratio | generator µs | memory | bytes each | p50 / p99 / p99.9 ms |\n|---|---|---|---|---|---|---|---|---|\n",
@@ -31,20 +32,20 @@ pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
             outcomes.iter().filter(|o| o.workload == *workload && o.broker == broker).collect()
         };
         let cpu = |runs: &[&Outcome]| median(runs.iter().map(|o| o.cpu_us_each).collect());
-        let peer = recipes.get(1).map(|r| cpu(&of(&r.name)));
+        let base = recipes.get(1).map(|r| cpu(&of(&r.name)));
         for recipe in recipes {
             let runs = of(&recipe.name);
             if !runs.is_empty() {
-                let _ = writeln!(out, "{}", row(workload, recipe, &runs, cpu(&runs), peer));
+                let _ = writeln!(out, "{}", row(workload, recipe, &runs, cpu(&runs), base));
             }
         }
     }
     out
 }
 
-fn row(workload: &str, recipe: &Recipe, runs: &[&Outcome], cpu: f64, peer: Option<f64>) -> String {
+fn row(workload: &str, recipe: &Recipe, runs: &[&Outcome], cpu: f64, base: Option<f64>) -> String {
     let mid = |f: fn(&Outcome) -> f64| median(runs.iter().map(|o| f(o)).collect());
-    let ratio = peer.map_or_else(|| "–".to_owned(), |p| format!("{:.2}", cpu / p));
+    let ratio = base.map_or_else(|| "–".to_owned(), |p| format!("{:.2}", cpu / p));
     let bytes = match runs.iter().all(|o| o.bytes_each.is_some()) {
         true => format!("{:.0}", mid(|o| o.bytes_each.unwrap_or(0.0))),
         false => "–".to_owned(),
@@ -66,8 +67,8 @@ fn row(workload: &str, recipe: &Recipe, runs: &[&Outcome], cpu: f64, peer: Optio
     )
 }
 
-/// One table per workload: medians of each setup's numbers, and the ratio of the first one to the
-/// last peer's.
+/// One table per workload, with each setup's medians. The ratio compares a setup's first figure
+/// with that of the last setup.
 pub(crate) fn numbers(runs: &[Run]) -> String {
     let mut out = String::new();
     let mut workloads: Vec<&str> = runs.iter().map(|run| run.workload.as_str()).collect();
@@ -104,7 +105,7 @@ pub(crate) fn numbers(runs: &[Run]) -> String {
     out
 }
 
-/// Three digits of a small number, no fraction of a big one.
+/// Formats a figure with about three significant digits, and without decimals from 100 up.
 pub(crate) fn cell(value: f64) -> String {
     match value.abs() {
         _ if value.is_nan() => "–".to_owned(),
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn setups_are_compared_with_the_last_one_by_their_first_number() {
+    fn ratio_compares_the_first_figure_with_the_last_setup() {
         let runs = [run("ours", 5.0), run("peer", 20.0), run("ours", 400.0), run("ours", 4.0)];
         let table = numbers(&runs);
         assert!(table.contains("| l1 | CPU µs each | lost | ratio |"), "{table}");

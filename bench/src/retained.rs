@@ -1,4 +1,4 @@
-//! ret: retained messages are stored, and then read by a subscriber that comes late.
+//! ret: stores retained messages, then reads them back with a new subscriber.
 
 use std::time::{Duration, Instant};
 
@@ -6,34 +6,34 @@ use anyhow::bail;
 
 use crate::broker::Broker;
 use crate::event_loop::{Outputs, Scenario};
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
 const MESSAGES: usize = 10_000;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Who stores the messages.
+/// The number of publishers that store the retained messages, and their window.
 #[derive(Clone, Copy)]
 pub(crate) struct Publishers {
     count: usize,
-    /// Messages that each has in flight.
+    /// Messages in flight per publisher.
     window: usize,
 }
 
-/// Devices that each wait for one message before they send the next.
+/// Many devices, each of which waits for a PUBACK before it sends its next message.
 pub(crate) const DEVICES: Publishers = Publishers { count: 100, window: 1 };
-/// One client that stores them all.
+/// A single client that stores all messages.
 pub(crate) const LOADER: Publishers = Publishers { count: 1, window: 100 };
-/// The same two with 1,000 messages in flight, so that more of them share a sync.
+/// `DEVICES` and `LOADER` with 1,000 messages in flight, so that more messages share a disk sync.
 pub(crate) const DEVICES_1K: Publishers = Publishers { count: 1_000, window: 1 };
 pub(crate) const LOADER_1K: Publishers = Publishers { count: 1, window: 1_000 };
 
 /// The publishers store the messages; the last connection reads them all.
-struct Keeping {
+struct StoreAndRead {
     version: Version,
     publishers: Publishers,
-    /// By publisher: messages that it has written.
+    /// The number of messages that each publisher has sent.
     sent: Vec<usize>,
     stored: usize,
     read: usize,
@@ -47,7 +47,7 @@ enum Phase {
     Reading,
 }
 
-impl Keeping {
+impl StoreAndRead {
     fn write(&mut self, net: &mut Outputs<'_>, publisher: usize) {
         let number = self.sent[publisher];
         if number < MESSAGES / self.publishers.count {
@@ -59,7 +59,7 @@ impl Keeping {
     }
 }
 
-impl Scenario for Keeping {
+impl Scenario for StoreAndRead {
     fn on_packet(
         &mut self,
         net: &mut Outputs<'_>,
@@ -106,13 +106,13 @@ pub(crate) fn run(
         (0..=publishers.count).map(|number| format!("bench-{number}")).collect();
     net.connect(&[broker.address], version, &names, 90, false)?;
     let sent = vec![0; publishers.count];
-    let mut keeping =
-        Keeping { version, publishers, sent, stored: 0, read: 0, phase: Phase::Storing };
+    let mut scenario =
+        StoreAndRead { version, publishers, sent, stored: 0, read: 0, phase: Phase::Storing };
     let (start, cpu) = (Instant::now(), broker.cpu()?);
-    net.run(&mut keeping, LIMIT)?;
+    net.run(&mut scenario, LIMIT)?;
     let (stored, stored_cpu) = (start.elapsed(), broker.cpu()?);
-    keeping.phase = Phase::Subscribing;
-    net.run(&mut keeping, LIMIT)?;
+    scenario.phase = Phase::Subscribing;
+    net.run(&mut scenario, LIMIT)?;
     let read = start.elapsed().saturating_sub(stored);
     let all = MESSAGES as f64;
     let each = |time: Duration| time.as_secs_f64() * 1e6 / all;

@@ -1,4 +1,4 @@
-//! `bench scale`: what idle connections cost six nodes, as their number grows.
+//! `bench scale`: the resource usage of six nodes for a growing number of idle connections.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use crate::curves::{self, Point};
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
 use crate::page::{self, Conditions};
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::Version;
 
 const NODES: usize = 6;
-/// After the last CONNACK, for the log and the copies to come to rest.
+/// The wait after the last CONNACK, so that the Raft log and session replication become idle.
 const CALM: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
@@ -26,16 +26,16 @@ pub(crate) struct Args {
     /// The spanmq binary.
     #[arg(long, default_value = "target/release/spanmq")]
     spanmq: String,
-    /// Connections in all; a process needs descriptors for a sixth of them.
+    /// Total connection counts to measure; each process needs file descriptors for a sixth of them.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 30_000, 100_000])]
     sizes: Vec<usize>,
-    /// Only this kind of sessions.
+    /// Measures only this kind of session.
     #[arg(long, value_parser = ["clean", "persistent"])]
     sessions: Option<String>,
-    /// Seconds over which CPU at rest is measured.
+    /// Seconds over which idle CPU is measured.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Also puts the table into this page, and the curves beside it as scale.svg.
+    /// Also writes the table into this Markdown file, and the curves into scale.svg next to it.
     #[arg(long)]
     report: Option<PathBuf>,
 }
@@ -70,7 +70,7 @@ fn once(args: &Args, size: usize, keep: bool) -> anyhow::Result<Numbers> {
         fleet.mqtt().into_iter().enumerate().map(share).collect::<anyhow::Result<Vec<_>>>()?;
     holders.iter_mut().try_for_each(Holder::wait_until_connected)?;
     let connected = start.elapsed();
-    fleet.has_copies()?;
+    fleet.wait_for_copies()?;
     std::thread::sleep(CALM);
     let (cpu, start) = (fleet.cpu()?, Instant::now());
     std::thread::sleep(Duration::from_secs(args.seconds));
@@ -88,7 +88,8 @@ fn once(args: &Args, size: usize, keep: bool) -> anyhow::Result<Numbers> {
     ])
 }
 
-/// A child that holds the connections to one node, as one process lacks the descriptors for all.
+/// A child process that holds the connections to one node. A single process would run out of file
+/// descriptors.
 struct Holder(Child);
 
 impl Holder {
@@ -113,7 +114,8 @@ impl Drop for Holder {
     }
 }
 
-/// What a [`Holder`] runs: connects, says so, and idles until its input closes.
+/// The body of a [`Holder`] process: connects the clients, prints `connected`, and idles until
+/// stdin closes.
 pub(crate) fn hold(address: SocketAddr, count: usize, keep: bool) -> anyhow::Result<()> {
     let names: Vec<String> = (0..count).map(|i| format!("bench-{}-{i}", address.port())).collect();
     let mut net = Net::new()?;

@@ -1,5 +1,6 @@
-//! The workloads of docs/benchmarks.md, each a closed loop (nothing lost, a window of undelivered
-//! messages) or an open loop (due times, latency counted from them).
+//! The message workloads of docs/benchmarks.md. A closed loop keeps a fixed window of undelivered
+//! messages and tolerates no loss. An open loop sends on a schedule, and measures latency from the
+//! scheduled time.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,13 +11,14 @@ use hdrhistogram::Histogram;
 use crate::event_loop::{Outputs, Scenario};
 use crate::wire::{self, Packet, Version};
 
-/// Stands for the publisher in what [`Probing`] sends; it may still be under way later.
+/// The publisher index in messages from [`Probing`], so that a later scenario can ignore late
+/// probes.
 const PROBE: u64 = u64::MAX;
-/// Packet ids up to here are for [`Probing`]: its last PUBACKs may still be under way, and a broker
-/// takes a publish with an id that is in use for a repeat.
+/// Packet IDs up to this value are reserved for [`Probing`]. Its last PUBACKs may still be in
+/// flight, and a broker treats a publish with an ID that is in use as a duplicate.
 const PROBES_MAX: u16 = 1_000;
 
-/// Shape of one message workload.
+/// The parameters of one message workload.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
     pub(crate) publishers: usize,
@@ -27,15 +29,15 @@ pub(crate) struct Shape {
     pub(crate) window: usize,
     /// Messages a publisher writes at once.
     pub(crate) burst: usize,
-    /// Each of them has a topic of its own, one level below the publisher's.
+    /// Whether each message of a write has its own topic, one level below the publisher's topic.
     pub(crate) has_subtopics: bool,
     /// Deliveries that each message causes.
     pub(crate) copies: usize,
-    /// The last so many publishers talk to nobody.
-    pub(crate) unheard: usize,
+    /// The number of publishers, counted from the last, that have no subscriber.
+    pub(crate) unmatched: usize,
     /// Subscribers have persistent sessions.
     pub(crate) keep: bool,
-    /// Messages per second in all; none = closed loop.
+    /// Total messages per second of an open loop. `None` means a closed loop.
     pub(crate) rate: Option<f64>,
 }
 
@@ -44,22 +46,23 @@ pub(crate) struct Messages {
     shape: Shape,
     version: Version,
     topics: Vec<String>,
-    /// By publisher: see [`Shape::has_subtopics`].
+    /// Each publisher's subtopics; see [`Shape::has_subtopics`].
     subtopics: Vec<Vec<String>>,
     payload: Vec<u8>,
-    /// By publisher: deliveries still owed.
-    owed: Vec<usize>,
+    /// The number of outstanding deliveries for each publisher.
+    pending: Vec<usize>,
     next_id: Vec<u16>,
     delivered: u64,
-    /// Those before the end; after it, publishers that were ahead wait for the others.
+    /// Deliveries before `end`. Later ones would skew the rate, because some publishers are already
+    /// idle.
     in_time: u64,
     start: Instant,
     end: Instant,
     sent: u64,
     pub(crate) latency: Histogram<u64>,
-    /// By publisher: when what has no PUBACK was sent.
+    /// For each publisher, the send times of its unacknowledged messages.
     unanswered: Vec<VecDeque<Instant>>,
-    /// From PUBLISH to PUBACK.
+    /// Latencies from PUBLISH to PUBACK, in µs.
     pub(crate) answered: Histogram<u64>,
 }
 
@@ -75,7 +78,7 @@ impl Messages {
         let below = |topic| (0..subtopics).map(|number| format!("{topic}/{number}")).collect();
         Self {
             subtopics: topics.iter().map(below).collect(),
-            owed: vec![0; shape.publishers],
+            pending: vec![0; shape.publishers],
             next_id: vec![PROBES_MAX; shape.publishers],
             payload: vec![b'x'; shape.payload_bytes.max(16)],
             topics,
@@ -92,7 +95,8 @@ impl Messages {
         }
     }
 
-    /// Another run on the same connections. Packet ids go on, as the last may still be in use.
+    /// Starts another run on the same connections. Packet IDs continue, because the last ones may
+    /// still be in use.
     pub(crate) fn again(self, length: Duration) -> Self {
         Self { next_id: self.next_id, ..Self::new(self.shape, self.version, self.topics, length) }
     }
@@ -101,7 +105,7 @@ impl Messages {
         self.delivered
     }
 
-    /// Deliveries per second until the end.
+    /// Deliveries per second within the measured time.
     pub(crate) fn rate(&self) -> f64 {
         self.in_time as f64 / (self.end - self.start).as_secs_f64()
     }
@@ -110,11 +114,11 @@ impl Messages {
         self.sent
     }
 
-    /// Fills the windows for the first time.
+    /// Sends the initial window of messages for every publisher.
     fn fill(&mut self, net: &mut Outputs<'_>) {
-        let room = self.shape.window * self.shape.copies;
+        let capacity = self.shape.window * self.shape.copies;
         for publisher in 0..self.shape.publishers {
-            while self.owed[publisher] + self.shape.burst * self.shape.copies <= room {
+            while self.pending[publisher] + self.shape.burst * self.shape.copies <= capacity {
                 self.send(net, publisher, self.shape.burst, Instant::now());
             }
         }
@@ -132,8 +136,8 @@ impl Messages {
             let flags = (self.shape.qos, false);
             wire::publish(out, self.version, topic, flags, *id, &self.payload);
         }
-        if publisher < self.shape.publishers - self.shape.unheard {
-            self.owed[publisher] += count * self.shape.copies;
+        if publisher < self.shape.publishers - self.shape.unmatched {
+            self.pending[publisher] += count * self.shape.copies;
         }
         self.sent += count as u64;
         if self.shape.qos == 1 {
@@ -146,7 +150,7 @@ impl Messages {
             payload.get(..8).map(<[u8; 8]>::try_from),
             payload.get(8..16).map(<[u8; 8]>::try_from),
         ) else {
-            bail!("a message that nobody sent");
+            bail!("received a message that no publisher sent");
         };
         let publisher = u64::from_be_bytes(publisher);
         if publisher == PROBE {
@@ -158,10 +162,10 @@ impl Messages {
         let is_open = Instant::now() < self.end;
         self.in_time += u64::from(is_open);
         let publisher = usize::try_from(publisher)?;
-        self.owed[publisher] = self.owed[publisher].saturating_sub(1);
-        let room = self.shape.window * self.shape.copies;
+        self.pending[publisher] = self.pending[publisher].saturating_sub(1);
+        let capacity = self.shape.window * self.shape.copies;
         let open = self.shape.rate.is_none() && is_open;
-        if open && self.owed[publisher] + self.shape.burst * self.shape.copies <= room {
+        if open && self.pending[publisher] + self.shape.burst * self.shape.copies <= capacity {
             self.send(net, publisher, self.shape.burst, Instant::now());
         }
         Ok(())
@@ -186,7 +190,7 @@ impl Scenario for Messages {
             }
             Packet::Ack { kind: 5, id } => wire::ack(net.out(index), 6, id),
             Packet::Ack { kind: 6, id } => wire::ack(net.out(index), 7, id),
-            // In the order of the publishes; those of the probes come first, and are not counted.
+            // PUBACKs arrive in publish order. Those for probes come first and are not counted.
             Packet::Ack { kind: 4, id } if id > PROBES_MAX => {
                 if let Some(sent) = self.unanswered[index].pop_front() {
                     self.answered.saturating_record(sent.elapsed().as_micros() as u64);
@@ -215,14 +219,14 @@ impl Scenario for Messages {
     }
 
     fn done(&self) -> bool {
-        Instant::now() >= self.end && self.owed.iter().all(|owed| *owed == 0)
+        Instant::now() >= self.end && self.pending.iter().all(|pending| *pending == 0)
     }
 }
 
 /// Sends SUBSCRIBE packets of `per_packet` filters on each connection and waits for every SUBACK.
 pub(crate) struct Subscribing {
     version: Version,
-    /// By connection: filters still to ask for.
+    /// For each connection, the filters that it has yet to subscribe to.
     waiting: Vec<Vec<String>>,
     qos: u8,
     per_packet: usize,
@@ -232,7 +236,7 @@ pub(crate) struct Subscribing {
 }
 
 impl Subscribing {
-    /// Filters of connection `first + i` are `filters[i]`.
+    /// Connection `first + i` subscribes to `filters[i]`.
     pub(crate) fn new(version: Version, first: usize, filters: Vec<Vec<String>>, qos: u8) -> Self {
         let open = filters.iter().filter(|f| !f.is_empty()).count();
         Self { version, waiting: filters, qos, per_packet: 100, first, open, started: false }
@@ -280,25 +284,26 @@ impl Scenario for Subscribing {
     }
 }
 
-/// Publishes on each topic every 100 ms until each subscriber has got something: then routes are
-/// known everywhere.
+/// Publishes on each topic every 100 ms until every subscriber has received a message, which shows
+/// that the routes have propagated.
 pub(crate) struct Probing {
     version: Version,
     topics: Vec<String>,
     qos: u8,
     next: Instant,
     id: u16,
-    /// By subscriber.
-    heard: Vec<bool>,
+    /// Whether each subscriber has received a message.
+    received: Vec<bool>,
     pub(crate) first_subscriber: usize,
 }
 
 impl Probing {
-    /// Connections `0..topics.len()` publish, `first_subscriber..` of them `subscribers` listen.
+    /// Connections `0..topics.len()` publish. The `subscribers` connections from `first_subscriber`
+    /// on receive.
     pub(crate) fn new(version: Version, topics: Vec<String>, subscribers: usize, qos: u8) -> Self {
         let first_subscriber = topics.len();
-        let (next, heard) = (Instant::now(), vec![false; subscribers]);
-        Self { version, topics, qos, next, id: 0, heard, first_subscriber }
+        let (next, received) = (Instant::now(), vec![false; subscribers]);
+        Self { version, topics, qos, next, id: 0, received, first_subscriber }
     }
 }
 
@@ -314,8 +319,8 @@ impl Scenario for Probing {
                 if qos == 1 {
                     wire::ack(net.out(index), 4, id);
                 }
-                if let Some(heard) = self.heard.get_mut(index - self.first_subscriber) {
-                    *heard = true;
+                if let Some(received) = self.received.get_mut(index - self.first_subscriber) {
+                    *received = true;
                 }
             }
             Packet::Ack { kind: 4, .. } => {}
@@ -345,6 +350,6 @@ impl Scenario for Probing {
     }
 
     fn done(&self) -> bool {
-        self.heard.iter().all(|heard| *heard)
+        self.received.iter().all(|received| *received)
     }
 }

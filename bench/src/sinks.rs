@@ -1,4 +1,5 @@
-//! Links to HTTP and Kafka: a steady load at the target rate, and then a backlog as fast as it goes.
+//! Links to HTTP and Kafka: first a steady load at the target rate, then a backlog at maximum
+//! speed.
 //!
 //! nginx answers 204 to every request. Kafka is librdkafka's mock cluster.
 
@@ -12,17 +13,17 @@ use serde_json::{Value, json};
 
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE, eventually};
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
-/// With the messages a second that each is offered.
+/// The sink workloads and their target rates in messages per second.
 const RATES: [(&str, usize); 3] = [("lhttp", 5_000), ("lhttpbatch", 20_000), ("lkafka", 100_000)];
 const PUBLISHERS: usize = 100;
 const TOPICS: usize = 1_000;
 const UNACKNOWLEDGED_MAX: usize = 200;
 const PAYLOAD_BYTES: usize = 200;
-/// The backlog is the load of so many seconds.
+/// The size of the backlog, in seconds of load at the target rate.
 const BACKLOG_S: usize = 10;
 const LINK: &str = "out";
 
@@ -118,7 +119,8 @@ pub(crate) fn run(
     ])
 }
 
-/// So many QoS 1 messages at a rate. A publisher sends up to ten in a row, each with a topic of its own.
+/// Publishes `count` QoS 1 messages at `rate` per second. A publisher sends up to ten in a row,
+/// each on a different topic.
 struct Load {
     version: Version,
     count: usize,

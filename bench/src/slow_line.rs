@@ -1,4 +1,5 @@
-//! lwan20k, lwan256k, lwan10m: how much of a slow line a backlog uses, beside one plain TCP connection.
+//! lwan20k, lwan256k, lwan10m: a backlog's throughput on a slow line, compared with one plain TCP
+//! connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -11,27 +12,27 @@ use crate::broker::{Broker, Recipe, WINDOW};
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE};
-use crate::ocean::{self, Line, Ocean};
+use crate::ocean::{self, Line, Wan};
 use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 10;
 const PAYLOAD_BYTES: usize = 1_000;
-/// Unacknowledged messages of all publishers.
+/// The maximum number of unacknowledged messages of all publishers together.
 const UNACKNOWLEDGED_MAX: usize = 200;
-/// A transfer is cut short after this many times the time that the bare line needs.
+/// A transfer is aborted after this multiple of the time that it would take at the raw line rate.
 const TIME_FACTOR_MAX: u32 = 3;
 /// The default of mosquitto's `max_inflight_messages`.
 const MOSQUITTO_WINDOW: u16 = 20;
 
-/// What takes the backlog from the near place to the far one.
+/// The mechanism that moves the backlog from the near side of the line to the far side.
 #[derive(Debug, Clone)]
-pub(crate) enum Carrier {
+pub(crate) enum Transport {
     ClusterLink(String),
-    /// The link is at the near place, and publishes.
+    /// An MQTT link that is configured on the near side and publishes to the far side.
     MqttLinkOut(String),
-    /// The link is at the far place, and subscribes.
+    /// An MQTT link that is configured on the far side and subscribes at the near side.
     MqttLinkIn(String),
     Bridge {
         window: u16,
@@ -39,8 +40,8 @@ pub(crate) enum Carrier {
     Tcp,
 }
 
-impl Carrier {
-    /// Plain TCP is last, so that it is the base of the ratios.
+impl Transport {
+    /// All transports. Plain TCP is last, because the last row is the baseline for the ratios.
     pub(crate) fn all(binary: &str, with_mosquitto: bool) -> Vec<Self> {
         let ours = [Self::ClusterLink, Self::MqttLinkOut, Self::MqttLinkIn];
         let bridges = [MOSQUITTO_WINDOW, WINDOW].map(|window| Self::Bridge { window });
@@ -63,44 +64,44 @@ impl Carrier {
     }
 }
 
-/// The line of a workload, if it is one of these.
+/// The line parameters of a slow-line workload, or `None` for any other workload.
 pub(crate) fn line(workload: &str) -> Option<Line> {
-    let (kbit_per_s, round_trip_ms, lost_of) = match workload {
+    let (kbit_per_s, round_trip_ms, loss_one_in) = match workload {
         "lwan20k" => (20, 1_500, None),
         "lwan256k" => (256, 600, Some(100)),
         "lwan10m" => (10_000, 100, None),
         _ => return None,
     };
-    Some(Line { kbit_per_s: Some(kbit_per_s), round_trip_ms, lost_of })
+    Some(Line { kbit_per_s: Some(kbit_per_s), round_trip_ms, loss_one_in })
 }
 
-/// The backlog is what the bare line carries in `length`.
+/// Transfers a backlog that would take `length` at the raw line rate.
 pub(crate) fn run(
     line: Line,
-    carrier: &Carrier,
+    transport: &Transport,
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
     let bytes = f64::from(line.kbit_per_s.context("a rate")?) * 125.0 * length.as_secs_f64();
     let count = (bytes as usize).div_ceil(PAYLOAD_BYTES);
-    let ocean = Ocean::start(line)?;
+    let ocean = Wan::start(line)?;
     let (near, far) = (ocean.near, ocean.far);
     let transfer = |from, to| messages((from, to), version, count, length * TIME_FACTOR_MAX);
-    let transfer = match carrier {
-        Carrier::Tcp => tcp(far, count)?,
-        Carrier::Bridge { window } => {
+    let transfer = match transport {
+        Transport::Tcp => tcp(far, count)?,
+        Transport::Bridge { window } => {
             let recipe = || Recipe::mosquitto_with("mosquitto", *window);
             let remote = Broker::start_at(&recipe(), far)?;
-            // With its default keep-alive.
+            // 60 s is mosquitto's default keep-alive.
             let local = Broker::start_at(&recipe().bridged(FILTER, remote.address, 60), near)?;
             transfer(local.address, remote.address)?
         }
-        Carrier::ClusterLink(binary)
-        | Carrier::MqttLinkOut(binary)
-        | Carrier::MqttLinkIn(binary) => {
+        Transport::ClusterLink(binary)
+        | Transport::MqttLinkOut(binary)
+        | Transport::MqttLinkIn(binary) => {
             let a = Fleet::start_at(binary, "bench-a", 1, near)?;
             let b = Fleet::start_at(binary, "bench-b", 1, far)?;
-            link(carrier, (&a, &b), &b.mqtt(), json!({ "buffer": { "replay_rate": "infinity" } }))?;
+            link(transport, (&a, &b), &b.mqtt(), json!({ "buffer": { "replay_rate": "infinity" } }))?;
             transfer(a.mqtt()[0], b.mqtt()[0])?
         }
     };
@@ -112,21 +113,21 @@ pub(crate) fn run(
     ])
 }
 
-/// Links `a` to `b`, which it reaches at `servers`. The sending half gets `settings` too.
+/// Links `a` to `b`, whose nodes are reached at `servers`. `settings` are added to the link on `a`.
 pub(crate) fn link(
-    carrier: &Carrier,
+    transport: &Transport,
     (a, b): (&Fleet, &Fleet),
     servers: &[SocketAddr],
     mut settings: serde_json::Value,
 ) -> anyhow::Result<()> {
     settings["topics"] = json!([]);
-    match carrier {
-        Carrier::MqttLinkOut(_) => {
+    match transport {
+        Transport::MqttLinkOut(_) => {
             (settings["protocol"], settings["send"]) = (json!("mqtt"), json!([FILTER]));
             a.link_with(b.name, servers, settings)?;
             a.runs(b.name)
         }
-        Carrier::MqttLinkIn(_) => {
+        Transport::MqttLinkIn(_) => {
             b.link_with(a.name, &a.mqtt(), json!({ "protocol": "mqtt", "topics": [FILTER] }))?;
             b.runs(a.name)
         }
@@ -145,7 +146,7 @@ struct Transfer {
 }
 
 fn tcp(far: IpAddr, count: usize) -> anyhow::Result<Transfer> {
-    let listener = ocean::beside(far, || TcpListener::bind((far, 0)))??;
+    let listener = ocean::in_netns(far, || TcpListener::bind((far, 0)))??;
     let mut stream = TcpStream::connect(listener.local_addr()?)?;
     let (mut incoming, _) = listener.accept()?;
     let (start, mut bytes) = (Instant::now(), vec![0; count * PAYLOAD_BYTES]);
@@ -168,14 +169,14 @@ fn messages(
     net.connect(&[from], version, &names, PUBLISHERS, false)?;
     net.connect(&[to], version, &["bench-s".to_owned()], 1, false)?;
     net.run(&mut Subscribing::new(version, PUBLISHERS, vec![vec![FILTER.to_owned()]], 1), SETTLE)?;
-    // One probing publisher, since the probes of ten would be a backlog themselves.
+    // Probe with one publisher only, because the probes of all ten would form a backlog themselves.
     let mut probing = Probing::new(version, vec![topic(0)], 1, 1);
     probing.first_subscriber = PUBLISHERS;
     net.run(&mut probing, SETTLE)?;
     net.tick_every(Duration::from_millis(10))?;
-    net.run(&mut Settling { heard_at: Instant::now() }, SETTLE)?;
+    net.run(&mut Settling { received_at: Instant::now() }, SETTLE)?;
 
-    let (start, opened) = (Instant::now(), Ocean::connections_opened()?);
+    let (start, opened) = (Instant::now(), Wan::connections_opened()?);
     let mut backlog = Backlog {
         version,
         end: start + limit,
@@ -185,7 +186,7 @@ fn messages(
         arrived: 0,
     };
     net.run(&mut backlog, limit * 2)?;
-    let (took, reconnects) = (start.elapsed(), Ocean::connections_opened()? - opened);
+    let (took, reconnects) = (start.elapsed(), Wan::connections_opened()? - opened);
     Ok(Transfer { arrived: backlog.arrived, took, reconnects })
 }
 
@@ -193,9 +194,9 @@ fn topic(publisher: usize) -> String {
     format!("bench/{publisher}")
 }
 
-/// Waits until the last probe has arrived.
+/// Drains the remaining probe messages, and ends after 3 s without one.
 struct Settling {
-    heard_at: Instant,
+    received_at: Instant,
 }
 
 impl Scenario for Settling {
@@ -207,17 +208,17 @@ impl Scenario for Settling {
     ) -> anyhow::Result<()> {
         if let Packet::Publish { id, .. } = packet {
             wire::ack(net.out(index), 4, id);
-            self.heard_at = Instant::now();
+            self.received_at = Instant::now();
         }
         Ok(())
     }
 
     fn done(&self) -> bool {
-        self.heard_at.elapsed() > Duration::from_secs(3)
+        self.received_at.elapsed() > Duration::from_secs(3)
     }
 }
 
-/// Publishes all messages as fast as the near broker takes them, and counts those that arrive.
+/// Publishes all messages as fast as the near broker accepts them, and counts those that arrive.
 struct Backlog {
     version: Version,
     end: Instant,

@@ -1,7 +1,7 @@
-//! Steal time: how long a virtual machine had work while its host ran something else. A few per cent
-//! of it decide the tail latency of every broker, so a table says how much there was.
+//! Steal time: how long a virtual machine was runnable while its host ran something else. A few per
+//! cent of it dominate the tail latency of every broker, so each table reports it.
 
-/// The ticks of all cores since boot.
+/// CPU time counters of all cores since boot, from `/proc/stat`.
 #[derive(Clone, Copy)]
 pub(crate) struct Ticks {
     stolen: u64,
@@ -13,7 +13,8 @@ impl Ticks {
         Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// Steal is the eighth column. Those after it repeat parts of the first two.
+    /// Steal time is the eighth column. The guest columns after it are already included in the
+    /// first two.
     fn parse(stat: &str) -> Option<Self> {
         let columns = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
         let ticks: Vec<u64> = columns.map(str::parse).collect::<Result<_, _>>().ok()?;
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_ticks_of_the_run_count_and_those_of_guests_only_once() {
+    fn steal_percentage_uses_deltas_and_ignores_guest_columns() {
         let start = Ticks::parse("cpu  100 0 50 800 0 0 0 50 0 0\ncpu0 1 1 1 1 1 1 1 1")
             .expect("a line of ticks");
         let end = Ticks::parse("cpu  200 0 100 830 0 0 0 70 90 0\n").expect("a line of ticks");

@@ -1,4 +1,4 @@
-//! TLS 1.3 with the same work for every broker: ECDSA P-256, X25519 and AES-128-GCM.
+//! TLS 1.3 with the same algorithms for every broker: ECDSA P-256, X25519 and AES-128-GCM.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
@@ -14,10 +14,10 @@ use rustls::{
     SignatureScheme,
 };
 
-/// Eight for each of 20,000 clients.
+/// The size of the session ticket cache: eight tickets for each of 20,000 clients.
 const TICKETS: usize = 160_000;
 
-/// Writes `cert.pem` and `key.pem` for a broker, and returns the settings of its clients.
+/// Writes `cert.pem` and `key.pem` for a broker, and returns the TLS configuration for its clients.
 pub(crate) fn issue(dir: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = rcgen::CertificateParams::new(["localhost".to_owned()])?.self_signed(&key)?;
@@ -31,19 +31,20 @@ pub(crate) fn issue(dir: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Expected(certificate.der().clone())))
+        .with_custom_certificate_verifier(Arc::new(PinnedCertificate(certificate.der().clone())))
         .with_no_client_auth();
     config.enable_sni = false;
     config.resumption = Resumption::in_memory_sessions(TICKETS);
     Ok(Arc::new(config))
 }
 
-/// Compares the certificate and checks no signature. Checking costs more than signing, so the rate
-/// of handshakes would be the generator's. Fit only for a broker that we started on loopback.
+/// Pins the certificate and skips signature checks. Verifying costs more than signing, so the load
+/// generator would otherwise limit the handshake rate. Only suitable for a broker that we started
+/// on loopback.
 #[derive(Debug)]
-struct Expected(CertificateDer<'static>);
+struct PinnedCertificate(CertificateDer<'static>);
 
-impl ServerCertVerifier for Expected {
+impl ServerCertVerifier for PinnedCertificate {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -94,7 +95,8 @@ impl Stream {
         client: &str,
     ) -> anyhow::Result<Self> {
         let Some(config) = config else { return Ok(Self { socket, tls: None }) };
-        // Tickets are filed by this name, which is not sent: each client resumes its own session.
+        // rustls caches tickets by server name, which is not sent. Using the client ID makes each
+        // client resume its own session.
         let name = ServerName::try_from(client.to_owned())?;
         Ok(Self { socket, tls: Some(Box::new(ClientConnection::new(config.clone(), name)?)) })
     }
@@ -103,12 +105,13 @@ impl Stream {
         self.tls.as_ref().is_some_and(|tls| tls.handshake_kind() == Some(HandshakeKind::Resumed))
     }
 
-    /// Whether TLS records wait for the socket.
+    /// Whether TLS records are waiting to be written to the socket.
     pub(crate) fn wants_write(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
-    /// Takes some of `bytes`, after the records that wait; call it until none does.
+    /// Flushes pending TLS records, then accepts some of `bytes`. Call it until `wants_write` is
+    /// false.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.socket.write(bytes) };
         while tls.wants_write() {

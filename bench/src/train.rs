@@ -1,4 +1,4 @@
-//! `bench train`: the traffic from which `cargo xtask binary` takes its profile.
+//! `bench train`: the training traffic for the profile-guided build of `cargo xtask binary`.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const ACROSS: [&str; 13] = [
 ];
 const LENGTH: Duration = Duration::from_secs(1);
 
-/// Runs each workload once with each MQTT version. The figures are of no interest.
+/// Runs each workload once with each MQTT version, and discards the results.
 pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let recipes = [Recipe::spanmq(binary)];
     let (routes, cut) = (vec![100_000], Cut::Silent);
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn training_names_only_workloads_that_exist() {
+    fn all_training_workloads_exist() {
         assert!(SINGLE.iter().all(|name| workload::WORKLOADS.iter().any(|it| it.0 == *name)));
         assert!(ACROSS.iter().all(|name| across::workloads().any(|it| it.0 == *name)));
     }

@@ -1,5 +1,5 @@
-//! The client side of MQTT, as cheap as it gets: packets are written straight into the output
-//! buffer and read in place. Only what the scenarios need; a broker's answers are trusted.
+//! A minimal MQTT client codec: packets are written straight into the output buffer and parsed in
+//! place. It covers only what the scenarios need, and does not validate the broker's packets.
 
 /// Protocol level of CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,14 +24,14 @@ fn string(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Who a client says it is.
+/// The credentials in a CONNECT.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Login<'a> {
     pub(crate) username: &'a str,
     pub(crate) password: &'a str,
 }
 
-/// Appends CONNECT; with `keep` for a persistent session that goes on, else with clean start.
+/// Appends a CONNECT. With `keep` it resumes a persistent session; otherwise it sets clean start.
 pub(crate) fn connect(
     out: &mut Vec<u8>,
     version: Version,
@@ -42,7 +42,8 @@ pub(crate) fn connect(
     let mut body = Vec::with_capacity(32);
     string(&mut body, "MQTT");
     let level = if version == Version::V5 { 5 } else { 4 };
-    // No pings within 18 hours; some brokers refuse a keep-alive of 0, which means never.
+    // The maximum keep-alive (18 hours) avoids pings. Some brokers refuse 0, which would disable
+    // it.
     let flags = if keep { 0 } else { 2 } | if login.is_some() { 0xc0 } else { 0 };
     body.extend_from_slice(&[level, flags, 0xff, 0xff]);
     if version == Version::V5 {
@@ -125,7 +126,7 @@ pub(crate) fn ack(out: &mut Vec<u8>, kind: u8, id: u16) {
     out.extend_from_slice(&[kind << 4 | flags, 2, high, low]);
 }
 
-/// What a broker sent, as far as the scenarios look.
+/// A packet from the broker, with only the fields that the scenarios need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Packet<'a> {
     Connack {
@@ -139,7 +140,7 @@ pub(crate) enum Packet<'a> {
         id: u16,
         payload: &'a [u8],
     },
-    /// PUBACK, PUBREC, PUBREL, PUBCOMP by packet type.
+    /// PUBACK, PUBREC, PUBREL or PUBCOMP; `kind` is the packet type.
     Ack {
         kind: u8,
         id: u16,
@@ -147,7 +148,7 @@ pub(crate) enum Packet<'a> {
     Other(u8),
 }
 
-/// The first packet of `input` and its size, or none when it is not whole yet.
+/// Parses the first packet of `input` and returns it with its size. `None` if it is incomplete.
 pub(crate) fn packet(input: &[u8], version: Version) -> Option<(Packet<'_>, usize)> {
     let first = *input.first()?;
     let (length, header) = length(input)?;
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publish_reads_back_as_it_was_written() {
+    fn publish_round_trips_through_the_codec() {
         for version in [Version::V311, Version::V5] {
             for qos in 0..=2 {
                 let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! What each workload name means, and one measured run of it against one broker.
+//! The single-broker workloads, and one measured run of a workload against one broker.
 
 use std::time::{Duration, Instant};
 
@@ -6,31 +6,31 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::broker::{Broker, Recipe};
-use crate::process::Watched;
+use crate::process::Monitored;
 use crate::scenario::{Messages, Shape, Subscribing};
 use crate::wire::Version;
 
-/// Names and meanings, as shown by `--help` and in the report.
+/// Workload names and descriptions, as shown by `bench list` and in the report.
 pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     ("q0", "50 pairs, QoS 0, up to 100 undelivered each, 20 messages a write"),
-    ("q1", "the same at QoS 1"),
-    ("q2", "the same at QoS 2"),
+    ("q1", "q0 at QoS 1"),
+    ("q2", "q0 at QoS 2"),
     ("pp", "200 pairs, QoS 0, one message in flight each"),
     ("fan", "1 publisher to 1,000 subscribers, QoS 0, 20 in flight"),
     ("fanin", "1,000 publishers, QoS 1, to 10 members of one shared group"),
-    ("lat", "q1 in an open loop at 5,000 messages/s, latency from the due time"),
+    ("lat", "q1 in an open loop at 5,000 messages/s, latency from the scheduled send time"),
     ("big", "10 pairs, 64 KiB, QoS 1"),
     ("conn", "10,000 connects (window 90), then idle"),
     ("sub", "100,000 literal subscriptions by 100 clients"),
     ("wild", "100,000 wildcard subscriptions by 100 clients"),
 ];
 
-/// What one run gave. CPU is of all broker processes, over the measured window.
+/// The result of one run. CPU time covers all broker processes during the measured window.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) workload: String,
     pub(crate) broker: String,
-    /// Deliveries, connects or subscriptions.
+    /// The number of deliveries, connects or subscriptions.
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
     pub(crate) cpu_us_each: f64,
@@ -52,7 +52,7 @@ pub(crate) fn shape(workload: &str) -> Option<Shape> {
         burst,
         has_subtopics: false,
         copies: 1,
-        unheard: 0,
+        unmatched: 0,
         keep: false,
         rate: None,
     };
@@ -89,7 +89,7 @@ pub(crate) fn run(
     .with_context(|| format!("{workload} against {}", recipe.name))
 }
 
-/// Clocks and meters at the beginning of a measured window.
+/// The time, CPU and memory readings at the start of a measured window.
 struct Measure {
     workload: String,
     broker: String,
@@ -181,7 +181,7 @@ fn messages(
 
 fn connects(broker: &Broker, version: Version, measure: Measure) -> anyhow::Result<Outcome> {
     const COUNT: usize = 10_000;
-    // What a broker sets up for its first client must not count.
+    // Connect one client first, so that the broker's one-time setup is not measured.
     broker.net()?.connect(&[broker.address], version, &["first".to_owned()], 1, false)?;
     let measure = measure.again(broker)?;
     let before = measure.memory;

@@ -1,9 +1,9 @@
-//! Chaos suite and real-process tests of SpanMQ: the harness that starts real nodes and faults.
+//! The chaos suite of SpanMQ, and the test harness that starts real nodes and injects faults.
 //!
-//! Nothing but `sim` imports the broker: a node is a child process of the real `spanmq` binary, and
-//! the suite speaks to it as anyone would, over MQTT, REST and signals. `sim` runs two of the pure
-//! machines by themselves. What a run claims is in `docs/guarantees.md`, how to run it in
-//! `docs/dev/chaos.md`.
+//! Only `sim` imports broker code, to run its pure state machines in isolation. Everywhere else a
+//! node is a child process of the real `spanmq` binary, controlled from outside through MQTT, REST
+//! and signals. `docs/guarantees.md` lists the guarantees that are checked, and `docs/dev/chaos.md`
+//! explains how to run the suite.
 
 #![allow(clippy::panic, reason = "a harness ends a test by panicking")]
 

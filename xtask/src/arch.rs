@@ -1,4 +1,4 @@
-//! The architectures that there are packages for.
+//! The CPU architectures for which packages are built.
 
 use std::path::Path;
 use std::process::Command;
@@ -38,7 +38,7 @@ impl Arch {
         self.machine() == std::env::consts::ARCH
     }
 
-    /// Runs a binary of this architecture.
+    /// A command that runs a binary of this architecture, through QEMU if the host's differs.
     pub(crate) fn command(self, binary: &Path) -> Command {
         if self.is_native() {
             return Command::new(binary);

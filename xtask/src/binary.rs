@@ -1,4 +1,4 @@
-//! `cargo xtask binary`: the static binary that the packages hold.
+//! `cargo xtask binary`: builds the static binary that goes into the packages.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,7 +18,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// None also for a foreign architecture, whose binary cannot be trained here.
+    /// The profile-guided build, or `None` with `--no-pgo` or for a foreign architecture, whose
+    /// binary cannot be trained here.
     pub(crate) fn pgo(&self, arch: Arch) -> anyhow::Result<Option<Pgo>> {
         let folder = root().join("target/pgo");
         (arch.is_native() && !self.no_pgo).then(|| Pgo::new(folder)).transpose()
@@ -38,7 +39,8 @@ pub(crate) fn build(arch: Arch, options: &Options) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Only the nodes are instrumented, so the generator may share their environment.
+/// The training command. Only the nodes are instrumented, so the load generator can safely inherit
+/// their profiling environment.
 fn training(binary: &Path) -> Command {
     let mut bench = child("cargo");
     bench.args(["run", "--release", "--locked", "--package", "spanmq-bench", "--"]);
@@ -49,7 +51,7 @@ fn training(binary: &Path) -> Command {
 fn compile(arch: Arch, flags: &[String]) -> anyhow::Result<PathBuf> {
     let target = arch.target();
     let mut cargo = child("cargo");
-    // This form takes paths with spaces, and wins over any other flags.
+    // `CARGO_ENCODED_RUSTFLAGS` allows paths with spaces, and overrides all other sources of flags.
     let flags = [&["-Ctarget-feature=+crt-static".to_owned()], flags].concat();
     cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     if !arch.is_native() {
@@ -59,7 +61,8 @@ fn compile(arch: Arch, flags: &[String]) -> anyhow::Result<PathBuf> {
     }
     cargo.args(["rustc", "--release", "--locked", "--package", "spanmq", "--bin", "spanmq"]);
     cargo.args(["--target", &target, "--target-dir", "target/static", "--"]);
-    // rustc leaves this out of a build with counters, and unused code names symbols that static glibc lacks.
+    // rustc omits `--gc-sections` in an instrumented build, but unused code refers to symbols that
+    // static glibc lacks.
     cargo.args(["-C", "link-arg=-Wl,--gc-sections"]);
     output(cargo.args(["-C", "link-arg=deploy/package/resolver.c", "-C", "link-arg=-l:libc.a"]))?;
     Ok(root().join("target/static").join(target).join("release/spanmq"))

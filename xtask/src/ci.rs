@@ -1,4 +1,4 @@
-//! The checks beside the tests, in the order in which they fail fastest.
+//! `cargo xtask ci`: all checks other than the test suite, fastest first.
 
 use std::process::Command;
 
@@ -18,10 +18,11 @@ pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
     cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())
 }
 
-/// Licences, bans and sources always; advisories where a database is at hand.
+/// Runs cargo-deny. Licences, bans and sources are always checked; advisories only if
+/// `SPANMQ_ADVISORY_DB` is set.
 fn deny() -> anyhow::Result<()> {
-    let there = Command::new("cargo").args(["deny", "--version"]).output();
-    if !there.is_ok_and(|o| o.status.success()) {
+    let version = Command::new("cargo").args(["deny", "--version"]).output();
+    if !version.is_ok_and(|o| o.status.success()) {
         anyhow::ensure!(
             std::env::var_os("CI").is_none(),
             "cargo-deny is missing; .ci/run installs it"
@@ -38,7 +39,7 @@ fn deny() -> anyhow::Result<()> {
 }
 
 fn docs() -> anyhow::Result<()> {
-    // Set for this process's children only; a broken link in the docs is an error.
+    // Deny warnings for this command only, so that a broken link in the docs is an error.
     let status = child("cargo")
         .args(["doc", "--workspace", "--lib", "--no-deps", "--quiet"])
         .env("RUSTDOCFLAGS", "--deny warnings")

@@ -1,7 +1,8 @@
-//! `docs/dev/conformance.md`: each normative server statement of MQTT 3.1.1 and 5.0 with its proof.
+//! Generates `docs/dev/conformance.md`, which maps each normative server statement of MQTT 3.1.1
+//! and 5.0 to its tests.
 //!
-//! Statements stand in `xtask/statements.tsv` (version, id, what it demands, and why it cannot be
-//! tested, if so). Tests claim a statement by naming its id in a comment above them: `[MQTT-…]`
+//! `xtask/statements.tsv` lists the statements: version, ID, requirement, and the reason if it
+//! cannot be tested. A test claims a statement by citing its ID in a comment above it: `[MQTT-…]`
 //! for 5.0, `[MQTT311-…]` for 3.1.1.
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ struct Statement {
     untestable: Option<String>,
 }
 
-/// Statement tag as written beside tests → names of these tests.
+/// Maps each statement ID, as cited in comments, to the names of the tests that cite it.
 type Claims = BTreeMap<String, Vec<String>>;
 
 pub(crate) fn run(root: &Path, check: bool) -> anyhow::Result<()> {
@@ -69,7 +70,7 @@ fn claims(root: &Path) -> anyhow::Result<Claims> {
     Ok(claims)
 }
 
-/// Ids in the comments before (or inside) a test belong to that test.
+/// Assigns the statement IDs in comments above or inside a test to that test.
 fn scan(text: &str, file: &str, claims: &mut Claims) {
     let mut waiting: Vec<String> = Vec::new();
     let mut current: Option<String> = None;
@@ -78,8 +79,8 @@ fn scan(text: &str, file: &str, claims: &mut Claims) {
         let line = line.trim();
         if line.starts_with("//") {
             let found = ids(line);
-            // A comment between two tests opens the next one only when an attribute follows, so
-            // ids inside a test body go to that test and ids above `#[test]` wait.
+            // Hold the IDs until the next line of code. A test attribute assigns them to the next
+            // test; any other code inside a test assigns them to the current one.
             waiting.extend(found);
             continue;
         }
@@ -87,7 +88,7 @@ fn scan(text: &str, file: &str, claims: &mut Claims) {
             is_test = true;
             current = None;
         } else if let Some(name) = function_name(line) {
-            // Ids in the docs of a function that is no test claim nothing.
+            // IDs in the documentation of a non-test function are not claims.
             if !std::mem::take(&mut is_test) {
                 waiting.clear();
                 current = None;
@@ -106,7 +107,7 @@ fn scan(text: &str, file: &str, claims: &mut Claims) {
     }
 }
 
-/// `#[test]`, `#[tokio::test]` and the like; not `#[cfg(test)]`.
+/// Matches `#[test]`, `#[tokio::test]` and the like, but not `#[cfg(test)]`.
 fn is_test_attribute(line: &str) -> bool {
     let name =
         line.strip_prefix("#[").map(|rest| rest.split(['(', ']']).next().unwrap_or_default());
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_above_a_test_belongs_to_that_test() {
+    fn statement_id_above_a_test_is_assigned_to_it() {
         let mut claims = Claims::new();
         let text =
             "fn helper() {}\n// [MQTT-3.1.0-1] [MQTT311-3.1.0-1]\n#[test]\nfn first_packet() {}\n";
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_in_the_docs_of_other_code_claims_nothing() {
+    fn statement_id_above_non_test_code_is_ignored() {
         let mut claims = Claims::new();
         let text = "/// [MQTT-3.1.0-1]\npub(crate) fn code() {}\n#[cfg(test)]\nmod tests {\n#[test]\nfn t() {}\n}\n";
         scan(text, "c.rs", &mut claims);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_without_test_or_reason_is_open() {
+    fn statement_without_test_or_reason_is_reported_as_open() {
         let rows = parse("5.0\tMQTT-1.1.1-1\tdemand\n5.0\tMQTT-1.1.1-2\tother\tno server part\n")
             .expect("parses");
         let text = render(&rows, &Claims::new());

@@ -1,6 +1,6 @@
-//! `cargo xtask cost`: instructions of the steps that every message takes, against those on file, so
-//! that speed does not erode unnoticed. Callgrind counts them, the same on a busy machine as on a quiet
-//! one; what the allocator and hash seeds add stays well below the tolerance.
+//! `cargo xtask cost`: compares the instruction counts of the hot path's steps with a stored
+//! baseline, to catch performance regressions. Callgrind's counts do not depend on machine load,
+//! and the noise from the allocator and hash seeds stays well below the tolerance.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,12 +12,13 @@ use crate::{cargo, root};
 
 const BASELINE: &str = "bench/cost/baseline.txt";
 const PROGRAM: &str = "target/cost/spanmq-cost";
-/// A step may cost so much more than on file, in percent.
+/// How far a step may exceed its baseline, in percent.
 const TOLERANCE_PERCENT: f64 = 5.0;
-/// Counted are the rounds between the two, which leaves start and set-up out.
+/// Each step runs with both round counts. Taking the difference cancels out startup and setup.
 const ROUNDS: [u64; 2] = [200, 1_200];
 
-/// Measures all steps; with `update` they become the baseline.
+/// Measures all steps and compares them with the baseline. With `update`, replaces the baseline
+/// instead.
 pub(crate) fn run(update: bool) -> anyhow::Result<()> {
     cargo(&["build", "--quiet", "--profile", "cost", "--package", "spanmq-cost"])?;
     let steps = output(Command::new(root().join(PROGRAM)))?;
@@ -30,18 +31,18 @@ pub(crate) fn run(update: bool) -> anyhow::Result<()> {
         let lines = now.iter().map(|(step, count)| format!("{step} {count}\n"));
         return Ok(std::fs::write(file, lines.collect::<String>())?);
     }
-    let wrong = compare(&read(&file)?, &now);
-    if !wrong.is_empty() {
+    let problems = compare(&read(&file)?, &now);
+    if !problems.is_empty() {
         bail!(
-            "instructions per step:\n  {}\nWhere that is meant, `cargo xtask cost --update` renews \
-             {BASELINE}; say in the commit what the cost buys.",
-            wrong.join("\n  ")
+            "instructions per step:\n  {}\nIf intended, `cargo xtask cost --update` updates \
+             {BASELINE}; justify the cost in the commit message.",
+            problems.join("\n  ")
         );
     }
     Ok(())
 }
 
-/// Instructions of one round.
+/// The instruction count of one round of `step`.
 fn instructions(step: &str) -> anyhow::Result<u64> {
     let [few, many] = ROUNDS.map(|rounds| collected(step, rounds));
     Ok((many?.saturating_sub(few?)) / (ROUNDS[1] - ROUNDS[0]))
@@ -53,7 +54,7 @@ fn collected(step: &str, rounds: u64) -> anyhow::Result<u64> {
     valgrind.arg(root().join(PROGRAM)).args([step, &rounds.to_string()]);
     let output = valgrind.output().context("cannot start valgrind; install it")?;
     let text = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{step} did not come to its end:\n{text}");
+    anyhow::ensure!(output.status.success(), "{step} failed:\n{text}");
     let count =
         text.lines().find_map(|line| line.split_once("Collected : ")?.1.trim().parse().ok());
     count.with_context(|| format!("valgrind did not count {step}:\n{text}"))
@@ -73,21 +74,21 @@ fn read(file: &Path) -> anyhow::Result<BTreeMap<String, u64>> {
 }
 
 fn compare(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for (step, count) in now {
         let Some(base) = before.get(step) else {
-            wrong.push(format!("{step}: {count}, not on file"));
+            problems.push(format!("{step}: {count}, not in the baseline"));
             continue;
         };
         let change = (*count as f64 / *base as f64 - 1.0) * 100.0;
         println!("{step:<20} {count:>9} instructions, {change:+.1} % of {base}");
         if change > TOLERANCE_PERCENT {
-            wrong.push(format!("{step}: {count} instead of {base} ({change:+.1} %)"));
+            problems.push(format!("{step}: {count} instead of {base} ({change:+.1} %)"));
         }
     }
-    let gone = before.keys().filter(|step| !now.contains_key(*step));
-    wrong.extend(gone.map(|step| format!("{step}: on file, but not measured")));
-    wrong
+    let removed = before.keys().filter(|step| !now.contains_key(*step));
+    problems.extend(removed.map(|step| format!("{step}: in the baseline, but not measured")));
+    problems
 }
 
 #[cfg(test)]
@@ -99,15 +100,15 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_costs_more_than_the_tolerance_is_named_and_a_cheaper_one_is_not() {
+    fn only_steps_above_the_tolerance_are_reported() {
         let before = costs(&[("a", 1_000), ("b", 1_000), ("c", 1_000)]);
         let now = costs(&[("a", 1_049), ("b", 1_051), ("c", 500)]);
         assert_eq!(compare(&before, &now), ["b: 1051 instead of 1000 (+5.1 %)"]);
     }
 
     #[test]
-    fn a_step_that_is_new_or_gone_needs_a_new_baseline() {
-        let wrong = compare(&costs(&[("old", 1)]), &costs(&[("new", 1)]));
-        assert_eq!(wrong, ["new: 1, not on file", "old: on file, but not measured"]);
+    fn added_or_removed_step_needs_a_new_baseline() {
+        let problems = compare(&costs(&[("old", 1)]), &costs(&[("new", 1)]));
+        assert_eq!(problems, ["new: 1, not in the baseline", "old: in the baseline, but not measured"]);
     }
 }

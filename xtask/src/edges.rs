@@ -1,7 +1,8 @@
-//! The arrows between our crates: `node → api, cli → mqtt, raft, linking → pure crates → common/topic`.
+//! Checks the dependencies between our crates: `node → api, cli → mqtt, raft, linking → pure crates
+//! → common/topic`.
 //!
-//! A crate may use what stands in a lower layer; the three shells of the middle never use each
-//! other, and pure crates know neither runtimes nor sockets.
+//! A crate may depend only on crates in lower layers, so `mqtt`, `raft` and `linking` never use
+//! each other. Pure crates must not depend on runtimes or sockets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// Crate → layer. An arrow must lead from a higher layer to a lower one.
+/// The layer of each crate. A crate may depend only on crates in lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("spanmq-clock", 0),
     ("spanmq-http", 0),
@@ -64,30 +65,30 @@ const PURE: &[&str] = &[
     "spanmq-http",
 ];
 
-/// What a pure crate must not depend on, directly.
+/// The I/O libraries that a pure crate must not depend on directly.
 const SHELL_ONLY: &[&str] =
     &["actix", "actix-rt", "actix-web", "openraft", "tokio", "rustls", "socket2", "redb"];
 
 /// Checks every workspace crate against the layers.
 pub(crate) fn check(root: &Path) -> anyhow::Result<()> {
     let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for (name, dependencies) in packages(root)? {
         let Some(&layer) = layers.get(name.as_str()) else {
-            wrong.push(format!("{name}: not in the layers of xtask/src/edges.rs; add it there"));
+            problems.push(format!("{name}: not in the layers of xtask/src/edges.rs; add it there"));
             continue;
         };
         for dependency in dependencies {
-            wrong.extend(bad_arrow(&layers, &name, layer, &dependency));
+            problems.extend(violation(&layers, &name, layer, &dependency));
         }
     }
-    if !wrong.is_empty() {
-        bail!("crate edges:\n  {}", wrong.join("\n  "));
+    if !problems.is_empty() {
+        bail!("forbidden crate dependencies:\n  {}", problems.join("\n  "));
     }
     Ok(())
 }
 
-fn bad_arrow(
+fn violation(
     layers: &BTreeMap<&str, u8>,
     name: &str,
     layer: u8,
@@ -98,7 +99,7 @@ fn bad_arrow(
         return Some(format!("{name} is pure and must not use {dependency}"));
     }
     let lower = *layers.get(dependency)?;
-    (lower >= layer).then(|| format!("{name} must not use {dependency}: arrows point down"))
+    (lower >= layer).then(|| format!("{name} must not use {dependency}: not a lower layer"))
 }
 
 /// Workspace packages with the names of their normal dependencies.
@@ -125,17 +126,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_of_the_middle_must_not_use_another_one() {
+    fn dependency_within_the_same_layer_is_rejected() {
         let layers = LAYERS.iter().copied().collect();
-        assert!(bad_arrow(&layers, "spanmq-mqtt", 3, "spanmq-raft").is_some());
-        assert!(bad_arrow(&layers, "spanmq-mqtt", 3, "spanmq-topic").is_none());
+        assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-raft").is_some());
+        assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-topic").is_none());
     }
 
     #[test]
-    fn a_pure_crate_must_not_know_a_runtime() {
+    fn pure_crate_must_not_depend_on_a_runtime() {
         let layers = LAYERS.iter().copied().collect();
-        assert!(bad_arrow(&layers, "spanmq-state", 1, "tokio").is_some());
-        assert!(bad_arrow(&layers, "spanmq-session", 1, "ntex-io").is_some());
-        assert!(bad_arrow(&layers, "spanmq-session", 1, "bytes").is_none());
+        assert!(violation(&layers, "spanmq-state", 1, "tokio").is_some());
+        assert!(violation(&layers, "spanmq-session", 1, "ntex-io").is_some());
+        assert!(violation(&layers, "spanmq-session", 1, "bytes").is_none());
     }
 }

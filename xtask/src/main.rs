@@ -1,4 +1,4 @@
-//! `cargo xtask`: the commands of whoever works on SpanMQ; the same ones run locally and in CI.
+//! `cargo xtask`: development commands for SpanMQ. The same commands run locally and in CI.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod arch;
@@ -32,37 +32,40 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Every test that needs only Rust: builds the node first, then runs the test suite.
+    /// Builds the node, then runs every test that needs only Rust.
     Test(suite::Args),
-    /// Formatting, tidy, the conformance table, licences, lints and docs.
+    /// Checks formatting, tidy, the conformance table, licences, lints and docs.
     Ci {
-        /// Only the checks that compile nothing.
+        /// Runs only the checks that compile nothing.
         #[arg(long)]
         quick: bool,
     },
-    /// Instructions of the steps that every message takes, against those on file.
+    /// Compares the instruction counts of the hot path with the stored baseline.
     Cost {
-        /// Writes today's counts as the new baseline instead of comparing with it.
+        /// Writes the current counts as the new baseline instead of comparing with it.
         #[arg(long)]
         update: bool,
     },
-    /// The static, profile-guided binary of the packages, for this machine; prints its path.
+    /// Builds the static, profile-guided binary of the packages for this machine, and prints its
+    /// path.
     Binary(binary::Options),
-    /// Debian packages, rpms and tarballs of that binary.
+    /// Builds Debian packages, rpms and tarballs of the static binary.
     Package(package::Args),
-    /// Crate edges, module cycles, rule ids, file and function sizes, forbidden words.
+    /// Checks crate dependencies, module cycles, rule IDs, file and function sizes, and forbidden
+    /// words.
     Tidy {
-        /// Writes today's sizes into the ratchet instead of comparing with it.
+        /// Records the current sizes in xtask/ratchet.txt, and removes obsolete lines from
+        /// xtask/cycles.txt.
         #[arg(long)]
         update: bool,
     },
     /// Writes the licence notices of the dependencies, which the packages include.
     Notices {
-        /// Fails when the file on disk does not list the present dependencies.
+        /// Fails when the file on disk does not list the current dependencies.
         #[arg(long)]
         check: bool,
     },
-    /// Writes docs/dev/conformance.md from the statement ids that stand beside tests.
+    /// Writes docs/dev/conformance.md from the statement IDs that tests cite.
     Conformance {
         /// Fails when the file on disk differs from what would be written.
         #[arg(long)]
@@ -83,9 +86,9 @@ fn main() -> anyhow::Result<()> {
     }
 }
 
-/// Folder of the workspace.
+/// The root folder of the workspace.
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace").to_owned()
 }
 
 /// Runs cargo in the workspace and fails with the command line when it fails.
@@ -93,8 +96,9 @@ fn cargo(args: &[&str]) -> anyhow::Result<()> {
     command(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
 
-/// A program in the workspace, without what `cargo run` has set for xtask. The build script of `ring`
-/// watches that, so most of the workspace would be built again after each plain `cargo` command.
+/// A command that runs in the workspace, without the variables that `cargo run` set for xtask. The
+/// build script of `ring` watches them, so most of the workspace would be rebuilt after each plain
+/// `cargo` command.
 fn child(program: impl AsRef<OsStr>) -> Command {
     let mut child = Command::new(program);
     for (name, _) in std::env::vars_os() {

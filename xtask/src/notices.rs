@@ -44,7 +44,7 @@ pub(crate) fn run(check: bool) -> anyhow::Result<()> {
         let stored = fs::read_to_string(file).unwrap_or_default();
         ensure!(
             stored.split(RULE).next().map(str::trim_end) == Some(contents.trim_end()),
-            "{FILE} does not list the present dependencies: run `cargo xtask notices`"
+            "{FILE} does not list the current dependencies: run `cargo xtask notices`"
         );
         return Ok(());
     }
@@ -59,7 +59,8 @@ pub(crate) fn run(check: bool) -> anyhow::Result<()> {
     Ok(fs::write(file, text)?)
 }
 
-/// Name and version of each crate of others that the node depends on, except for build scripts.
+/// The name and version of each third-party crate that the node depends on, excluding build
+/// dependencies.
 fn crates() -> anyhow::Result<BTreeSet<String>> {
     let mut tree = child("cargo");
     tree.args(["tree", "--locked", "--package=spanmq", "--edges=normal", "--prefix=none"]);
@@ -67,7 +68,8 @@ fn crates() -> anyhow::Result<BTreeSet<String>> {
     Ok(output(&mut tree)?.lines().filter_map(foreign_crate).collect())
 }
 
-/// From a line of `cargo tree`, where our own crates are followed by their folder.
+/// Parses name and version from a line of `cargo tree`. Skips workspace crates, which are followed
+/// by their path.
 fn foreign_crate(line: &str) -> Option<String> {
     let (name, rest) = line.split_once(" v").filter(|_| !line.contains(" (/"))?;
     Some(format!("{name} {}", rest.split(' ').next()?))
@@ -108,7 +110,8 @@ fn crate_licences(crates: &BTreeSet<String>) -> anyhow::Result<Vec<(String, Stri
     Ok(licences)
 }
 
-/// The web UI's packages, and the libraries that the compiler links in.
+/// The titles and licence texts of the web UI's packages, and of the libraries that the compiler
+/// links in.
 fn other_licences(packages: &BTreeSet<String>) -> anyhow::Result<Vec<(String, String)>> {
     let mut files: Vec<(String, PathBuf)> = Vec::new();
     for package in packages {

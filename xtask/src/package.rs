@@ -28,12 +28,13 @@ const FILES: [(&str, &str); 8] = [
 const COMPLETIONS: [(&str, &str); 4] = [
     ("bash", "usr/share/bash-completion/completions/spanmq"),
     ("fish", "usr/share/fish/vendor_completions.d/spanmq.fish"),
-    // Debian looks in the first, other systems in the second.
+    // Debian's zsh uses the first path, and other distributions use the second.
     ("zsh", "usr/share/zsh/vendor-completions/_spanmq"),
     ("zsh", "usr/share/zsh/site-functions/_spanmq"),
 ];
 
-/// Each script is `lifecycle.sh` followed by this text. rpm passes the number of versions that remain.
+/// The install scripts. Each consists of `lifecycle.sh` followed by this text. In rpm scripts, `$1`
+/// is the number of versions that remain installed.
 const SCRIPTS: [(&str, &str); 7] = [
     ("deb/postinst", "case $1 in configure | abort-remove) configure ;; esac"),
     ("deb/prerm", "case $1 in remove) before_removal ;; esac"),
@@ -57,13 +58,13 @@ pub(crate) struct Args {
     binary: Option<PathBuf>,
     #[command(flatten)]
     build: binary::Options,
-    /// The number after the version, for packaging one version again.
+    /// The package revision after the version, for packaging the same version again.
     #[arg(long, default_value_t = 1)]
     revision: u32,
     /// Folder for the packages, relative to the workspace. They replace other versions in it.
     #[arg(long, value_name = "DIR", default_value = "target/dist")]
     out: PathBuf,
-    /// Then tests all packages, the images and the chart in clean systems. Needs root.
+    /// Afterwards tests all packages, the images and the Helm chart on clean systems. Needs root.
     #[arg(long, conflicts_with_all = ["arch", "format", "binary", "revision"])]
     check: bool,
 }
@@ -90,7 +91,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             let file = stage.pack(format, args.revision, args.binary.is_some(), &out)?;
             println!("{:5.1} MB  {}", fs::metadata(&file)?.len() as f64 / 1e6, file.display());
             if args.check {
-                // Something to upgrade to.
+                // Also build the next revision, so that the checks can test an upgrade.
                 stage.pack(format, args.revision + 1, true, &out.join("next"))?;
             }
         }
@@ -102,7 +103,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails before the long build instead of after it.
+/// Checks that all tools are installed, so that a missing one is reported before the long build.
 fn find_tools(args: &Args) -> anyhow::Result<()> {
     let packers = args.format.iter().map(|format| match format {
         Format::Deb => "cargo-deb".to_owned(),
@@ -113,8 +114,8 @@ fn find_tools(args: &Args) -> anyhow::Result<()> {
     let cross =
         foreign.flat_map(|name| [format!("qemu-{name}-static"), format!("{name}-linux-gnu-gcc")]);
     for name in packers.chain(cross) {
-        let is_there = tools::find(&name).arg("--version").output().is_ok();
-        ensure!(is_there, "{name} is missing; {}", tools::ADVICE);
+        let is_installed = tools::find(&name).arg("--version").output().is_ok();
+        ensure!(is_installed, "{name} is missing; {}", tools::ADVICE);
     }
     if args.binary.is_none() {
         args.arch.iter().try_for_each(|arch| args.build.pgo(*arch).map(drop))?;
@@ -122,7 +123,8 @@ fn find_tools(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A folder with `usr/` as it is installed, the scripts, and the manifest for the packers.
+/// A staging folder with `usr/` as it will be installed, the install scripts, and the packaging
+/// manifest.
 struct Stage {
     arch: Arch,
     dir: PathBuf,
@@ -160,7 +162,7 @@ impl Stage {
 
     fn write(&self, path: &str, content: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<PathBuf> {
         let file = self.dir.join(path);
-        fs::create_dir_all(file.parent().expect("it lies in the stage"))
+        fs::create_dir_all(file.parent().expect("the file is inside the staging folder"))
             .and_then(|()| fs::write(&file, content))
             .and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(mode)))
             .with_context(|| format!("cannot write {}", file.display()))?;
@@ -210,7 +212,8 @@ impl Stage {
     }
 }
 
-/// The Dockerfile takes the one package of its architecture, whatever its version.
+/// Removes earlier packages with this file name ending, because the Dockerfile expects exactly one
+/// per architecture.
 fn remove_earlier(out: &Path, ending: &str) -> std::io::Result<()> {
     fs::create_dir_all(out)?;
     for entry in fs::read_dir(out)? {

@@ -12,11 +12,11 @@ use crate::tools::{self, output};
 /// Training kills its nodes, so the counters live in a mapped file (`%c`) instead of being written at
 /// exit. Processes share eight such files.
 const RAW_FILE: &str = "%8m%c.profraw";
-/// What that takes: counters that can move, and no profiles of values.
+/// The LLVM options that memory-mapped counters need: relocatable counters, and no value profiling.
 const MAPPED_COUNTERS: &str = "-Cllvm-args=-runtime-counter-relocation";
 const NO_VALUES: &str = "-Cllvm-args=-disable-vp";
-/// Code is hot if it is among the blocks that make up 99.9 % of all counts. With the usual 99 %, bursts
-/// would crowd out what runs once per wake-up or Raft entry.
+/// Code counts as hot if it is among the blocks that make up 99.9 % of all counts. With the default
+/// of 99 %, bulk message handling would crowd out code that runs once per wake-up or Raft entry.
 const HOT: &str = "-Cllvm-args=-profile-summary-cutoff-hot=999000";
 
 pub(crate) struct Pgo {
@@ -25,10 +25,10 @@ pub(crate) struct Pgo {
 }
 
 impl Pgo {
-    /// Keeps its profiles in `folder`, which must be absolute.
+    /// Finds `llvm-profdata`. Profiles are stored in `folder`, which must be an absolute path.
     ///
     /// # Errors
-    /// There is no `llvm-profdata` that reads this compiler's profiles.
+    /// When no `llvm-profdata` matches the compiler's LLVM version.
     pub(crate) fn new(folder: PathBuf) -> anyhow::Result<Self> {
         let rustc = |args: &[&str]| output(Command::new("rustc").args(args));
         let wanted = llvm_major(&rustc(&["-vV"])?).context("rustc names no LLVM version")?;
@@ -48,7 +48,8 @@ impl Pgo {
         Ok(Self { folder, profdata })
     }
 
-    /// `compile` builds with these flags for rustc; `training` is the command that exercises a binary.
+    /// Builds, trains and rebuilds. `compile` builds with the given rustc flags, and `training`
+    /// returns the command that exercises a binary.
     pub(crate) fn build(
         &self,
         compile: impl Fn(&[String]) -> anyhow::Result<PathBuf>,
@@ -67,8 +68,9 @@ impl Pgo {
         eprintln!("step 2 of 3: training");
         output(training(&counting).env("LLVM_PROFILE_FILE", raw.join(RAW_FILE)))?;
         ensure!(fs::read_dir(&raw)?.next().is_some(), "the training has not run the binary");
-        // Sparse: a function that training has not reached is compiled as usual, not as cold.
-        // A damaged file is skipped with a warning, as long as another is good.
+        // With `--sparse`, a function that training did not reach is compiled as usual, not as
+        // cold. With `--failure-mode=all`, a damaged file is skipped with a warning as long as
+        // another one is valid.
         let mut merge = Command::new(&self.profdata);
         merge.args(["merge", "--sparse", "--failure-mode=all", "--output"]);
         output(merge.arg(&profile).arg(&raw))?;
@@ -78,7 +80,7 @@ impl Pgo {
     }
 }
 
-/// From `rustc -vV` or `llvm-profdata --version`.
+/// Parses the LLVM major version from the output of `rustc -vV` or `llvm-profdata --version`.
 fn llvm_major(text: &str) -> Option<u32> {
     let (_, version) = text.split_once("LLVM version")?;
     version.trim_start_matches([':', ' ']).split('.').next()?.parse().ok()
@@ -100,13 +102,15 @@ mod tests {
         }
     "#;
 
-    /// Lets the program work, kills it while it waits for input, and leaves a damaged profile beside its own.
+    /// A training script that runs the program, kills it while it waits for input, and adds a
+    /// truncated profile next to the real one.
     const KILLING: &str = r#"
         coproc { exec "$0"; }; read -r <&"${COPROC[0]}"; kill -9 "$COPROC_PID"; wait
         head -c 100 "${LLVM_PROFILE_FILE%/*}"/*.profraw > "${LLVM_PROFILE_FILE%/*}/damaged"
     "#;
 
-    /// None without `llvm-profdata`, except in CI.
+    /// Returns `None` if `llvm-profdata` is missing, or panics if `SPANMQ_TEST_TOOLS` requires it,
+    /// as in CI.
     fn pgo(folder: &Path) -> Option<Pgo> {
         let pgo = Pgo::new(folder.to_owned());
         if let Err(error) = &pgo {
@@ -125,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_program_leaves_a_profile_and_untrained_code_is_not_cold() -> anyhow::Result<()> {
+    fn profile_survives_a_kill_and_untrained_code_is_not_cold() -> anyhow::Result<()> {
         let folder = tempfile::Builder::new().prefix("with space").tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         let training = |binary: &Path| {
@@ -141,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn training_that_fails_or_runs_nothing_gives_no_binary() -> anyhow::Result<()> {
+    fn failed_or_empty_training_fails_the_build() -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         for (program, complaint) in [("false", "failed"), ("true", "has not run the binary")] {

@@ -1,4 +1,4 @@
-//! No setting of the configuration may be read and then forgotten: the node uses each field.
+//! Checks that the node uses every configuration setting, so that none is parsed and then ignored.
 
 use std::collections::HashSet;
 use std::fs;
@@ -8,37 +8,38 @@ use anyhow::bail;
 use syn::visit::Visit;
 
 const MODEL: &str = "node/config/src/model/";
-/// Where the values go to work.
+/// The source folder that must read each setting.
 const USERS: &str = "node/src/";
-/// Hold other settings, have one value only, or are used while the configuration is read: a name
-/// for the checks, a switch that the listeners' own iterator looks at.
-const NO_VALUES: [&str; 7] =
+/// Keys that are exempt from the check. They group other settings, allow only one value, or are
+/// used within the configuration crate, such as a name that is only validated or a switch that the
+/// listener iterator reads.
+const EXEMPT: [&str; 7] =
     ["algorithm", "insecure", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
 
 /// # Errors
-/// Lists the fields that nobody reads.
+/// When the node never reads some settings. The error lists them.
 pub(crate) fn check(root: &Path, files: &[String]) -> anyhow::Result<()> {
     let read = |name: &String| fs::read_to_string(root.join(name));
     let mut used = HashSet::new();
     for name in files.iter().filter(|name| name.starts_with(USERS)) {
         used.extend(accessed(&read(name)?)?);
     }
-    let mut forgotten = Vec::new();
+    let mut unused = Vec::new();
     for name in files.iter().filter(|name| name.starts_with(MODEL)) {
         for (key, field) in read(name)?.lines().filter_map(setting) {
-            if !used.contains(&field) && !NO_VALUES.contains(&&*key) {
-                forgotten.push(format!("{name}: {key}"));
+            if !used.contains(&field) && !EXEMPT.contains(&&*key) {
+                unused.push(format!("{name}: {key}"));
             }
         }
     }
-    if !forgotten.is_empty() {
-        bail!("settings that nothing acts upon:\n  {}", forgotten.join("\n  "));
+    if !unused.is_empty() {
+        bail!("settings that the node never reads:\n  {}", unused.join("\n  "));
     }
     Ok(())
 }
 
-/// Names of all fields that the code reads. A field of the same name elsewhere hides one that is
-/// forgotten; methods and words in texts do not.
+/// The names of all fields that the code reads. An unrelated field of the same name can mask an
+/// unused setting, but methods and words in strings cannot.
 fn accessed(text: &str) -> anyhow::Result<HashSet<String>> {
     struct Fields(HashSet<String>);
     impl Visit<'_> for Fields {
@@ -61,7 +62,8 @@ fn accessed(text: &str) -> anyhow::Result<HashSet<String>> {
     Ok(fields.0)
 }
 
-/// Key and field of a line of `settings!`: `"max_inflight" => max_inflight: u16 = 32`.
+/// Parses the key and field name from a line of `settings!`, such as `"max_inflight" =>
+/// max_inflight: u16 = 32`.
 fn setting(line: &str) -> Option<(String, String)> {
     let (key, rest) = line.trim().strip_prefix('"')?.split_once("\" => ")?;
     let (field, _) = rest.split_once(": ")?;
@@ -74,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_count_and_methods_and_texts_do_not() {
+    fn field_accesses_count_but_methods_and_strings_do_not() {
         let text = "fn f(c: C) { c.a.b(\"d\"); let C { e, .. } = c; }";
         let names = ["a", "e"].map(str::to_owned);
         assert_eq!(accessed(text).expect("the text is valid"), HashSet::from(names));
     }
 
     #[test]
-    fn lines_of_the_model_are_told_from_others() {
+    fn only_setting_declarations_are_parsed() {
         let line = "        \"max_clientid_len\" => max_clientid_len_bytes: u32 = 65_535,";
         let found = Some(("max_clientid_len".to_owned(), "max_clientid_len_bytes".to_owned()));
         assert_eq!(setting(line), found);

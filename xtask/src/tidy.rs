@@ -1,8 +1,8 @@
-//! What a reviewer should not have to look for: crate edges, module cycles, undefined rule ids,
-//! sizes, forbidden words.
+//! Automated code checks: crate dependencies, module cycles, undefined rule IDs, file and function
+//! sizes, and forbidden words.
 //!
-//! Files and functions that are too long today stand in `xtask/ratchet.txt` with their size; they
-//! may shrink but not grow, and nothing new may join them.
+//! `xtask/ratchet.txt` lists the files and functions that exceed the limits, with their sizes. They
+//! may shrink but not grow, and no new entries are allowed.
 
 mod cycles;
 mod imports;
@@ -21,7 +21,7 @@ const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 60;
 const RATCHET: &str = "xtask/ratchet.txt";
 
-/// Findings that have a size, by name: `path` or `path::function`.
+/// The line counts of oversized files and functions, keyed by `path` or `path::function`.
 type Sizes = BTreeMap<String, usize>;
 /// The text of source files, by their path in the repository.
 type Sources = BTreeMap<String, String>;
@@ -63,7 +63,8 @@ fn sources(root: &Path, patterns: &[&str]) -> anyhow::Result<Sources> {
     names.lines().filter(|name| root.join(name).is_file()).map(read).collect()
 }
 
-/// Left-overs that must not be committed. The words are spelt in two parts so that this file passes.
+/// Finds placeholder and debug macros, and ignored tests without a reason. The patterns are split
+/// in two so that this file passes.
 fn forbidden_words(name: &str, text: &str) -> Vec<String> {
     let bare = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("dbg", "!(")];
     let mut found = Vec::new();
@@ -131,7 +132,7 @@ fn compare(now: &Sizes, allowed: &Sizes) -> anyhow::Result<()> {
     if !grown.is_empty() {
         bail!(
             "too long (files > {FILE_LINES_MAX}, functions > {FUNCTION_LINES_MAX} lines); split \
-             where the parts have names:\n  {}",
+             them into named parts:\n  {}",
             grown.join("\n  ")
         );
     }
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stood_in_the_ratchet_may_shrink_but_not_grow() {
+    fn ratchet_entries_may_shrink_but_not_grow() {
         let allowed = parse("600 a.rs\n");
         assert!(compare(&parse("590 a.rs\n"), &allowed).is_ok());
         assert!(compare(&parse("601 a.rs\n"), &allowed).is_err());
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_function_is_named_with_its_file() {
+    fn long_function_is_reported_with_its_file() {
         let body = "    let _ = 1;\n".repeat(FUNCTION_LINES_MAX);
         let mut sizes = Sizes::new();
         measure("f.rs", &format!("fn long() {{\n{body}}}\n"), &mut sizes).expect("parses");

@@ -1,4 +1,4 @@
-//! Programs that make packages.
+//! Finds and runs the external packaging tools.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -10,12 +10,12 @@ use crate::root;
 pub(crate) const ADVICE: &str =
     "`bash deploy/package/tools all` installs the tools (Debian 12, as root)";
 
-/// Where `deploy/package/tools` puts them.
+/// The folder into which `deploy/package/tools` installs the tools.
 pub(crate) fn folder() -> PathBuf {
     root().join(std::env::var_os("CI_TOOLS_DIR").unwrap_or_else(|| "target/ci-tools".into()))
 }
 
-/// From [`folder`], else from `PATH`.
+/// A command for the tool `name`, taken from [`folder`] if it is there, and otherwise from `PATH`.
 pub(crate) fn find(name: &str) -> Command {
     let own = folder().join("bin").join(name);
     Command::new(if own.exists() { own } else { name.into() })

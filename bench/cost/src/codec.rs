@@ -1,5 +1,5 @@
-//! What every PUBLISH passes in `spanmq-mqtt`, compiled by itself: that whole crate would bring the
-//! runtime and TLS, and minutes of building.
+//! The PUBLISH codec of `spanmq-mqtt`, included by path. Depending on the whole crate would pull in
+//! the runtime and TLS, and add minutes of build time.
 #![allow(dead_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 

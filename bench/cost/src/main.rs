@@ -1,5 +1,6 @@
-//! Does one step of the hot path so and so often: `spanmq-cost STEP ROUNDS`. `cargo xtask cost` runs it
-//! under callgrind, which counts instructions: unlike times they are the same on a busy machine.
+//! `spanmq-cost STEP ROUNDS` repeats one step of the hot path `ROUNDS` times. `cargo xtask cost`
+//! runs it under callgrind, because instruction counts, unlike timings, do not depend on machine
+//! load.
 #![allow(clippy::print_stdout)]
 
 mod codec;
@@ -32,10 +33,10 @@ use spanmq_topic::{FilterTable, Subscription, TopicFilter};
 
 use codec::{PublishHead, PublishOut, Version, parse};
 
-/// Valgrind cannot read the clock of the node.
+/// A fixed time, because the node's clock cannot be read under Valgrind.
 const NOW: Instant = Instant::BOOT;
 
-/// Name and body; the body does its step so many times.
+/// The name of a step, and a function that runs it for a given number of rounds.
 type Step = (&'static str, fn(usize));
 
 const STEPS: &[Step] = &[
@@ -68,7 +69,7 @@ fn main() {
     }
 }
 
-/// One topic against 10,000 filters, a third with wildcards; three of them match.
+/// Matches one topic against 10,000 filters, a third of them with wildcards. Three filters match.
 fn topic_match(rounds: usize) {
     let mut table = FilterTable::new();
     for i in 0..10_000 {
@@ -91,18 +92,18 @@ fn topic_match(rounds: usize) {
     }
 }
 
-/// A PUBLISH of QoS 1 as it comes from a client.
+/// Parses a QoS 1 PUBLISH from a client.
 fn publish_parse(rounds: usize) {
     let mut bytes = Vec::new();
     publish().write_head(Version::V5, &mut bytes);
     bytes.extend_from_slice(publish().payload);
     for _ in 0..rounds {
-        // After the first byte and a remaining length of one byte.
+        // Skip the fixed header: the first byte and a one-byte remaining length.
         black_box(parse(Version::V5, bytes[0], black_box(&bytes[2..])).is_ok());
     }
 }
 
-/// The same PUBLISH 100 times more in one read, from its bytes into a burst.
+/// Parses 100 repetitions of a PUBLISH from one socket read, and packs them into a burst.
 fn publish_series(rounds: usize) {
     let (mut bytes, first) = (Vec::new(), message());
     publish().write_head(Version::V5, &mut bytes);
@@ -119,7 +120,7 @@ fn publish_series(rounds: usize) {
     }
 }
 
-/// The same PUBLISH for 100 subscribers.
+/// Encodes the same PUBLISH for 100 subscribers.
 fn publish_encode(rounds: usize) {
     let publish = publish();
     let mut out = Vec::new();
@@ -171,7 +172,7 @@ fn session(version: ProtocolVersion) -> Session {
     session
 }
 
-/// A QoS 1 PUBLISH of a 3.1.1 client that has 1,000 in flight, and the PUBACK for its oldest.
+/// Receives a QoS 1 PUBLISH from a 3.1.1 client with 1,000 in flight, and acknowledges the oldest.
 fn session_receive(rounds: usize) {
     let mut session = session(ProtocolVersion::V311);
     let (mut ops, mut flows) = (Vec::new(), VecDeque::new());
@@ -185,7 +186,7 @@ fn session_receive(rounds: usize) {
     }
 }
 
-/// A QoS 1 message into a persistent session, out of it, and acknowledged.
+/// Queues a QoS 1 message in a persistent session, sends it, and handles its PUBACK.
 fn session_deliver(rounds: usize) {
     let (mut session, mut ops, mut out) = (session(ProtocolVersion::V5), Vec::new(), Vec::new());
     let (message, now) = (Arc::new(message()), NOW);
@@ -204,7 +205,7 @@ fn session_deliver(rounds: usize) {
     }
 }
 
-/// 100 filters that are parsed, subscribed to and given up again.
+/// Parses 100 filters, subscribes to them, and unsubscribes again.
 fn session_subscribe(rounds: usize) {
     let (mut session, mut ops) = (session(ProtocolVersion::V5), Vec::new());
     let texts: Vec<String> = (0..100).map(|i| format!("site/7/line/{i}/speed")).collect();
@@ -222,12 +223,12 @@ fn session_subscribe(rounds: usize) {
     }
 }
 
-/// The node and the worker for a message of a busy shared group, among three nodes with four workers.
+/// Picks the node and worker for a message to a busy shared group (three nodes, four workers).
 fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
     let mut now = message.received;
-    // The first ones make the group busy; they cost the same in every run.
+    // The first 3,000 rounds make the group count as busy. They cost the same in every run.
     for round in 0..3_000 + rounds as u64 {
         now += Duration::from_micros(50);
         let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);
@@ -236,7 +237,7 @@ fn group_balance(rounds: usize) {
     }
 }
 
-/// One message alone is written and read, as for the journal.
+/// Encodes and decodes a single message, as the journal does.
 fn message_record(rounds: usize) {
     let (message, mut bytes) = (message(), Vec::new());
     for _ in 0..rounds {
@@ -246,7 +247,8 @@ fn message_record(rounds: usize) {
     }
 }
 
-/// 100 messages from one node to another, and their answers. `BURST` of them are from one publisher.
+/// Forwards 100 messages to another node and acknowledges them. Each publisher sends `BURST` of
+/// them.
 fn peer_forward<const BURST: usize>(rounds: usize) {
     use spanmq_forward::{
         Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender, Version, push_answer,
@@ -289,7 +291,8 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
     }
 }
 
-/// A route that comes and goes, with the publishers' view, among 1,000 others.
+/// Adds and removes one route among 1,000 others, and updates the routing view that publishers
+/// read.
 fn route_apply(rounds: usize) {
     let (mut state, mut view) = (State::default(), ViewWriter::new());
     let mut index = 0;
@@ -313,7 +316,7 @@ fn route_apply(rounds: usize) {
     }
 }
 
-/// 20 retained messages that are stored and deleted again, among 10,000 others.
+/// Stores and deletes 20 retained messages among 10,000 others.
 fn retained_apply(rounds: usize) {
     let topic = |i: usize| Arc::<str>::from(format!("site/{}/device/{i}/state", i % 100));
     let message = Opaque::new(vec![b'x'; 128]);
@@ -346,7 +349,7 @@ fn record() -> MessageRecord {
     }
 }
 
-/// A message as it goes over a link (W-50, W-54).
+/// Encodes a message in the link wire format (W-50, W-54).
 fn link_encode(rounds: usize) {
     let record = record();
     for _ in 0..rounds {
@@ -354,7 +357,7 @@ fn link_encode(rounds: usize) {
     }
 }
 
-/// The other end of [`link_encode`].
+/// Decodes the output of [`link_encode`].
 fn link_decode(rounds: usize) {
     let payload = record().encode_compressed(true);
     for _ in 0..rounds {
@@ -363,7 +366,7 @@ fn link_decode(rounds: usize) {
     }
 }
 
-/// There and back in the form that our own clusters use.
+/// Encodes and decodes a message in the compact format that SpanMQ clusters use between themselves.
 fn link_compact(rounds: usize) {
     let record = record();
     for _ in 0..rounds {
@@ -373,7 +376,8 @@ fn link_compact(rounds: usize) {
     }
 }
 
-/// 100 messages through the machine of a forwarding connection, acknowledged together.
+/// Passes 100 messages through a link forwarder's state machine, and acknowledges them in one
+/// batch.
 fn link_forward(rounds: usize) {
     let (max_inflight, retry_interval) = (100, Duration::from_secs(15));
     let settings = ForwardSettings {

@@ -1,4 +1,5 @@
-//! xvia: clients that connect to another node than that of their session.
+//! xvia: relayed clients, which are connected to a different node than the one that holds their
+//! session.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use super::names;
 use crate::clients::Clients;
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
-use crate::process::Watched;
+use crate::process::Monitored;
 use crate::report::Numbers;
 use crate::scenario::Shape;
 use crate::wire::Version;
@@ -20,13 +21,13 @@ const CLIENTS: usize = 10_000;
 pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::Result<Numbers> {
     let fleet = Fleet::start(binary, "bench", 3)?;
     let publish = fleet.mqtt();
-    let turned = |places| {
+    let rotated = |places| {
         let mut servers = publish.clone();
         servers.rotate_left(places);
         servers
     };
-    let (homes, others) = (turned(1), turned(2));
-    // CPU of each message, and how long its PUBACK takes.
+    let (homes, others) = (rotated(1), rotated(2));
+    // Returns the CPU time per message in µs, and the p99 PUBACK latency in ms.
     let each = |subscribe: &[SocketAddr]| -> anyhow::Result<(f64, f64)> {
         let shape = Shape { keep: true, ..shape("q1").context("q1 has a shape")? };
         let mut clients = Clients::connect(&publish, subscribe, "bench", version, shape)?;
@@ -37,8 +38,8 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
         let answered = messages.answered.value_at_quantile(0.99) as f64 / 1e3;
         Ok((cpu / messages.delivered() as f64, answered))
     };
-    // Sessions are where their clients came first.
-    let ((at_home, answered), (through_another, _)) = (each(&homes)?, each(&others)?);
+    // A session stays on the node that its client first connected to, so the second run is relayed.
+    let ((at_home, answered), (relayed, _)) = (each(&homes)?, each(&others)?);
     let connects = |servers: &[SocketAddr]| -> anyhow::Result<f64> {
         let (mut net, begun) = (Net::new()?, Instant::now());
         net.connect(servers, version, &names("c", CLIENTS), 90, true)?;
@@ -47,9 +48,9 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
     connects(&homes)?;
     let (back, elsewhere) = (connects(&homes)?, connects(&others)?);
     Ok(vec![
-        ("CPU µs each", through_another),
+        ("CPU µs each", relayed),
         ("at home", at_home),
-        ("of it", through_another / at_home),
+        ("of it", relayed / at_home),
         ("PUBACK p99 ms", answered),
         ("10,000 come back s", elsewhere),
         ("at home s", back),

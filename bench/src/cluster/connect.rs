@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::names;
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::Version;
 

@@ -1,4 +1,4 @@
-//! xlost, xdrain, xcopy, xmove, xplan: what copies of sessions bring, and what they cost.
+//! xlost, xdrain, xcopy, xmove, xplan: failover times and the overhead of session replication.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -10,18 +10,19 @@ use super::{kill, names};
 use crate::clients::Clients;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE, eventually};
-use crate::process::Watched;
+use crate::process::Monitored;
 use crate::report::Numbers;
 use crate::scenario::{Shape, Subscribing};
 use crate::wire::{self, Packet, Version};
 use crate::workload::shape;
 
 const SESSIONS: usize = 100_000;
-/// Messages of 1,000 bytes for each of them.
-const WAITING: usize = 10;
+/// The number of queued 1,000-byte messages per session.
+const QUEUED: usize = 10;
 const ROLES: [(&str, usize); 2] = [("leader", 0), ("follower", 1)];
 
-/// With MQTT 3.1.1, which is all that RabbitMQ 3.10 speaks.
+/// xlost: kills a node permanently under load. Uses MQTT 3.1.1, because RabbitMQ 3.10 has no MQTT
+/// 5.
 pub(super) fn lost(binary: &str) -> anyhow::Result<Vec<(String, Numbers)>> {
     let mut runs = Vec::new();
     for (role, behind) in ROLES {
@@ -52,7 +53,8 @@ pub(super) fn drained(binary: &str, version: Version) -> anyhow::Result<Vec<(Str
 }
 
 pub(super) fn cost(binary: &str, version: Version, length: Duration) -> anyhow::Result<Numbers> {
-    // CPU of each message at full load, and the p99 of a PUBACK at 5,000 a second.
+    // Returns the CPU time per message at full load, and the p99 PUBACK latency at 5,000
+    // messages/s.
     let with = |config: &str| -> anyhow::Result<(f64, f64)> {
         let fleet = Fleet::start_with(binary, "bench", 3, Ipv4Addr::LOCALHOST.into(), config)?;
         let (publish, mut subscribe) = (fleet.mqtt(), fleet.mqtt());
@@ -90,7 +92,8 @@ pub(super) fn large_drained(binary: &str, version: Version) -> anyhow::Result<Nu
     kill::during(fleet.mqtt(), version, || fleet.drain_and_return(node))
 }
 
-/// Three nodes, and their leader, whose home has [`SESSIONS`] with full queues.
+/// Starts three nodes and gives the leader [`SESSIONS`] offline sessions with queued messages.
+/// Returns the cluster and the leader's index.
 fn large(binary: &str, version: Version) -> anyhow::Result<(Fleet, usize)> {
     let fleet = Fleet::start(binary, "bench", 3)?;
     let (leader, sessions) = (fleet.leader(0)?, names("absent", SESSIONS));
@@ -111,15 +114,15 @@ fn large(binary: &str, version: Version) -> anyhow::Result<(Fleet, usize)> {
     let mut net = Net::new()?;
     net.connect(&home, version, &names("p", 20), 90, false)?;
     net.run(&mut Filling { version, topics: &sessions, open: vec![0; 20], sent: 0 }, SETTLE * 5)?;
-    fleet.has_copies()?;
+    fleet.wait_for_copies()?;
     Ok((fleet, leader))
 }
 
-/// Publishes [`WAITING`] messages to each topic.
+/// Publishes [`QUEUED`] messages to each topic.
 struct Filling<'a> {
     version: Version,
     topics: &'a [String],
-    /// By publisher: messages without a PUBACK.
+    /// The number of unacknowledged messages of each publisher.
     open: Vec<usize>,
     sent: usize,
 }
@@ -138,7 +141,7 @@ impl Scenario for Filling<'_> {
 
     fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         for (publisher, open) in self.open.iter_mut().enumerate().filter(|(_, open)| **open == 0) {
-            while *open < 30 && self.sent < SESSIONS * WAITING {
+            while *open < 30 && self.sent < SESSIONS * QUEUED {
                 (*open, self.sent) = (*open + 1, self.sent + 1);
                 wire::publish(
                     net.out(publisher),
@@ -153,6 +156,6 @@ impl Scenario for Filling<'_> {
     }
 
     fn done(&self) -> bool {
-        self.sent == SESSIONS * WAITING && self.open.iter().all(|open| *open == 0)
+        self.sent == SESSIONS * QUEUED && self.open.iter().all(|open| *open == 0)
     }
 }

@@ -1,4 +1,5 @@
-//! xkill: numbered messages while a node is killed, and when it is back. xlost and xdrain use the same load.
+//! xkill: checks numbered messages while a node is killed and restarted. xlost and xdrain use the
+//! same load.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,37 +8,37 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::names;
-use super::returning::Returning;
+use super::returning::Reconnecting;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
 use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::{self, Packet, Version};
 
-/// Publishers, and as many subscribers: each of one publisher.
+/// The number of publishers. Each has one subscriber.
 const PAIRS: usize = 20;
 const RATE: f64 = 1_000.0;
-/// Publishing before the death and after it.
+/// How long to publish before and after the node is killed.
 const BEFORE: Duration = Duration::from_secs(3);
 const AFTER: Duration = Duration::from_secs(10);
-/// Silence of so long means that nothing more comes.
+/// After this long without a delivery, no more messages are expected.
 const SILENCE: Duration = Duration::from_secs(10);
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// One publisher's messages, numbered from 0, to its subscriber.
+/// The messages from one publisher to its subscriber, numbered from 0.
 #[derive(Default)]
-struct Lane {
-    /// By number: acknowledged to the publisher.
+struct Stream {
+    /// Whether the publisher got a PUBACK, by message number.
     acknowledged: Vec<bool>,
-    /// By number: copies that arrived.
+    /// How often each message was delivered, by message number.
     arrived: Vec<u32>,
-    /// By number: packet id of what has no PUBACK yet.
+    /// The packet IDs of unacknowledged messages, by message number.
     open: BTreeMap<usize, u16>,
     last_arrival: Option<Instant>,
     longest_pause: Duration,
 }
 
-impl Lane {
+impl Stream {
     fn missing(&self) -> usize {
         let pairs = self.acknowledged.iter().zip(&self.arrived);
         pairs.filter(|(acknowledged, copies)| **acknowledged && **copies == 0).count()
@@ -48,52 +49,53 @@ impl Lane {
     }
 }
 
-/// Connections `0..PAIRS` publish, as many after them subscribe.
-struct Killing {
+/// The xkill load. Connections `0..PAIRS` publish, and the next `PAIRS` connections subscribe.
+struct KillLoad {
     version: Version,
-    clients: Returning,
-    lanes: Vec<Lane>,
+    clients: Reconnecting,
+    streams: Vec<Stream>,
     start: Instant,
     sent: u64,
-    /// Publishing ends.
+    /// The time at which publishing stops.
     end: Instant,
     last_arrival: Instant,
-    /// The longest time from when a message was due to its PUBACK.
+    /// The longest delay between a message's scheduled send time and its PUBACK.
     longest_wait: Duration,
-    /// All that is acknowledged has to arrive, too, unless nothing comes any more.
+    /// If set, the run continues until every acknowledged message has arrived, or deliveries stop
+    /// for `SILENCE`.
     settles: bool,
 }
 
-impl Killing {
+impl KillLoad {
     fn send(&mut self, net: &mut Outputs<'_>) {
         let publisher = usize::try_from(self.sent).unwrap_or(0) % PAIRS;
-        let lane = &mut self.lanes[publisher];
-        let number = lane.arrived.len();
+        let stream = &mut self.streams[publisher];
+        let number = stream.arrived.len();
         let id = (number % usize::from(u16::MAX) + 1) as u16;
-        lane.arrived.push(0);
-        lane.acknowledged.push(false);
-        lane.open.insert(number, id);
+        stream.arrived.push(0);
+        stream.acknowledged.push(false);
+        stream.open.insert(number, id);
         if self.clients.is_connected(publisher) {
             write(net, self.version, publisher, number, id, false);
         }
         self.sent += 1;
     }
 
-    fn on_arrival(&mut self, lane: usize, payload: &[u8]) -> anyhow::Result<()> {
-        let number = payload.first_chunk().context("a message that nobody sent")?;
-        let lane = &mut self.lanes[lane];
+    fn on_arrival(&mut self, stream: usize, payload: &[u8]) -> anyhow::Result<()> {
+        let number = payload.first_chunk().context("received a message that no publisher sent")?;
+        let stream = &mut self.streams[stream];
         let number = usize::try_from(u64::from_be_bytes(*number))?;
-        *lane.arrived.get_mut(number).context("a number that nobody sent")? += 1;
+        *stream.arrived.get_mut(number).context("received an unsent message number")? += 1;
         let now = Instant::now();
-        let pause = lane.last_arrival.map_or(Duration::ZERO, |last| now - last);
-        lane.longest_pause = lane.longest_pause.max(pause);
-        lane.last_arrival = Some(now);
+        let pause = stream.last_arrival.map_or(Duration::ZERO, |last| now - last);
+        stream.longest_pause = stream.longest_pause.max(pause);
+        stream.last_arrival = Some(now);
         self.last_arrival = now;
         Ok(())
     }
 
-    fn sum(&self, of: impl Fn(&Lane) -> usize) -> f64 {
-        self.lanes.iter().map(of).sum::<usize>() as f64
+    fn sum(&self, of: impl Fn(&Stream) -> usize) -> f64 {
+        self.streams.iter().map(of).sum::<usize>() as f64
     }
 }
 
@@ -110,7 +112,7 @@ fn write(
     let out = net.out(publisher);
     let begin = out.len();
     wire::publish(out, version, &topic(publisher), (1, false), id, &payload);
-    // DUP [MQTT-3.3.1-1].
+    // Set the DUP flag on a retransmission [MQTT-3.3.1-1].
     out[begin] |= u8::from(again) << 3;
 }
 
@@ -118,7 +120,7 @@ fn topic(publisher: usize) -> String {
     format!("bench/{publisher}")
 }
 
-impl Scenario for Killing {
+impl Scenario for KillLoad {
     fn on_packet(
         &mut self,
         net: &mut Outputs<'_>,
@@ -133,11 +135,11 @@ impl Scenario for Killing {
                 self.on_arrival(index - PAIRS, payload)?;
             }
             Packet::Ack { kind: 4, id } => {
-                let lane = &mut self.lanes[index];
-                // Ids come again after 65,535 messages, which no publisher sends here.
+                let stream = &mut self.streams[index];
+                // Packet IDs wrap after 65,535 messages, but no publisher sends that many here.
                 let number = usize::from(id) - 1;
-                if lane.open.remove(&number).is_some() {
-                    lane.acknowledged[number] = true;
+                if stream.open.remove(&number).is_some() {
+                    stream.acknowledged[number] = true;
                     let due = self.start
                         + Duration::from_secs_f64((number * PAIRS + index) as f64 / RATE);
                     self.longest_wait = self.longest_wait.max(due.elapsed());
@@ -145,12 +147,12 @@ impl Scenario for Killing {
             }
             Packet::Connack { code } => {
                 if self.clients.on_connack(index, code) && index < PAIRS {
-                    for (number, id) in &self.lanes[index].open {
+                    for (number, id) in &self.streams[index].open {
                         write(net, self.version, index, *number, *id, true);
                     }
                 }
             }
-            // DISCONNECT; the end of the connection follows.
+            // A DISCONNECT. `on_close` handles the close that follows.
             Packet::Other(_) => {}
             other => bail!("unexpected packet {other:?} on connection {index}"),
         }
@@ -171,16 +173,16 @@ impl Scenario for Killing {
     }
 
     fn done(&self) -> bool {
-        let whole = |lane: &Lane| lane.open.is_empty() && lane.missing() == 0;
+        let whole = |stream: &Stream| stream.open.is_empty() && stream.missing() == 0;
         Instant::now() >= self.end
             && (!self.settles
-                || self.clients.all_connected() && self.lanes.iter().all(whole)
+                || self.clients.all_connected() && self.streams.iter().all(whole)
                 || self.last_arrival.elapsed() > SILENCE)
     }
 }
 
 /// Connects all clients, and publishes for a while.
-fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, Killing)> {
+fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, KillLoad)> {
     let mut net = Net::new()?;
     let names = [names("p", PAIRS), names("s", PAIRS)].concat();
     net.connect(&servers, version, &names, 90, true)?;
@@ -188,10 +190,10 @@ fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, Kil
     net.run(&mut Subscribing::new(version, PAIRS, filters, 1), LIMIT)?;
     net.tick_every(Duration::from_secs_f64(1.0 / RATE))?;
     let start = Instant::now();
-    let mut killing = Killing {
+    let mut load = KillLoad {
         version,
-        clients: Returning::new(version, servers, names, true)?,
-        lanes: (0..PAIRS).map(|_| Lane::default()).collect(),
+        clients: Reconnecting::new(version, servers, names, true)?,
+        streams: (0..PAIRS).map(|_| Stream::default()).collect(),
         start,
         sent: 0,
         end: start + BEFORE,
@@ -199,67 +201,68 @@ fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, Kil
         settles: false,
         longest_wait: Duration::ZERO,
     };
-    net.run(&mut killing, LIMIT)?;
+    net.run(&mut load, LIMIT)?;
 
-    Ok((net, killing))
+    Ok((net, load))
 }
 
-/// The load on any brokers while `fault` happens, which is never mended.
+/// Runs the load against any brokers while `fault` runs in another thread. The fault is not undone
+/// afterwards.
 pub(super) fn during(
     servers: Vec<SocketAddr>,
     version: Version,
     fault: impl FnOnce() -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<Numbers> {
-    let (mut net, mut killing) = begin(servers, version)?;
+    let (mut net, mut load) = begin(servers, version)?;
     let least = Instant::now() + AFTER;
-    killing.longest_wait = Duration::ZERO;
+    load.longest_wait = Duration::ZERO;
     std::thread::scope(|scope| {
         let fault = scope.spawn(fault);
         while !fault.is_finished() {
-            killing.end = Instant::now() + Duration::from_secs(1);
-            net.run(&mut killing, LIMIT)?;
+            load.end = Instant::now() + Duration::from_secs(1);
+            net.run(&mut load, LIMIT)?;
         }
-        (killing.end, killing.settles) = (least.max(Instant::now() + BEFORE), true);
-        net.run(&mut killing, LIMIT)?;
+        (load.end, load.settles) = (least.max(Instant::now() + BEFORE), true);
+        net.run(&mut load, LIMIT)?;
         fault.join().map_err(|_| anyhow::anyhow!("the fault panicked"))?
     })?;
     Ok(vec![
-        ("slowest PUBACK ms", killing.longest_wait.as_secs_f64() * 1e3),
-        ("clients back s", killing.clients.times.max() as f64 / 1e6),
-        ("lost", killing.sum(Lane::missing)),
-        ("never acknowledged", killing.sum(|lane| lane.open.len())),
-        ("repeated", killing.sum(Lane::repeated)),
-        ("published", killing.sent as f64),
+        ("slowest PUBACK ms", load.longest_wait.as_secs_f64() * 1e3),
+        ("clients back s", load.clients.times.max() as f64 / 1e6),
+        ("lost", load.sum(Stream::missing)),
+        ("never acknowledged", load.sum(|stream| stream.open.len())),
+        ("repeated", load.sum(Stream::repeated)),
+        ("published", load.sent as f64),
     ])
 }
 
-/// Kills the leader, or a follower.
+/// Runs xkill. Kills the leader if `leads` is set, and otherwise a follower.
 pub(super) fn run(binary: &str, version: Version, leads: bool) -> anyhow::Result<Numbers> {
     let mut fleet = Fleet::start(binary, "bench", 3)?;
-    let (mut net, mut killing) = begin(fleet.mqtt(), version)?;
+    let (mut net, mut load) = begin(fleet.mqtt(), version)?;
     let leader = fleet.leader(0)?;
     let victim = if leads { leader } else { (leader + 1) % 3 };
     fleet.kill(victim);
     let elected = fleet.next_leader((victim + 1) % 3, victim);
-    killing.end = Instant::now() + AFTER;
-    killing.settles = true;
-    net.run(&mut killing, LIMIT)?;
+    load.end = Instant::now() + AFTER;
+    load.settles = true;
+    net.run(&mut load, LIMIT)?;
     let elected =
-        elected.join().map_err(|_| anyhow::anyhow!("the watch of the leader panicked"))?;
-    let (missing, back) = (killing.sum(Lane::missing), killing.clients.times.max());
-    let pause = killing.lanes.iter().map(|lane| lane.longest_pause).max().unwrap_or_default();
+        elected.join().map_err(|_| anyhow::anyhow!("the thread that polls for a leader panicked"))?;
+    let (missing, back) = (load.sum(Stream::missing), load.clients.times.max());
+    let pause = load.streams.iter().map(|stream| stream.longest_pause).max().unwrap_or_default();
 
     fleet.restart(binary, victim)?;
-    killing.last_arrival = Instant::now();
-    net.run(&mut killing, LIMIT)?;
+    load.last_arrival = Instant::now();
+    net.run(&mut load, LIMIT)?;
     let elected = if leads { elected?.as_secs_f64() } else { f64::NAN };
     Ok(vec![
         ("clients back s", back as f64 / 1e6),
         ("new leader s", elected),
         ("longest pause of a subscriber s", pause.as_secs_f64()),
         ("missing until it is back", missing),
-        ("lost", killing.sum(Lane::missing)),
-        ("repeated", killing.sum(Lane::repeated)),
-        ("published", killing.sent as f64),
+        ("lost", load.sum(Stream::missing)),
+        ("repeated", load.sum(Stream::repeated)),
+        ("published", load.sent as f64),
     ])
 }

@@ -1,4 +1,4 @@
-//! Workloads of one cluster of three nodes: what goes through its log, and what a dead node costs.
+//! Workloads for a three-node cluster: operations that go through the Raft log, and node failures.
 
 mod carried;
 mod connect;
@@ -18,26 +18,26 @@ use anyhow::bail;
 use crate::report::Numbers;
 use crate::wire::Version;
 
-/// Names and meanings, as shown by `bench list` and in the report.
+/// Workload names and descriptions, as shown by `bench list` and in the report.
 pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     (
         "xsub",
-        "200 clients on three nodes subscribe, one filter a packet, one packet under way each",
+        "200 clients on three nodes subscribe, one filter per packet, one packet in flight each",
     ),
     ("xconn", "10,000 connects (window 90) to three nodes"),
-    ("xroute", "routes made through three nodes, then a fourth joins; --routes says how many"),
+    ("xroute", "routes added on three nodes, then a fourth joins; --routes sets their number"),
     ("xret", "1 KiB retained, QoS 1, through three nodes, while others subscribe"),
-    ("xvia", "x1 to persistent sessions whose clients are connected to another node, and at home"),
+    ("xvia", "x1 to persistent sessions, with clients relayed and with clients connected directly"),
     ("xstorm", "10,000 clients of a killed follower connect to the other two nodes, all at once"),
     ("xkill", "20 + 20 persistent sessions on three nodes, 1,000 msg/s QoS 1, kill -9 of one node"),
-    ("xlost", "the same, and the node never returns; beside RabbitMQ's quorum queues if installed"),
-    ("xdrain", "the same load while a node is drained, and while it takes its sessions back"),
+    ("xlost", "xkill without a restart; compared with RabbitMQ's quorum queues if installed"),
+    ("xdrain", "the load of xkill while a node is drained and then takes its sessions back"),
     ("xcopy", "x1 to persistent sessions with three copies, and with one"),
-    ("xmove", "the leader is killed with 100,000 sessions for which 1 GB waits"),
-    ("xplan", "xdrain of such a leader"),
+    ("xmove", "kills a leader that has 100,000 sessions with 1 GB of queued messages"),
+    ("xplan", "drains a leader that has 100,000 sessions with 1 GB of queued messages"),
 ];
 
-/// Names of clients, each with its number.
+/// `count` numbered client IDs.
 fn names(role: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("bench-{role}{number}")).collect()
 }

@@ -1,4 +1,5 @@
-//! Three nodes of Debian's RabbitMQ on loopback, whose persistent MQTT sessions are quorum queues.
+//! A three-node cluster of Debian's RabbitMQ on loopback, with quorum queues for persistent MQTT
+//! sessions.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -21,9 +22,9 @@ log.console = true
 mqtt.prefetch = 1000
 ";
 
-/// Dropped, they are killed and their folder is removed.
+/// A running RabbitMQ cluster. Dropping it kills the nodes and removes their folder.
 pub(super) struct Rabbits {
-    /// The script that starts each node, and where the node takes clients.
+    /// For each node, the process of its start script and its MQTT address.
     nodes: Vec<(Process, SocketAddr)>,
     _port_mapper: Process,
     dir: TempDir,
@@ -34,7 +35,7 @@ fn free() -> anyhow::Result<SocketAddr> {
 }
 
 impl Rabbits {
-    /// `None`: it is not installed.
+    /// Starts the cluster. Returns `None` if RabbitMQ is not installed.
     pub(super) fn start() -> anyhow::Result<Option<Self>> {
         if !Path::new(SERVER).exists() {
             return Ok(None);
@@ -67,10 +68,10 @@ impl Rabbits {
             );
             all.nodes.push((Process::start(&command, Path::new(&log))?, mqtt));
             eventually(SETTLE, || {
-                let said = fs::read_to_string(&log)?;
+                let output = fs::read_to_string(&log)?;
                 anyhow::ensure!(
-                    said.contains("Server startup complete"),
-                    "RabbitMQ does not start:\n{said}"
+                    output.contains("Server startup complete"),
+                    "RabbitMQ does not start:\n{output}"
                 );
                 Ok(())
             })?;
@@ -82,7 +83,7 @@ impl Rabbits {
         self.nodes.iter().map(|(_, mqtt)| *mqtt).collect()
     }
 
-    /// SIGKILL for the node that joined last.
+    /// Sends SIGKILL to the node that joined last.
     pub(super) fn kill_last(&mut self) -> anyhow::Result<()> {
         let _script = self.nodes.pop();
         let pid = fs::read_to_string(self.dir.path().join(format!("{}.pid", self.nodes.len())))?;
@@ -93,7 +94,7 @@ impl Rabbits {
 impl Drop for Rabbits {
     fn drop(&mut self) {
         while !self.nodes.is_empty() {
-            // It may never have started.
+            // Ignore errors: the node may never have started.
             let _ = self.kill_last();
         }
     }

@@ -1,26 +1,26 @@
-//! xret: retained messages go through the log that subscriptions go through.
+//! xret: retained writes compete with subscriptions, because both go through the Raft log.
 
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
 use super::names;
-use super::subscribe::Asking;
+use super::subscribe::SubscribeLoop;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 30;
-/// Unacknowledged messages of each.
+/// Unacknowledged messages per publisher.
 const WINDOW: usize = 10;
-/// Each writes to so many topics in turn.
+/// The number of topics that each publisher cycles through.
 const TOPICS: usize = 100;
 const SUBSCRIBERS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Publishers are the first connections; the others subscribe meanwhile.
+/// The first `PUBLISHERS` connections write retained messages while the others subscribe.
 struct Writing {
     version: Version,
     payload: Vec<u8>,
@@ -28,7 +28,7 @@ struct Writing {
     open: usize,
     acknowledged: usize,
     end: Instant,
-    asking: Asking,
+    subscribing: SubscribeLoop,
 }
 
 impl Writing {
@@ -50,7 +50,7 @@ impl Scenario for Writing {
         packet: Packet<'_>,
     ) -> anyhow::Result<()> {
         if index >= PUBLISHERS {
-            return self.asking.on_packet(net, index, packet);
+            return self.subscribing.on_packet(net, index, packet);
         }
         let Packet::Ack { kind: 4, .. } = packet else {
             bail!("{packet:?} for a publisher");
@@ -69,11 +69,11 @@ impl Scenario for Writing {
                 self.write(net, publisher);
             }
         }
-        self.asking.on_tick(net, now);
+        self.subscribing.on_tick(net, now);
     }
 
     fn done(&self) -> bool {
-        Instant::now() >= self.end && self.open == 0 && self.asking.done()
+        Instant::now() >= self.end && self.open == 0 && self.subscribing.done()
     }
 }
 
@@ -90,15 +90,15 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
         open: 0,
         acknowledged: 0,
         end: start + length,
-        asking: Asking::new(version, PUBLISHERS, SUBSCRIBERS, length)?,
+        subscribing: SubscribeLoop::new(version, PUBLISHERS, SUBSCRIBERS, length)?,
     };
     net.run(&mut writing, length + LIMIT)?;
     let (took, cpu) = (start.elapsed(), fleet.cpu()?.saturating_sub(cpu));
     let count = writing.acknowledged as f64;
     Ok(vec![
         ("writes/s", count / took.as_secs_f64()),
-        ("SUBACK p50 ms", writing.asking.milliseconds(0.5)),
-        ("SUBACK p99 ms", writing.asking.milliseconds(0.99)),
+        ("SUBACK p50 ms", writing.subscribing.milliseconds(0.5)),
+        ("SUBACK p99 ms", writing.subscribing.milliseconds(0.99)),
         ("CPU µs each, all nodes", cpu.as_secs_f64() * 1e6 / count),
     ])
 }

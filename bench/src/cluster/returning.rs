@@ -1,4 +1,4 @@
-//! Clients that lose their server and connect to the next one, at once.
+//! Clients that reconnect to the next server immediately when they lose their connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,26 +9,26 @@ use hdrhistogram::Histogram;
 use crate::event_loop::Outputs;
 use crate::wire::{self, Version};
 
-/// Pause after a server that refused.
+/// The delay before the next attempt after a refused CONNECT.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) struct Returning {
+pub(super) struct Reconnecting {
     version: Version,
     servers: Vec<SocketAddr>,
     names: Vec<String>,
     keep: bool,
-    /// By client: its server's position.
+    /// For each client, the index of its current server.
     at: Vec<usize>,
-    /// By client: when it lost its connection, until it has one again.
+    /// For each client, when it lost its connection. `None` while it is connected.
     lost: Vec<Option<Instant>>,
-    /// Who tries again, and when; in this order.
-    again: VecDeque<(Instant, usize)>,
-    /// Microseconds from the loss to the CONNACK.
+    /// Scheduled reconnects as (time, client), earliest first.
+    retries: VecDeque<(Instant, usize)>,
+    /// Reconnect times in microseconds, from the connection loss to the CONNACK.
     pub(super) times: Histogram<u64>,
 }
 
-impl Returning {
-    /// For clients that `Net::connect` has connected to `servers` in turn.
+impl Reconnecting {
+    /// Assumes that `Net::connect` has spread the clients over `servers` round-robin.
     pub(super) fn new(
         version: Version,
         servers: Vec<SocketAddr>,
@@ -40,7 +40,7 @@ impl Returning {
             keep,
             at: (0..names.len()).map(|client| client % servers.len()).collect(),
             lost: vec![None; names.len()],
-            again: VecDeque::new(),
+            retries: VecDeque::new(),
             times: Histogram::new_with_max(600_000_000, 3)?,
             servers,
             names,
@@ -55,16 +55,16 @@ impl Returning {
         self.lost.iter().all(Option::is_none)
     }
 
-    /// The connection has ended.
+    /// Records that the client lost its connection, and connects it to the next server.
     pub(super) fn on_close(&mut self, net: &mut Outputs<'_>, client: usize) {
         self.lost[client].get_or_insert_with(Instant::now);
         self.dial_next(net, client);
     }
 
-    /// Whether the client is back.
+    /// Handles a CONNACK and returns whether the client was accepted. A refusal schedules a retry.
     pub(super) fn on_connack(&mut self, client: usize, code: u8) -> bool {
         if code != 0 {
-            self.again.push_back((Instant::now() + PAUSE, client));
+            self.retries.push_back((Instant::now() + PAUSE, client));
             return false;
         }
         if let Some(lost) = self.lost[client].take() {
@@ -74,7 +74,7 @@ impl Returning {
     }
 
     pub(super) fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
-        while let Some((_, client)) = self.again.pop_front_if(|(at, _)| *at <= now) {
+        while let Some((_, client)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
             self.dial_next(net, client);
         }
     }

@@ -1,17 +1,17 @@
-//! xroute: many routes reach all nodes; a node that joins later catches up.
+//! xroute: how fast many routes reach all nodes, and how fast a node that joins later catches up.
 
 use std::time::{Duration, Instant};
 
 use super::names;
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::Version;
 
 const CLIENTS: usize = 100;
-/// A million routes on a busy machine.
+/// Timeout, long enough for a million routes on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
 pub(super) fn run(binary: &str, count: usize, version: Version) -> anyhow::Result<Numbers> {
@@ -25,15 +25,15 @@ pub(super) fn run(binary: &str, count: usize, version: Version) -> anyhow::Resul
     let (start, cpu, before) = (Instant::now(), fleet.cpu()?, fleet.memory()?);
     net.run(&mut Subscribing::new(version, 0, filters, 0), LIMIT)?;
     let all = each * CLIENTS;
-    fleet.know_routes(all, LIMIT)?;
+    fleet.wait_for_routes(all, LIMIT)?;
     let (took, cpu) = (start.elapsed(), fleet.cpu()?.saturating_sub(cpu));
-    // Each node has the routes of all, and the subscriptions of its own clients.
+    // Each node holds all routes of the cluster, plus the subscriptions of its own clients.
     let memory = fleet.memory()?.saturating_sub(before) as f64 / (all * nodes) as f64;
     let joining = Instant::now();
     fleet.grow(binary)?;
-    fleet.know_routes(all, LIMIT)?;
+    fleet.wait_for_routes(all, LIMIT)?;
     let joining = joining.elapsed();
-    // This one has no clients, so it has routes and nothing else.
+    // The new node has no clients, so its memory above an idle node's is due to routes alone.
     let idle = before / nodes as u64;
     let of_route = fleet.memory_of(nodes)?.saturating_sub(idle) as f64 / all as f64;
     Ok(vec![

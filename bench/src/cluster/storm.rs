@@ -1,9 +1,9 @@
-//! xstorm: everybody who was connected to one node comes to the others.
+//! xstorm: all clients of a killed node reconnect to the other nodes at once.
 
 use std::time::{Duration, Instant};
 
 use super::names;
-use super::returning::Returning;
+use super::returning::Reconnecting;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
 use crate::report::Numbers;
@@ -13,7 +13,7 @@ const CLIENTS: usize = 10_000;
 const LIMIT: Duration = Duration::from_secs(120);
 
 struct Storm {
-    clients: Returning,
+    clients: Reconnecting,
     refused: usize,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn run(binary: &str, version: Version) -> anyhow::Result<Numbers> {
     let mut net = Net::new()?;
     let names = names("c", CLIENTS);
     net.connect(&[first], version, &names, 90, false)?;
-    let mut storm = Storm { clients: Returning::new(version, servers, names, false)?, refused: 0 };
+    let mut storm = Storm { clients: Reconnecting::new(version, servers, names, false)?, refused: 0 };
     let others = |fleet: &Fleet| fleet.cpu_without(victim);
     let cpu = others(&fleet)?;
     fleet.kill(victim);

@@ -1,4 +1,4 @@
-//! xsub: a storm of small subscriptions.
+//! xsub: many clients send small SUBSCRIBE packets as fast as they can.
 
 use std::time::{Duration, Instant};
 
@@ -8,28 +8,29 @@ use hdrhistogram::Histogram;
 use super::names;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
-use crate::process::Watched as _;
+use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
-/// Each has one SUBSCRIBE under way. With fewer than 200, 20,000 per second would need answers within
-/// less than the 10 ms that the target allows for.
+/// Each client has one SUBSCRIBE in flight. With fewer than 200 clients, 20,000 subscriptions per
+/// second would need a SUBACK latency below the 10 ms that the target allows.
 const CLIENTS: usize = 200;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Connections `first..first + clients` subscribe to one new filter after the other.
-pub(super) struct Asking {
+/// Connections `first..first + clients` each subscribe to a new filter as soon as their last SUBACK
+/// arrives.
+pub(super) struct SubscribeLoop {
     version: Version,
     first: usize,
-    /// By client: when its SUBSCRIBE went out.
-    asked: Vec<Option<Instant>>,
+    /// For each client, when its pending SUBSCRIBE was sent.
+    sent_at: Vec<Option<Instant>>,
     end: Instant,
     started: bool,
     pub(super) done: usize,
     pub(super) times: Histogram<u64>,
 }
 
-impl Asking {
+impl SubscribeLoop {
     pub(super) fn new(
         version: Version,
         first: usize,
@@ -37,13 +38,13 @@ impl Asking {
         length: Duration,
     ) -> anyhow::Result<Self> {
         let (end, times) = (Instant::now() + length, Histogram::new_with_max(60_000_000, 3)?);
-        let asked = vec![None; clients];
-        Ok(Self { version, first, asked, end, started: false, done: 0, times })
+        let sent_at = vec![None; clients];
+        Ok(Self { version, first, sent_at, end, started: false, done: 0, times })
     }
 
     fn ask(&mut self, net: &mut Outputs<'_>, client: usize) {
         let filter = [format!("storm/{client}/{}", self.done)];
-        self.asked[client] = Some(Instant::now());
+        self.sent_at[client] = Some(Instant::now());
         wire::subscribe(net.out(self.first + client), self.version, 1, &filter, 0);
     }
 
@@ -52,7 +53,7 @@ impl Asking {
     }
 }
 
-impl Scenario for Asking {
+impl Scenario for SubscribeLoop {
     fn on_packet(
         &mut self,
         net: &mut Outputs<'_>,
@@ -63,8 +64,8 @@ impl Scenario for Asking {
             bail!("{packet:?} instead of a subscription");
         };
         let client = index - self.first;
-        if let Some(asked) = self.asked[client].take() {
-            self.times.saturating_record(asked.elapsed().as_micros() as u64);
+        if let Some(sent_at) = self.sent_at[client].take() {
+            self.times.saturating_record(sent_at.elapsed().as_micros() as u64);
             self.done += 1;
         }
         if Instant::now() < self.end {
@@ -75,12 +76,12 @@ impl Scenario for Asking {
 
     fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         if !std::mem::replace(&mut self.started, true) {
-            (0..self.asked.len()).for_each(|client| self.ask(net, client));
+            (0..self.sent_at.len()).for_each(|client| self.ask(net, client));
         }
     }
 
     fn done(&self) -> bool {
-        self.started && self.asked.iter().all(Option::is_none)
+        self.started && self.sent_at.iter().all(Option::is_none)
     }
 }
 
@@ -89,17 +90,17 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
     let mut net = Net::new()?;
     net.connect(&fleet.mqtt(), version, &names("s", CLIENTS), 90, false)?;
     let (start, cpu) = (Instant::now(), fleet.cpu()?);
-    let mut asking = Asking::new(version, 0, CLIENTS, length)?;
-    net.run(&mut asking, length + LIMIT)?;
+    let mut subscribing = SubscribeLoop::new(version, 0, CLIENTS, length)?;
+    net.run(&mut subscribing, length + LIMIT)?;
     let (took, cpu) = (start.elapsed(), fleet.cpu()?.saturating_sub(cpu));
     let answered = Instant::now();
-    fleet.know_routes(asking.done, LIMIT)?;
-    let count = asking.done as f64;
+    fleet.wait_for_routes(subscribing.done, LIMIT)?;
+    let count = subscribing.done as f64;
     Ok(vec![
         ("CPU µs each", cpu.as_secs_f64() * 1e6 / count),
         ("subscriptions/s", count / took.as_secs_f64()),
-        ("SUBACK p50 ms", asking.milliseconds(0.5)),
-        ("SUBACK p99 ms", asking.milliseconds(0.99)),
+        ("SUBACK p50 ms", subscribing.milliseconds(0.5)),
+        ("SUBACK p99 ms", subscribing.milliseconds(0.99)),
         ("then on every node after ms", answered.elapsed().as_secs_f64() * 1e3),
     ])
 }

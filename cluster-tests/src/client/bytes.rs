@@ -1,8 +1,8 @@
-//! Packets as bytes, for tests that choose every field themselves.
+//! Builders of raw packets, for tests that need control over every field.
 
 use super::packet::{self, Property, Version};
 
-/// A PUBLISH whose first byte is `first`; the id is written when it is given, whatever the QoS.
+/// Encodes a PUBLISH whose first byte is `first`. `id` is written if given, regardless of the QoS.
 #[must_use]
 pub fn publish(
     version: Version,
@@ -22,7 +22,7 @@ pub fn publish(
     framed(first, &body)
 }
 
-/// A SUBSCRIBE.
+/// Encodes a SUBSCRIBE. Each filter comes with its options byte.
 #[must_use]
 pub fn subscribe(
     version: Version,
@@ -41,7 +41,7 @@ pub fn subscribe(
     framed(0x82, &body)
 }
 
-/// An UNSUBSCRIBE.
+/// Encodes an UNSUBSCRIBE.
 #[must_use]
 pub fn unsubscribe(version: Version, id: u16, filters: &[&[u8]]) -> Vec<u8> {
     let mut body = id.to_be_bytes().to_vec();
@@ -52,7 +52,8 @@ pub fn unsubscribe(version: Version, id: u16, filters: &[&[u8]]) -> Vec<u8> {
     framed(0xa2, &body)
 }
 
-/// A CONNECT of MQTT 5.0 with these flags, property block (without its length) and payload.
+/// Encodes an MQTT 5.0 CONNECT with the given flags, property block (without its length) and
+/// payload.
 #[must_use]
 pub fn connect_v5(flags: u8, properties: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut body = b"\x00\x04MQTT\x05".to_vec();

@@ -1,5 +1,5 @@
-//! Our own MQTT test client: blocking, raw, and honest. It shows DUP flags, packet ids and reason
-//! codes as they came, never retries, never acknowledges unless asked to, and can send any bytes.
+//! A blocking, low-level MQTT test client. It exposes DUP flags, packet IDs and reason codes as
+//! received, never retries, acknowledges only when asked to, and can send arbitrary bytes.
 
 mod bytes;
 mod packet;

@@ -68,10 +68,10 @@ impl Property {
     }
 }
 
-/// Properties in the order in which they came.
+/// Properties in the order in which they appear in the packet.
 pub type Properties = Vec<Property>;
 
-/// A packet from the server, whole.
+/// A fully decoded packet from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet {
     ConnAck {
@@ -88,7 +88,7 @@ pub enum Packet {
         properties: Properties,
         payload: Vec<u8>,
     },
-    /// PUBACK 4, PUBREC 5, PUBREL 6, PUBCOMP 7.
+    /// PUBACK, PUBREC, PUBREL or PUBCOMP, with `kind` 4, 5, 6 or 7.
     Ack {
         kind: u8,
         id: u16,
@@ -120,7 +120,7 @@ impl Packet {
     /// Reads the body of a packet whose first byte was `first`.
     ///
     /// # Errors
-    /// When the server broke the specification.
+    /// When the packet violates the MQTT specification.
     pub fn read(first: u8, body: &[u8], version: Version) -> anyhow::Result<Self> {
         let mut input = Reader { rest: body };
         let packet = Self::parse(first, &mut input, version)
@@ -202,9 +202,9 @@ pub fn variable(out: &mut Vec<u8>, mut value: usize) {
 /// Appends bytes with their two-byte length.
 ///
 /// # Panics
-/// When there are more than 65,535: a mistake of the test.
+/// When there are more than 65,535 bytes, which is a bug in the test.
 pub fn binary(out: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u16::try_from(bytes.len()).expect("a test string fits two bytes of length");
+    let length = u16::try_from(bytes.len()).expect("a test string has at most 65,535 bytes");
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(bytes);
 }
@@ -223,7 +223,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> anyhow::Result<&'a [u8]> {
-        let (head, rest) = self.rest.split_at_checked(count).context("cut off")?;
+        let (head, rest) = self.rest.split_at_checked(count).context("packet is truncated")?;
         self.rest = rest;
         Ok(head)
     }
@@ -278,7 +278,7 @@ impl<'a> Reader<'a> {
         Ok(list)
     }
 
-    /// Reason code and properties that may both be left out (MQTT 5.0 §3.4.2.1).
+    /// Reads a reason code and properties, both of which may be omitted (MQTT 5.0 §3.4.2.1).
     fn optional_code(&mut self, v5: bool) -> anyhow::Result<(u8, Properties)> {
         if !v5 || self.rest.is_empty() {
             return Ok((0, Properties::new()));

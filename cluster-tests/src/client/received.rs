@@ -1,4 +1,4 @@
-//! Application messages as they came, and acknowledgements sent by hand.
+//! Receiving application messages with all their fields, and acknowledging them explicitly.
 
 use anyhow::bail;
 
@@ -26,10 +26,10 @@ impl Received {
 }
 
 impl Client {
-    /// The next application message, which stays unacknowledged.
+    /// Receives the next application message without acknowledging it.
     ///
     /// # Errors
-    /// When none comes in time, or the connection ended.
+    /// When no message arrives in time, or the connection has ended.
     pub fn received(&mut self) -> anyhow::Result<Received> {
         match self.answer(|packet| matches!(packet, Packet::Publish { .. }))? {
             Packet::Publish { dup, qos, retain, topic, id, properties, payload } => {
@@ -39,9 +39,10 @@ impl Client {
         }
     }
 
-    /// Acknowledges and gives what is sent to us until nothing comes between two PINGREQs and their
-    /// answers. Two: what an acknowledgement made room for may follow the answer to a PINGREQ that
-    /// was read together with it.
+    /// Receives messages, acknowledges those at QoS 1, and returns their payloads. Stops after two
+    /// consecutive PINGREQs are answered without a message in between. One is not enough: a message
+    /// that an acknowledgement unblocked may follow the PINGRESP, if the server read the
+    /// acknowledgement and the PINGREQ together.
     ///
     /// # Errors
     /// When the connection ended.
@@ -51,8 +52,8 @@ impl Client {
         Ok(payloads)
     }
 
-    /// The same for connections that may break: `payloads` has what came before, which the server
-    /// does not send again.
+    /// Like `payloads_until_silence`, for connections that may break. After an error, `payloads`
+    /// still holds the messages received so far, which the server does not resend.
     ///
     /// # Errors
     /// When the connection ended.
@@ -73,7 +74,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends PUBACK 4, PUBREC 5, PUBREL 6 or PUBCOMP 7 without a reason code.
+    /// Sends a PUBACK, PUBREC, PUBREL or PUBCOMP (`kind` 4 to 7) without a reason code.
     ///
     /// # Errors
     /// When the connection has ended.

@@ -10,10 +10,10 @@ use anyhow::{Context, bail};
 use super::packet::{self, Packet, Properties, Property, Version};
 use crate::harness::PATIENCE;
 
-/// Longest wait for an answer that must come; generous, because machines are slow at times.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+/// The timeout for an expected reply, generous enough for a slow machine.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a CONNECT says. `Connect::new("id")` is a clean start without credentials.
+/// The fields of a CONNECT. `Connect::new("id")` is a clean start without credentials.
 #[derive(Debug, Clone, Default)]
 pub struct Connect {
     pub version: Version,
@@ -26,7 +26,7 @@ pub struct Connect {
     pub will: Option<Will>,
 }
 
-/// Will of a CONNECT.
+/// The will message of a CONNECT.
 #[derive(Debug, Clone, Default)]
 pub struct Will {
     pub topic: String,
@@ -42,7 +42,8 @@ impl Connect {
         Self { client_id: client_id.to_owned(), ..Self::default() }
     }
 
-    /// A session that outlives its connection: kept from an earlier one, for an hour after this.
+    /// Requests a persistent session: resumes an existing one, and in MQTT 5.0 sets an expiry of
+    /// one hour.
     #[must_use]
     pub fn persistent(mut self) -> Self {
         self.resume = true;
@@ -78,7 +79,7 @@ impl Connect {
         self
     }
 
-    /// The packet.
+    /// Encodes the CONNECT packet.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let v5 = self.version == Version::V5;
@@ -112,7 +113,8 @@ impl Connect {
     }
 }
 
-/// An open connection. Packets that come while another answer is awaited are kept in order.
+/// An open client connection. Packets that arrive while it waits for a different one are queued in
+/// order.
 pub struct Client {
     stream: TcpStream,
     version: Version,
@@ -126,9 +128,9 @@ impl Client {
     /// Opens a TCP connection and sends nothing.
     ///
     /// # Errors
-    /// When nobody listens.
+    /// When the TCP connection cannot be established.
     pub fn open(port: u16, version: Version) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).context("nobody listens")?;
+        let stream = TcpStream::connect(("127.0.0.1", port)).context("TCP connect failed")?;
         stream.set_nodelay(true)?;
         Ok(Self {
             stream,
@@ -140,7 +142,7 @@ impl Client {
         })
     }
 
-    /// Connects and gives the CONNACK, whatever its code.
+    /// Connects and returns the CONNACK, even if it is a refusal.
     ///
     /// # Errors
     /// When the connection ends before a CONNACK.
@@ -148,14 +150,14 @@ impl Client {
         let mut client = Self::open(port, connect.version)?;
         client.send(&connect.encode())?;
         let answer =
-            client.receive(ANSWER_LIMIT)?.context("the connection ended before CONNACK")?;
+            client.receive(REPLY_TIMEOUT)?.context("the connection ended before CONNACK")?;
         Ok((client, answer))
     }
 
-    /// Connects; any refusal is an error. Gives whether the session was present.
+    /// Connects, and returns the client and the CONNACK's Session Present flag.
     ///
     /// # Errors
-    /// When refused.
+    /// When the server refuses the connection.
     pub fn connect(port: u16, connect: &Connect) -> anyhow::Result<(Self, bool)> {
         match Self::try_connect(port, connect)? {
             (client, Packet::ConnAck { session_present, code: 0, .. }) => {
@@ -165,27 +167,27 @@ impl Client {
         }
     }
 
-    /// Connects as `client_id` with a clean start of MQTT 5.0.
+    /// Connects as `client_id` with MQTT 5.0 and a clean start.
     ///
     /// # Errors
-    /// When refused.
+    /// When the server refuses the connection.
     pub fn simple(port: u16, client_id: &str) -> anyhow::Result<Self> {
         Ok(Self::connect(port, &Connect::new(client_id))?.0)
     }
 
-    /// Version that this connection speaks.
+    /// The MQTT version of this connection.
     #[must_use]
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Bytes of the largest packet that came so far.
+    /// The size in bytes of the largest packet received so far.
     #[must_use]
     pub fn largest_packet(&self) -> usize {
         self.largest
     }
 
-    /// Writes bytes as they are.
+    /// Writes raw bytes to the socket.
     ///
     /// # Errors
     /// When the connection has ended.
@@ -208,10 +210,10 @@ impl Client {
         self.next_id
     }
 
-    /// Subscribes and gives the reason codes of the SUBACK.
+    /// Subscribes and returns the reason codes of the SUBACK.
     ///
     /// # Errors
-    /// When no SUBACK comes.
+    /// When no SUBACK arrives.
     pub fn subscribe_with(
         &mut self,
         filters: &[(&str, u8)],
@@ -236,7 +238,7 @@ impl Client {
     /// Subscribes to one filter; a refusal is an error.
     ///
     /// # Errors
-    /// When refused, or when no SUBACK comes.
+    /// When the subscription is not granted at `qos`, or no SUBACK arrives.
     pub fn subscribe(&mut self, filter: &str, qos: u8) -> anyhow::Result<()> {
         let codes = self.subscribe_with(&[(filter, qos)], &[])?;
         anyhow::ensure!(codes == [qos], "SUBACK for {filter}: {codes:02x?}");
@@ -246,7 +248,7 @@ impl Client {
     /// Unsubscribes and waits for the UNSUBACK.
     ///
     /// # Errors
-    /// When none comes.
+    /// When no UNSUBACK arrives.
     pub fn unsubscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         let id = self.id();
         let mut body = id.to_be_bytes().to_vec();
@@ -259,7 +261,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends PUBLISH without waiting; gives the packet id (0 at QoS 0).
+    /// Sends a PUBLISH without waiting, and returns its packet ID (0 at QoS 0).
     ///
     /// # Errors
     /// When the connection has ended.
@@ -285,10 +287,10 @@ impl Client {
         Ok(id)
     }
 
-    /// Publishes and goes through the whole acknowledgement; gives the reason code.
+    /// Publishes, completes the acknowledgement flow, and returns the reason code.
     ///
     /// # Errors
-    /// When the connection ends or no answer comes in time.
+    /// When the connection ends or no acknowledgement arrives in time.
     pub fn publish(&mut self, topic: &str, payload: &[u8], qos: u8) -> anyhow::Result<u8> {
         let id = self.send_publish(topic, payload, qos, false, &[])?;
         self.finish_publish(id, qos)
@@ -303,10 +305,11 @@ impl Client {
         self.finish_publish(id, qos)
     }
 
-    /// Waits for PUBACK, or goes through PUBREC, PUBREL, PUBCOMP; gives the first reason code.
+    /// Waits for the PUBACK, or completes PUBREC, PUBREL and PUBCOMP. Returns the first reason
+    /// code.
     ///
     /// # Errors
-    /// When the connection ends or no answer comes in time.
+    /// When the connection ends or no acknowledgement arrives in time.
     pub fn finish_publish(&mut self, id: u16, qos: u8) -> anyhow::Result<u8> {
         if qos == 0 {
             return Ok(0);
@@ -320,10 +323,11 @@ impl Client {
         Ok(code)
     }
 
-    /// Reason code of the next packet of `kind` (PUBACK 4 … PUBCOMP 7) for `id`.
+    /// Waits for the acknowledgement of type `kind` (PUBACK 4 … PUBCOMP 7) for `id`, and returns
+    /// its reason code.
     ///
     /// # Errors
-    /// When none comes in time, or the connection ended.
+    /// When it does not arrive in time, or the connection has ended.
     pub fn ack_code(&mut self, kind: u8, id: u16) -> anyhow::Result<u8> {
         let wanted =
             |p: &Packet| matches!(p, Packet::Ack { kind: k, id: i, .. } if (*k, *i) == (kind, id));
@@ -333,15 +337,16 @@ impl Client {
         }
     }
 
-    /// The first packet, kept or new, that `wanted` accepts; others stay kept.
+    /// Returns the first queued or newly received packet that `wanted` accepts. Other packets stay
+    /// queued.
     ///
     /// # Errors
-    /// When none comes in time, or the connection ended.
+    /// When no such packet arrives in time, or the connection has ended.
     pub fn answer(&mut self, wanted: impl Fn(&Packet) -> bool) -> anyhow::Result<Packet> {
         if let Some(at) = self.waiting.iter().position(&wanted) {
             return self.waiting.remove(at).context("just found");
         }
-        let end = Instant::now() + ANSWER_LIMIT;
+        let end = Instant::now() + REPLY_TIMEOUT;
         loop {
             let left = end.saturating_duration_since(Instant::now());
             match self.read_packet(left)?.context("the connection ended before the answer")? {
@@ -351,10 +356,10 @@ impl Client {
         }
     }
 
-    /// The next packet; none when the server closed the connection.
+    /// Returns the next packet, or `None` if the server closed the connection.
     ///
     /// # Errors
-    /// When nothing came within `limit`, or what came is no packet.
+    /// When nothing arrives within `limit`, or the packet is malformed.
     pub fn receive(&mut self, limit: Duration) -> anyhow::Result<Option<Packet>> {
         match self.waiting.pop_front() {
             Some(packet) => Ok(Some(packet)),
@@ -362,10 +367,10 @@ impl Client {
         }
     }
 
-    /// The next application message, acknowledged; QoS 2 through PUBCOMP.
+    /// Receives the next application message and acknowledges it, at QoS 2 up to the PUBCOMP.
     ///
     /// # Errors
-    /// When none came in time, or the connection ended.
+    /// When no message arrives in time, or the connection has ended.
     pub fn message(&mut self) -> anyhow::Result<Packet> {
         let packet = self.answer(|p| matches!(p, Packet::Publish { .. }))?;
         if let Packet::Publish { qos, id, .. } = packet {
@@ -382,7 +387,7 @@ impl Client {
         Ok(packet)
     }
 
-    /// Payload of the next application message, acknowledged.
+    /// Receives and acknowledges the next application message, and returns its payload.
     ///
     /// # Errors
     /// As [`Client::message`].
@@ -393,10 +398,11 @@ impl Client {
         }
     }
 
-    /// Shows that nothing more is on its way: a PINGREQ is answered before any PUBLISH comes.
+    /// Checks that no message is pending: sends a PINGREQ and expects the PINGRESP before any
+    /// PUBLISH.
     ///
     /// # Errors
-    /// When a message comes, or the connection ended.
+    /// When a message arrives, or the connection has ended.
     pub fn expect_silence(&mut self) -> anyhow::Result<()> {
         self.send_packet(0xc0, &[])?;
         let answered = self.answer(|p| matches!(p, Packet::PingResp | Packet::Publish { .. }))?;
@@ -404,10 +410,10 @@ impl Client {
         Ok(())
     }
 
-    /// Waits until the server closes; gives what it still sent.
+    /// Waits until the server closes the connection, and returns the packets received until then.
     ///
     /// # Errors
-    /// When it does not close within `limit`, or [`PATIENCE`] if that is longer.
+    /// When the server does not close it within `limit`, or [`PATIENCE`] if that is longer.
     pub fn expect_close(&mut self, limit: Duration) -> anyhow::Result<Vec<Packet>> {
         let end = Instant::now() + limit.max(PATIENCE);
         let mut last = Vec::new();
@@ -447,7 +453,8 @@ impl Client {
         Ok(None)
     }
 
-    /// First byte, size of header, size of header and body, when all of it is there.
+    /// Returns the first byte, header size and total size of the next packet, once it is completely
+    /// buffered.
     fn header(&self) -> anyhow::Result<Option<(u8, usize, usize)>> {
         let mut length = 0;
         for at in 1..5 {
@@ -461,15 +468,16 @@ impl Client {
         bail!("the server sent a length of more than four bytes")
     }
 
-    /// DISCONNECT with normal reason. Waits for the server to close, because until then it takes the
-    /// client for connected; a server that is paused or cut off gets two seconds.
+    /// Sends a normal DISCONNECT and waits for the server to close the connection, because until
+    /// then the server considers the client connected. Waits at most two seconds, in case the
+    /// server is paused or partitioned.
     ///
     /// # Errors
     /// When the connection has ended.
     pub fn disconnect(mut self) -> anyhow::Result<()> {
         self.send_packet(0xe0, &[])?;
         self.stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-        // A reset is a close, too.
+        // Ignore errors: a connection reset also counts as closed.
         let _ = self.stream.shutdown(Shutdown::Write);
         let _ = std::io::copy(&mut self.stream, &mut std::io::sink());
         Ok(())

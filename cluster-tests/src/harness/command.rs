@@ -1,11 +1,11 @@
-//! The commands of the `spanmq` binary, run as a person or a script runs them.
+//! Runs subcommands of the `spanmq` binary, as a user or a script would.
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use super::node::{API_KEY, API_SECRET, Node, binary};
 
-/// Variables of the environment; commands see no others.
+/// The environment variables of a command. It inherits no others.
 pub type Env<'a> = &'a [(&'a str, &'a str)];
 
 /// Runs `spanmq WORDS…` with `input` on standard input.
@@ -18,16 +18,16 @@ pub fn run_command(words: &[&str], env: Env<'_>, input: &[u8]) -> anyhow::Result
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Who does not read is not given the rest.
+        // Ignore write errors: the command may exit without reading all of its input.
         let _ = stdin.write_all(input);
     }
     Ok(child.wait_with_output()?)
 }
 
-/// A command that must end with `code`; gives standard output and standard error.
+/// Runs a command that must exit with `code`, and returns its standard output and standard error.
 ///
 /// # Errors
-/// When it ends otherwise, with what it printed.
+/// When the exit code differs. The error includes the command's output.
 pub fn command(
     words: &[&str],
     env: Env<'_>,
@@ -42,7 +42,7 @@ pub fn command(
     Ok((out, err))
 }
 
-/// The same with the harness's key of an administrator, on `node`.
+/// Like `command`, run against `node` with the harness's administrator key.
 ///
 /// # Errors
 /// As [`command`].
@@ -50,7 +50,7 @@ pub fn on_node(node: &Node, words: &[&str], code: i32) -> anyhow::Result<(String
     on_node_with(node, words, b"", code)
 }
 
-/// The same with `input` on standard input.
+/// Like `on_node`, with `input` on standard input.
 ///
 /// # Errors
 /// As [`command`].

@@ -1,4 +1,5 @@
-//! librdkafka's mock cluster as a process (`clients/kafka_cluster.py`), read back with kcat.
+//! Runs librdkafka's mock Kafka cluster as a process (`clients/kafka_cluster.py`), and reads its
+//! records with kcat.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -8,23 +9,23 @@ use serde_json::Value;
 
 use super::tools::{Running, missing, program, scripts};
 
-/// The user of a cluster with SASL.
+/// The user name and password for a mock cluster with SASL.
 pub const LOGIN: (&str, &str) = ("plant", "s3cret, with a comma");
 
 pub struct Kafka {
     /// The bootstrap servers.
     pub servers: String,
-    /// The `-X` settings by which kcat logs in.
+    /// The `-X` settings that kcat needs to log in.
     pub kcat_settings: Vec<String>,
     child: Child,
     answers: Lines<BufReader<ChildStdout>>,
 }
 
 impl Kafka {
-    /// None where a tool is missing.
+    /// Starts the mock cluster. Returns `None` if kcat or a Python package is not installed.
     ///
     /// # Errors
-    /// When it does not start.
+    /// When the mock cluster does not start.
     pub fn start(options: &[&str]) -> Result<Option<Self>> {
         let has_packages = |python: &std::path::PathBuf| {
             let found =
@@ -46,35 +47,36 @@ impl Kafka {
         Ok(Some(Self { servers, kcat_settings: Vec::new(), child, answers }))
     }
 
-    /// One of the commands of the script.
+    /// Sends one command line to `kafka_cluster.py`, and waits for its `ok`.
     ///
     /// # Errors
-    /// When the cluster has ended.
+    /// When the command fails, or the mock cluster has exited.
     pub fn command(&mut self, line: &str) -> Result<()> {
         writeln!(self.child.stdin.as_ref().context("it is piped")?, "{line}")?;
         ensure!(self.answers.next().transpose()?.as_deref() == Some("ok"), "{line} has failed");
         Ok(())
     }
 
-    /// Runs kcat on a topic, and gives its lines.
+    /// Runs kcat on a topic, and returns its output lines.
     ///
     /// # Errors
-    /// When it fails.
+    /// When kcat fails.
     pub fn kcat(&self, topic: &str, options: &[&str]) -> Result<Vec<String>> {
         let mut command = Command::new("kcat");
         command.args(["-q", "-b", &self.servers, "-t", topic]);
         command.args(self.kcat_settings.iter().flat_map(|setting| ["-X", setting])).args(options);
-        let (mut running, (tell, told)) =
+        let (mut running, (sender, lines_read)) =
             (Running::start(&mut command)?, std::sync::mpsc::channel());
-        running.tell_lines(0, tell)?;
+        running.tell_lines(0, sender)?;
         running.finish()?;
-        Ok(told.into_iter().map(|(_, line)| line).collect())
+        Ok(lines_read.into_iter().map(|(_, line)| line).collect())
     }
 
-    /// All records of a topic, in the order of each partition: `partition`, `key`, `payload`, `headers`, `ts`.
+    /// Reads all records of a topic, ordered within each partition. Each is a JSON object with
+    /// `partition`, `key`, `payload`, `headers` and `ts`.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// When the records cannot be read.
     pub fn records(&self, topic: &str) -> Result<Vec<Value>> {
         let lines = self.kcat(
             topic,

@@ -10,27 +10,27 @@ use super::eventually;
 use super::node::{Node, NodeOptions};
 use super::trio::Cluster;
 
-/// Longest wait for a link to come up or a route to arrive; generous for loaded machines.
+/// The timeout for a link to come up or a route to arrive, generous enough for a loaded machine.
 pub const SETTLE: Duration = Duration::from_secs(30);
 
-/// Rules under which the links of these tests may do what the user guide lets them do, and other
-/// clients everything but `$LINK/#`.
+/// Access rules that allow link clients to use `$LINK/#`, as in the user guide, and other clients
+/// to use every topic except `$LINK/#`.
 pub const ACL: &str =
     "{allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.\n{allow, all, all, [\"#\"]}.\n";
 
-/// What the clusters of a test are started with.
+/// The flags, configuration and files that a test's clusters start with.
 #[derive(Debug, Clone, Default)]
 pub struct Setup {
     pub flags: Vec<String>,
     /// Lines for the config file; `DIR` stands for the folder of `files`.
     pub config: String,
-    /// Beside the config file: name and content.
+    /// Additional files that the configuration refers to, as (name, content).
     pub files: Vec<(String, String)>,
 }
 
 impl Setup {
-    /// TTL of remote actors and period of the collector, scaled down so that a test can outlast
-    /// them; heartbeats follow.
+    /// Shortens the TTL of remote actors and the garbage collection interval, so that actors can
+    /// expire within a test. The heartbeat interval scales with the TTL.
     #[must_use]
     pub fn short_ttl(ttl: Duration) -> Self {
         let ms = ttl.as_millis().to_string();
@@ -54,7 +54,7 @@ impl Setup {
     /// Starts a cluster called `name`.
     ///
     /// # Errors
-    /// When it does not start.
+    /// When the cluster does not start.
     pub fn start(&self, name: &str, size: usize) -> anyhow::Result<Cluster> {
         let dir: PathBuf = tempfile::tempdir()?.keep();
         if !self.files.iter().any(|(name, _)| name == "acl.conf") {
@@ -73,7 +73,7 @@ impl Setup {
     }
 }
 
-/// The body of a link from `local` to `remote`.
+/// The REST request body that creates a link from `local` to `remote`.
 #[must_use]
 pub fn link_body(local: &str, remote: &Cluster, topics: &[&str]) -> Value {
     json!({
@@ -85,18 +85,18 @@ pub fn link_body(local: &str, remote: &Cluster, topics: &[&str]) -> Value {
     })
 }
 
-/// Creates a link of `local`.
+/// Creates a link on the cluster `local`.
 ///
 /// # Errors
-/// When it is refused.
+/// When the API refuses the request.
 pub fn create_link(local: &Cluster, body: &Value) -> anyhow::Result<Value> {
     local.nodes[0].rest().post("/cluster/links", body)?.expect(201)
 }
 
-/// Replaces fields of a link that exists.
+/// Replaces the given fields of an existing link.
 ///
 /// # Errors
-/// When it is refused.
+/// When the API refuses the request.
 pub fn change_link(local: &Cluster, link: &str, fields: &Value) -> anyhow::Result<Value> {
     let rest = local.nodes[0].rest();
     let path = format!("/cluster/links/link/{link}");
@@ -107,10 +107,11 @@ pub fn change_link(local: &Cluster, link: &str, fields: &Value) -> anyhow::Resul
     rest.put(&path, &body)?.expect(200)
 }
 
-/// Clusters `a` and `b`, linked both ways for `topics`, up and running.
+/// Starts clusters of `a` and `b` nodes, links them both ways for `topics`, and waits until both
+/// links run.
 ///
 /// # Errors
-/// When they do not come up.
+/// When a cluster or a link does not come up.
 pub fn linked(
     setup: &Setup,
     a: usize,
@@ -125,10 +126,10 @@ pub fn linked(
     Ok((a, b))
 }
 
-/// Waits until every node of `cluster` says that its link is running.
+/// Waits until every node of `cluster` reports that `link` is running.
 ///
 /// # Errors
-/// The link object as it still is.
+/// On timeout. The error includes the last link status.
 pub fn running(cluster: &Cluster, link: &str) -> anyhow::Result<()> {
     link_becomes(cluster, link, |object| {
         let nodes = object["node_status"].as_array().map_or(0, Vec::len);
@@ -137,10 +138,11 @@ pub fn running(cluster: &Cluster, link: &str) -> anyhow::Result<()> {
     .map(|_| ())
 }
 
-/// Waits until the link object in the document dialect is as wanted, and gives it.
+/// Polls `GET /cluster/links/{link}` until `wanted` accepts the link object, and returns that
+/// object.
 ///
 /// # Errors
-/// The link object as it still is.
+/// On timeout. The error includes the last link object and the nodes' logs.
 pub fn link_becomes(
     cluster: &Cluster,
     link: &str,
@@ -156,7 +158,7 @@ pub fn link_becomes(
     .map_err(|error| error.context(logs(cluster)))
 }
 
-/// The ends of the nodes' logs, for whoever reads a failed run.
+/// The last 25 log lines of each node, for diagnosing a failed test.
 #[must_use]
 pub fn logs(cluster: &Cluster) -> String {
     let end = |node: &Node| {
@@ -171,15 +173,15 @@ pub fn logs(cluster: &Cluster) -> String {
 /// Waits until `node` knows exactly `count` routes of `link`.
 ///
 /// # Errors
-/// The metrics as they still are.
+/// On timeout. The error includes the last metrics.
 pub fn routes_learnt(node: &Node, link: &str, count: u64) -> anyhow::Result<()> {
     metrics_become(node, link, |metrics| metrics["routers"].as_u64() == Some(count)).map(|_| ())
 }
 
-/// Waits until the cluster-wide metrics of a link are as wanted, and gives them.
+/// Waits until `wanted` accepts the cluster-wide metrics of a link, and returns them.
 ///
 /// # Errors
-/// The metrics as they still are.
+/// On timeout. The error includes the last metrics.
 pub fn metrics_become(
     node: &Node,
     link: &str,
@@ -193,7 +195,8 @@ pub fn metrics_become(
     })
 }
 
-/// Whether the sums of R-7 hold: everything handed to the link is accounted for.
+/// Whether the counters satisfy R-7: each matched message is delivered, failed, dropped, queued or
+/// in flight.
 #[must_use]
 pub fn adds_up(metrics: &Value) -> bool {
     let forwarding = &metrics["forwarding"];

@@ -1,4 +1,5 @@
-//! Real nodes as child processes, the faults that befall them, and waiting without sleeping blindly.
+//! The test harness: real nodes as child processes, fault injection, and polling instead of fixed
+//! sleeps.
 
 mod command;
 pub mod kafka;
@@ -22,17 +23,17 @@ pub use rest::{Answer, Rest};
 pub use shared::{Lease, SharedNode};
 pub use terminal::Terminal;
 pub use trio::Cluster;
-pub use typed::{Typed, at_terminal};
+pub use typed::{InteractiveOutput, at_terminal};
 
 use std::time::{Duration, Instant};
 
-/// How long tests wait at least before they give up. Only a failure takes so long: this is no statement
-/// about speed, as a machine that is busy with other things needs many times what a free one does.
+/// The minimum timeout of a wait in a test. It is not a performance requirement: only a failing
+/// test waits this long, and a busy machine can be many times slower than an idle one.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Asks again until `probe` gives a value, for `limit` or, if that is longer, for [`PATIENCE`].
+/// Polls `probe` until it succeeds, for `limit` or [`PATIENCE`], whichever is longer.
 ///
 /// # Errors
 /// As [`within`].
@@ -43,11 +44,11 @@ pub fn eventually<T>(
     within(limit.max(PATIENCE), probe)
 }
 
-/// Asks again until `probe` gives a value; after `limit` the last refusal is the error. The pause grows
-/// with the wait, from 20 to 200 ms, because each question takes CPU from the nodes.
+/// Polls `probe` until it succeeds or `limit` has passed. The interval grows from 20 to 200 ms,
+/// because each probe takes CPU time from the nodes.
 ///
 /// # Errors
-/// The text of the last failed probe, with how long we waited.
+/// On timeout: the last error of `probe`, with the time waited.
 pub fn within<T>(
     limit: Duration,
     mut probe: impl FnMut() -> anyhow::Result<T>,
@@ -57,7 +58,7 @@ pub fn within<T>(
         match probe() {
             Ok(value) => return Ok(value),
             Err(error) if start.elapsed() > limit => {
-                return Err(error.context(format!("still so after {limit:?}")));
+                return Err(error.context(format!("timed out after {limit:?}")));
             }
             Err(_) => std::thread::sleep((start.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)),
         }

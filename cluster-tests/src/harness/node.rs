@@ -1,4 +1,4 @@
-//! One `spanmq start` process: its folder, its flags, its addresses, its death.
+//! One `spanmq start` process: its folder, flags and addresses, and how to stop or kill it.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -16,23 +16,23 @@ use super::reserved::reserve;
 use super::rest::Rest;
 use super::{PATIENCE, eventually};
 
-/// Starts of a node whose port is taken, and the pause between two.
+/// How often to retry starting a node whose port is in use, and the pause between attempts.
 const PORT_TRIES: usize = 20;
 const PORT_PAUSE: Duration = Duration::from_millis(500);
 
-/// API key that every node of the harness is started with; administrator.
-/// Key of an administrator on every node of the harness.
+/// The administrator API key that every node of the harness is started with.
 pub const API_KEY: &str = "harness";
-/// Its secret.
+/// The secret of `API_KEY`.
 pub const API_SECRET: &str = "harness-secret-for-tests-only";
 
-/// The `spanmq` binary under test: `SPANMQ_BIN`, else the one beside the test executable.
+/// The `spanmq` binary under test: `SPANMQ_BIN` if set, otherwise the one next to the test
+/// executable.
 ///
 /// # Errors
-/// When there is none, with the command that builds it.
+/// When the binary does not exist. The error says how to build it.
 pub fn binary() -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("SPANMQ_BIN").map(PathBuf::from) {
-        anyhow::ensure!(path.is_file(), "SPANMQ_BIN is {}, where no file is", path.display());
+        anyhow::ensure!(path.is_file(), "SPANMQ_BIN is {}, which is not a file", path.display());
         return Ok(path);
     }
     let me = std::env::current_exe()?;
@@ -45,8 +45,8 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     })
 }
 
-/// The binary for a node's first, second, … start. `SPANMQ_BIN_BEFORE` names an older one for the first,
-/// so that a test that restarts its nodes upgrades them.
+/// The binary for a node's `run`th start. If `SPANMQ_BIN_BEFORE` is set, the first start uses that
+/// older binary, so that every test that restarts its nodes also tests an upgrade.
 fn binary_of(run: u32) -> anyhow::Result<PathBuf> {
     match std::env::var_os("SPANMQ_BIN_BEFORE").filter(|_| run == 1) {
         Some(before) => Ok(before.into()),
@@ -59,18 +59,19 @@ fn binary_of(run: u32) -> anyhow::Result<PathBuf> {
 pub struct NodeOptions {
     pub name: String,
     pub cluster: String,
-    /// Flags beyond those that the harness always gives.
+    /// Flags in addition to those that the harness always passes.
     pub flags: Vec<String>,
     /// Text of the config file, if the test wants one.
     pub config: Option<String>,
     pub env: Vec<(String, String)>,
-    /// Where the first run listens for peers; none takes a free port. For those whose peers have to
-    /// know before the node has joined.
+    /// The cluster port address for the first start; `None` picks a free port. Set it when peers
+    /// must know the address before the node has joined.
     pub listen_cluster: Option<std::net::SocketAddr>,
 }
 
 impl NodeOptions {
-    /// Each session is on one node only, and moves when its client does and that node is away.
+    /// Disables session replication. A session then lives on one node, and moves only if its client
+    /// connects elsewhere while that node is unavailable.
     #[must_use]
     pub fn without_copies() -> Self {
         Self { env: vec![("SPANMQ_SESSION__COPIES".into(), "1".into())], ..Self::default() }
@@ -92,11 +93,11 @@ pub struct Node {
     dir: PathBuf,
     child: Option<Child>,
     addresses: Option<Addresses>,
-    /// Its ports, from the end of its first run on.
+    /// Sockets that reserve the node's ports for its restarts, from the end of its first run.
     reserved: Vec<socket2::Socket>,
     runs: u32,
-    /// Somebody else reads the logs for panics.
-    log_is_judged: bool,
+    /// Set if the caller checks the logs for panics, so that `Drop` does not.
+    skip_log_check: bool,
 }
 
 impl Node {
@@ -106,26 +107,26 @@ impl Node {
     /// When the folder or its files cannot be written.
     pub fn new(dir: &Path, options: NodeOptions) -> anyhow::Result<Self> {
         fs::create_dir_all(dir)?;
-        // The process runs in this folder, so its paths must hold there.
+        // The process runs with this folder as its working directory, so paths must be absolute.
         let dir = dir.canonicalize()?;
         fs::write(dir.join("api-keys"), format!("{API_KEY}:{API_SECRET}\n"))?;
         if let Some(config) = &options.config {
             fs::write(dir.join("spanmq.conf"), config)?;
         }
         let (child, addresses, reserved) = (None, None, Vec::new());
-        Ok(Self { options, dir, child, addresses, reserved, runs: 0, log_is_judged: false })
+        Ok(Self { options, dir, child, addresses, reserved, runs: 0, skip_log_check: false })
     }
 
-    /// Another configuration file, for the next start.
+    /// Replaces the configuration file for the next start.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the file cannot be written.
     pub fn write_config(&mut self, text: &str) -> anyhow::Result<()> {
         self.options.config = Some(text.to_owned());
         Ok(fs::write(self.dir.join("spanmq.conf"), text)?)
     }
 
-    /// Starts the process without waiting until it serves.
+    /// Starts the process without waiting until it is ready.
     ///
     /// # Errors
     /// When the binary is missing or cannot be started.
@@ -142,9 +143,9 @@ impl Node {
             .args(["--node-name", &self.options.name, "--cluster-name", &self.options.cluster])
             .arg("--data-dir")
             .arg(self.data_dir())
-            .args(["--listen-cluster", &self.fixed("--listen-cluster", &cluster)])
-            .args(["--listen-mqtt", &self.fixed("--listen-mqtt", "127.0.0.1:0")])
-            .args(["--listen-api", &self.fixed("--listen-api", "127.0.0.1:0")])
+            .args(["--listen-cluster", &self.address_for("--listen-cluster", &cluster)])
+            .args(["--listen-mqtt", &self.address_for("--listen-mqtt", "127.0.0.1:0")])
+            .args(["--listen-api", &self.address_for("--listen-api", "127.0.0.1:0")])
             .arg("--exit-with-stdin")
             .args(&self.options.flags)
             .env(
@@ -162,8 +163,9 @@ impl Node {
         Ok(())
     }
 
-    /// A node keeps the ports of its first run, as a real one would.
-    fn fixed(&self, flag: &str, first: &str) -> String {
+    /// The address to pass for `flag`: `first` on the first start, and the previous address on a
+    /// restart.
+    fn address_for(&self, flag: &str, first: &str) -> String {
         let known = self.addresses.as_ref().and_then(|a| match flag {
             "--listen-cluster" => Some(a.cluster),
             "--listen-mqtt" => a.mqtt.get("tcp:default").copied(),
@@ -175,9 +177,10 @@ impl Node {
     /// Starts the node and waits until it serves clients.
     ///
     /// # Errors
-    /// When it ends or does not serve in time; the error carries the end of its log.
+    /// When the node exits or is not ready in time. The error includes the end of its log.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        // Somebody may have taken a port of the node's last run before it was reserved.
+        // Retry, because another process may have taken one of the node's ports before it was
+        // reserved.
         for _ in 0..PORT_TRIES {
             self.spawn()?;
             match self.wait_ready() {
@@ -192,7 +195,7 @@ impl Node {
         self.wait_ready()
     }
 
-    /// Waits until the node has bound its ports and says it is ready.
+    /// Waits until the node has bound its ports and `/readyz` succeeds.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -200,7 +203,7 @@ impl Node {
         let path = self.data_dir().join("addresses.json");
         let result = eventually(PATIENCE, || {
             if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
-                return Ok(Err(anyhow::anyhow!("node ended: {status}")));
+                return Ok(Err(anyhow::anyhow!("node exited: {status}")));
             }
             let addresses: Addresses =
                 serde_json::from_slice(&fs::read(&path).context("no addresses yet")?)?;
@@ -219,10 +222,10 @@ impl Node {
         }
     }
 
-    /// Waits until the process has ended by itself and gives its exit code and output.
+    /// Waits until the process exits by itself, and returns its exit code and output.
     ///
     /// # Errors
-    /// When it still runs after `limit`.
+    /// When the process is still running after `limit`.
     pub fn wait_exit(&mut self, limit: Duration) -> anyhow::Result<(Option<i32>, String)> {
         let code = eventually(limit, || {
             let child = self.child.as_mut().context("not started")?;
@@ -233,14 +236,14 @@ impl Node {
         Ok((code.code(), self.log()))
     }
 
-    /// Waits until this node sees every home served, with no copy out of sync.
+    /// Waits until this node reports that every home is available and no copy is out of sync.
     ///
     /// # Errors
-    /// When that does not come about.
+    /// On timeout.
     pub fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(PATIENCE, || {
             let answer = self.rest().get("/cluster/homes")?;
-            // A node of 0.1.0 knows no homes.
+            // Look only for bad states, because a 0.1.0 node has no homes and returns an error.
             let unsettled = [r#""copying""#, r#""unavailable""#, r#""in_sync":false"#];
             anyhow::ensure!(
                 !unsettled.iter().any(|word| answer.text.contains(word)),
@@ -251,7 +254,7 @@ impl Node {
         })
     }
 
-    /// SIGKILL: what was not written is gone.
+    /// Kills the node with SIGKILL, so data that it has not written is lost.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -266,10 +269,10 @@ impl Node {
         self.reserved = addresses.copied().filter_map(reserve).collect();
     }
 
-    /// SIGTERM and wait for the graceful end.
+    /// Sends SIGTERM and waits for a graceful shutdown.
     ///
     /// # Errors
-    /// When the node has not ended after 20 s.
+    /// When the node does not exit in time, or its exit code is not 0.
     pub fn stop(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::SIGTERM)?;
         let (code, log) = self.wait_exit(Duration::from_secs(20))?;
@@ -279,8 +282,9 @@ impl Node {
         Ok(())
     }
 
-    /// Sends a signal to the running process (SIGSTOP and SIGCONT for pauses). After SIGSTOP it waits
-    /// until all threads have stopped: on a busy machine, some would still answer a request.
+    /// Sends a signal to the running process, such as SIGSTOP and SIGCONT for a pause. After
+    /// SIGSTOP it waits until all threads have stopped, because on a busy machine some could still
+    /// answer a request.
     ///
     /// # Errors
     /// When the node does not run.
@@ -305,7 +309,7 @@ impl Node {
     /// Addresses of the last run that became ready.
     ///
     /// # Panics
-    /// When the node never was ready: a mistake of the test.
+    /// When the node has never been ready, which is a bug in the test.
     #[must_use]
     pub fn addresses(&self) -> &Addresses {
         self.addresses.as_ref().expect("the test starts the node before it asks for addresses")
@@ -327,10 +331,10 @@ impl Node {
         Rest::new(self.addresses().api, API_KEY, API_SECRET)
     }
 
-    /// A number of its Prometheus page.
+    /// The value of the metric `name` on the node's Prometheus page.
     ///
     /// # Errors
-    /// When it does not answer, or has no such number.
+    /// When the node does not respond, or has no such metric.
     pub fn metric(&self, name: &str) -> anyhow::Result<f64> {
         let text = self.rest().get("/prometheus/stats")?.text;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -342,24 +346,26 @@ impl Node {
         self.dir.join("data")
     }
 
-    /// Where the output of the current (or last) run lies.
+    /// The path of the log of the current (or last) run.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {
         self.dir.join(format!("run-{}.log", self.runs))
     }
 
-    /// REST client that reaches the node by another address and waits no longer than `limit`.
+    /// A REST client with the harness's key for the given address, with `limit` as its request
+    /// timeout.
     #[must_use]
     pub fn rest_at(address: std::net::SocketAddr, limit: Duration) -> Rest {
         Rest::within(address, API_KEY, API_SECRET, limit)
     }
 
-    /// The caller looks at [`Node::fatal_line`]; dropping the node then does not panic.
+    /// Stops `Drop` from panicking on a fatal log line. The caller checks [`Node::fatal_line`]
+    /// instead.
     pub fn judge_log(&mut self) {
-        self.log_is_judged = true;
+        self.skip_log_check = true;
     }
 
-    /// The first line of any run that tells of a panic or a broken invariant.
+    /// The first log line of any run that reports a panic or a broken invariant.
     #[must_use]
     pub fn fatal_line(&self) -> Option<String> {
         (1..=self.runs).find_map(|run| {
@@ -381,7 +387,7 @@ impl Node {
         lines[lines.len().saturating_sub(30)..].join("\n")
     }
 
-    /// Appends a line to the node's folder listing, for humans who read a failed run.
+    /// Appends a line to the file `notes` in the node's folder, to help diagnose a failed run.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -395,7 +401,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
-        if self.log_is_judged || std::thread::panicking() {
+        if self.skip_log_check || std::thread::panicking() {
             return;
         }
         if let Some(line) = self.fatal_line() {

@@ -1,5 +1,6 @@
-//! A TCP proxy for one directed pair of processes, with faults that switch at once for all of its
-//! connections (N1–N6): whoever dials reaches the target through it and nothing else.
+//! A fault-injecting TCP proxy for the connections from one process to another (N1–N6). A fault
+//! applies to all of its connections at once. The dialing process reaches the target only through
+//! the proxy.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,59 +13,61 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Bytes that cross a line with a bandwidth limit at a time: about one IP packet.
+/// The chunk size on a line with a bandwidth limit: about one IP packet.
 const PACKET_BYTES: usize = 1_500;
 const CATCH_UP: Duration = Duration::from_millis(20);
-/// What the kernel may acknowledge for a [`FaultProxy::line`] before it has crossed.
+/// The receive buffer size of a [`FaultProxy::line`]. The kernel acknowledges this much data before
+/// the proxy has forwarded it.
 const LINE_BUFFER_BYTES: u32 = 16 * 1024;
 
-/// What happens to the bytes of a pair. Directions are seen from the one who dials.
+/// The faults that a proxy applies. Requests flow from the dialing process to the target, and
+/// replies flow back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Fault {
-    /// Bytes towards the target are kept back until the fault ends.
+    /// Bytes towards the target are held back until the fault ends.
     pub hold_requests: bool,
-    /// Bytes from the target are kept back until the fault ends.
+    /// Bytes from the target are held back until the fault ends.
     pub hold_replies: bool,
-    /// Every connection is reset now, and new ones are reset at once.
+    /// All open connections are reset, and new ones are reset immediately.
     pub reset: bool,
-    /// Added before each piece of bytes goes on, in each direction.
+    /// The delay before each chunk is forwarded, in each direction.
     pub delay: Duration,
-    /// At most so many bytes go on at a time; 0 = no limit.
+    /// The maximum size of a forwarded chunk; 0 = no limit.
     pub slice_bytes: usize,
     /// The bandwidth that all connections share, in each direction; 0 = no limit.
     pub bytes_per_s: u32,
 }
 
 impl Fault {
-    /// No bytes either way, connections stay open: a partition without RST.
+    /// A partition without RST: no bytes pass in either direction, but connections stay open.
     #[must_use]
     pub fn partition() -> Self {
         Self { hold_requests: true, hold_replies: true, ..Self::default() }
     }
 
-    /// A slow line.
+    /// Limits the bandwidth to `bytes_per_s`.
     #[must_use]
     pub fn bandwidth(bytes_per_s: u32) -> Self {
         Self { bytes_per_s, ..Self::default() }
     }
 
-    /// All connections are reset and stay so.
+    /// Resets all open and new connections until the fault ends.
     #[must_use]
     pub fn reset() -> Self {
         Self { reset: true, ..Self::default() }
     }
 }
 
-/// Counts that show that a fault had effect.
+/// Counters that show whether a fault had any effect.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub connections: AtomicU64,
     pub resets: AtomicU64,
     pub held_pieces: AtomicU64,
     pub bytes: AtomicU64,
-    /// Pieces that waited for bandwidth.
+    /// The number of chunks that were delayed by the bandwidth limit.
     pub paced_pieces: AtomicU64,
-    /// When the line is free again: towards the target, and from it.
+    /// When the rate-limited line is next idle, for each direction (requests, replies).
     free_at: [Mutex<Option<Instant>>; 2],
 }
 
@@ -84,12 +87,13 @@ impl Direction {
 }
 
 impl Effects {
-    /// Takes the line for `bytes`, and returns when they have crossed it.
+    /// Reserves transmission time for `bytes`, and returns the instant at which the transmission
+    /// ends.
     fn reserve(&self, direction: Direction, bytes: usize, bytes_per_s: u32) -> Instant {
         self.paced_pieces.fetch_add(1, Ordering::Relaxed);
         let mut free_at =
             self.free_at[direction as usize].lock().unwrap_or_else(PoisonError::into_inner);
-        // A timer that fires late must not slow the line down.
+        // Allow catching up by `CATCH_UP`, so that a late timer does not reduce the bandwidth.
         let earliest = Instant::now() - CATCH_UP;
         let takes = Duration::from_secs(bytes as u64) / bytes_per_s;
         let end = free_at.map_or(earliest, |at| at.max(earliest)) + takes;
@@ -117,7 +121,8 @@ impl FaultProxy {
         Ok(proxy)
     }
 
-    /// A proxy whose target is not known yet: until [`FaultProxy::aim`] it resets whoever dials.
+    /// Starts a proxy without a target. It resets every connection until [`FaultProxy::aim`] is
+    /// called.
     ///
     /// # Errors
     /// When no port can be bound.
@@ -125,7 +130,8 @@ impl FaultProxy {
         Self::listen(false)
     }
 
-    /// A proxy that buffers as little as a real line does, so that its senders notice a bandwidth limit.
+    /// Starts a proxy with small socket buffers, like a real slow line, so that senders notice a
+    /// bandwidth limit.
     ///
     /// # Errors
     /// When no port can be bound.
@@ -146,12 +152,12 @@ impl FaultProxy {
         let address = listener.local_addr()?;
         let (fault, seen) = watch::channel(Fault::default());
         let effects = Arc::new(Effects::default());
-        let (target, aimed) = watch::channel(None);
-        runtime.spawn(accept(listener, is_line, aimed, seen, effects.clone()));
+        let (target, target_rx) = watch::channel(None);
+        runtime.spawn(accept(listener, is_line, target_rx, seen, effects.clone()));
         Ok(Self { address, target, fault, effects, runtime: Some(runtime) })
     }
 
-    /// Where new connections lead from now on.
+    /// Sets the target of new connections.
     pub fn aim(&self, target: SocketAddr) {
         self.target.send_replace(Some(target));
     }
@@ -161,7 +167,7 @@ impl FaultProxy {
         self.address
     }
 
-    /// Switches the fault for all present and future connections.
+    /// Sets the fault for all current and future connections.
     pub fn set(&self, fault: Fault) {
         self.fault.send_replace(fault);
     }
@@ -236,7 +242,7 @@ async fn connection(
     }
 }
 
-/// Makes the coming close of the socket a RST instead of a FIN.
+/// Makes the socket send RST instead of FIN when it is closed.
 fn reset(near: &TcpStream, effects: &Effects) {
     let _ = near.set_zero_linger();
     effects.resets.fetch_add(1, Ordering::Relaxed);
@@ -251,7 +257,7 @@ async fn pipe(
 ) {
     let mut buffer = vec![0; 16 * 1024];
     loop {
-        // The fault may change while nothing comes.
+        // Wait for data before reading the fault, which may change while the connection is idle.
         if from.peek(&mut [0]).await.is_err() {
             break;
         }
@@ -308,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn held_bytes_arrive_after_the_heal() {
+    fn held_bytes_arrive_after_the_partition_heals() {
         let proxy = FaultProxy::start(echo()).expect("started");
         let mut stream = Plain::connect(proxy.address()).expect("connected");
         assert_eq!(&round_trip(&mut stream).expect("passes"), b"ping");
@@ -318,7 +324,7 @@ mod tests {
         proxy.heal();
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set");
         let mut answer = [0; 4];
-        stream.read_exact(&mut answer).expect("the held bytes come");
+        stream.read_exact(&mut answer).expect("held bytes arrive after healing");
         assert_eq!(&answer, b"ping");
         assert!(proxy.effects.held_pieces.load(Ordering::Relaxed) > 0);
     }

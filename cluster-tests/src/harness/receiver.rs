@@ -1,4 +1,4 @@
-//! An HTTP server that records requests, and answers as a test says.
+//! A mock HTTP server that records requests and sends the responses that the test defines.
 
 use std::collections::HashMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -14,35 +14,35 @@ use super::links::SETTLE;
 
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// Method and target.
+    /// The method and target from the request line.
     pub line: String,
-    /// By name in lower case.
+    /// The headers, keyed by lower-case name.
     pub headers: HashMap<String, String>,
     pub body: Vec<u8>,
     pub at: Instant,
-    /// It was answered with 2xx.
+    /// Whether the response had a 2xx status.
     pub is_accepted: bool,
 }
 
 impl Request {
-    /// Null if the body is no JSON.
+    /// The body as JSON, or `Null` if it is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 }
 
-/// A whole response without a body; `status` may have header lines behind it.
+/// A complete HTTP response without a body. `status` may be followed by header lines.
 #[must_use]
 pub fn response(status: &str) -> Option<String> {
     Some(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n"))
 }
 
-/// The bytes to answer with. None closes the connection.
-type Answer = Box<dyn FnMut(&Request) -> Option<String> + Send>;
+/// Returns the raw response to a request, or `None` to close the connection.
+type Responder = Box<dyn FnMut(&Request) -> Option<String> + Send>;
 
 struct State {
-    answer: Answer,
+    answer: Responder,
     requests: Vec<Request>,
 }
 
@@ -53,10 +53,10 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Accepts everything at first.
+    /// Starts the server, which initially responds to every request with 200.
     ///
     /// # Errors
-    /// When there is no port.
+    /// When no port can be bound.
     pub fn start() -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let state = State { answer: Box::new(|_| response("200 OK")), requests: Vec::new() };
@@ -84,10 +84,10 @@ impl Receiver {
         self.state().requests.clone()
     }
 
-    /// Waits until at least so many requests were accepted, and gives all of them.
+    /// Waits until at least `count` requests have been accepted, and returns all accepted requests.
     ///
     /// # Errors
-    /// When fewer come.
+    /// When fewer requests are accepted before the timeout.
     pub fn accepted(&self, count: usize) -> Result<Vec<Request>> {
         eventually(SETTLE, || {
             let accepted = Vec::from_iter(self.requests().into_iter().filter(|it| it.is_accepted));

@@ -1,15 +1,15 @@
-//! Keeps the ports of a server that is down or has not started, so that no other test gets them.
+//! Reserves the ports of a server that is down or not started yet, so that no other test gets them.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::Context as _;
 use socket2::{Domain, Socket, Type};
 
-/// An address of this machine, for what has to be known before it is bound. It stays reserved until
-/// this process ends.
+/// A free loopback address, for a server whose port must be known before it starts. The port stays
+/// reserved until this process ends.
 ///
 /// # Errors
-/// When none can be bound.
+/// When no port can be bound.
 pub fn free_port() -> anyhow::Result<SocketAddr> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let Some(socket) = reserve(any) else { return Ok(TcpListener::bind(any)?.local_addr()?) };
@@ -18,10 +18,10 @@ pub fn free_port() -> anyhow::Result<SocketAddr> {
     Ok(address)
 }
 
-/// A socket that is bound but does not listen. Linux then hands its port to nobody who asks for any
-/// port, refuses connections to it, and still lets a server listen on it with `SO_REUSEADDR`.
+/// Binds a socket without listening. Linux then never assigns the port to a bind to port 0, refuses
+/// connections to it, and still lets a server listen on it with `SO_REUSEADDR`.
 ///
-/// None if the port is taken already, and on other systems.
+/// Returns `None` if the port is already in use, and on systems other than Linux.
 pub(super) fn reserve(address: SocketAddr) -> Option<Socket> {
     if !cfg!(target_os = "linux") {
         return None;

@@ -1,4 +1,5 @@
-//! The REST client of the harness: blocking, never retries, keeps status and body of every answer.
+//! The harness's REST client. It blocks, never retries, and returns the status and body of every
+//! response.
 
 use std::io::Read as _;
 use std::net::SocketAddr;
@@ -7,15 +8,16 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::Value;
 
-/// Status, body and headers we look at.
+/// The status, body and relevant headers of a REST response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
     pub text: String,
     pub etag: Option<String>,
-    /// The node said that it could not ask the leader, and showed what it has.
+    /// Whether `x-spanmq-stale` was set: the node could not reach the leader and returned its local
+    /// state.
     pub stale: bool,
-    /// Seconds, for those who are sent away.
+    /// The `Retry-After` header, in seconds.
     pub retry_after: Option<String>,
 }
 
@@ -23,15 +25,15 @@ impl Answer {
     /// The body as JSON.
     ///
     /// # Errors
-    /// When it is none, with status and body.
+    /// When the body is not JSON. The error includes status and body.
     pub fn json(&self) -> anyhow::Result<Value> {
         serde_json::from_str(&self.text).with_context(|| format!("{}: {}", self.status, self.text))
     }
 
-    /// The body as JSON when the status is `status`.
+    /// Checks that the status is `status`, and returns the body as JSON.
     ///
     /// # Errors
-    /// When the status is another one.
+    /// When the status differs.
     pub fn expect(&self, status: u16) -> anyhow::Result<Value> {
         anyhow::ensure!(
             self.status == status,
@@ -44,10 +46,10 @@ impl Answer {
 }
 
 impl Answer {
-    /// A plain text with this status that contains `part`.
+    /// Checks that the status is `status` and that the body contains `part`.
     ///
     /// # Errors
-    /// When it is another one.
+    /// When the status differs, or the body does not contain `part`.
     pub fn expect_text(&self, status: u16, part: &str) -> anyhow::Result<()> {
         let as_wanted = self.status == status && self.text.contains(part);
         anyhow::ensure!(as_wanted, "{} instead of {status} {part:?}: {}", self.status, self.text);
@@ -55,7 +57,7 @@ impl Answer {
     }
 }
 
-/// One node's REST API with one key.
+/// A client for one node's REST API, with fixed credentials.
 #[derive(Clone)]
 pub struct Rest {
     base: String,
@@ -69,7 +71,7 @@ impl Rest {
         Self::within(address, key, secret, Duration::from_secs(15))
     }
 
-    /// As [`Rest::new`], with a limit for each answer.
+    /// As [`Rest::new`], with `limit` as the timeout of each request.
     #[must_use]
     pub fn within(address: SocketAddr, key: &str, secret: &str, limit: Duration) -> Self {
         let agent = ureq::Agent::config_builder()
@@ -83,10 +85,10 @@ impl Rest {
         }
     }
 
-    /// The same node as a user of the web UI.
+    /// Logs in as a web UI user, and returns a client for the same node that uses the login token.
     ///
     /// # Errors
-    /// When the login is refused or no answer came.
+    /// When the login is refused or there is no response.
     pub fn login(&self, username: &str, password: &str) -> anyhow::Result<Self> {
         let login = serde_json::json!({ "username": username, "password": password });
         let answer = self.post("/login", &login)?.expect(200)?;
@@ -94,7 +96,7 @@ impl Rest {
         Ok(Self { authorization: format!("Bearer {token}"), ..self.clone() })
     }
 
-    /// Any method; GET and DELETE send no body.
+    /// Sends a request with the given method. GET and DELETE send no body.
     ///
     /// # Errors
     /// As [`Rest::get`].
@@ -104,14 +106,14 @@ impl Rest {
             "DELETE" => self.delete(path),
             "POST" => self.post(path, body),
             "PUT" => self.put(path, body),
-            other => anyhow::bail!("{other} is not in use"),
+            other => anyhow::bail!("unsupported method {other}"),
         }
     }
 
-    /// The first piece of an answer that has no end.
+    /// Reads the first chunk of an endless streaming response.
     ///
     /// # Errors
-    /// When there is none.
+    /// When the request or the read fails.
     pub fn first_piece(&self, path: &str) -> anyhow::Result<String> {
         let request = self.agent.get(format!("{}{path}", self.base));
         let response = request.header("authorization", &self.authorization).call()?;
@@ -121,7 +123,7 @@ impl Rest {
     }
 
     /// # Errors
-    /// When no answer came; an HTTP error status is an answer.
+    /// When there is no response. An HTTP error status is returned as `Ok`.
     pub fn get(&self, path: &str) -> anyhow::Result<Answer> {
         let url = format!("{}{path}", self.base);
         answer(self.agent.get(url).header("authorization", &self.authorization).call()?)

@@ -1,22 +1,23 @@
-//! One node for all tests of a file, so that a file costs one start.
+//! A node that all tests of a file share, so that it starts only once per test process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::node::{Node, NodeOptions};
 
-/// A running node that lives as long as the test process; the node ends with it, because its
-/// standard input closes.
+/// A node that runs as long as the test process. It exits with the process, because its standard
+/// input closes.
 pub struct SharedNode {
     node: Node,
 }
 
 impl SharedNode {
-    /// Starts a single node in `base/<name>-<pid>`, with `files` written beside its configuration.
-    /// Folders of earlier processes are removed, as a static is never dropped.
+    /// Starts a single node in `base/<name>-<pid>`, with `files` written next to its configuration.
+    /// It removes the folders of earlier test processes, because a static is never dropped and
+    /// cannot clean up.
     ///
     /// # Panics
-    /// When it does not start; the text carries its log.
+    /// When the node does not start. The message includes its log.
     #[must_use]
     pub fn start(base: &str, name: &str, options: NodeOptions, files: &[(&str, &str)]) -> Self {
         Self::try_start(base, name, options, files)
@@ -44,13 +45,13 @@ impl SharedNode {
         Ok(Self { node })
     }
 
-    /// The node, until the test ends.
+    /// Borrows the node for one test.
     pub fn lease(&'static self) -> Lease {
         Lease { node: &self.node, log_len: self.node.log().len() }
     }
 }
 
-/// Removes folders of processes that are gone.
+/// Removes the folders of test processes that have exited.
 fn sweep(base: &Path, name: &str) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for dir in entries.map(|entry| entry.path()) {
@@ -65,7 +66,8 @@ fn process_of(dir: &Path, name: &str) -> Option<u32> {
     dir.file_name()?.to_str()?.strip_prefix(name)?.strip_prefix('-')?.parse().ok()
 }
 
-/// The shared node in the hands of one test. At its end the log must show no new panic.
+/// One test's handle to the shared node. Dropping it fails the test if the node has logged a new
+/// panic.
 pub struct Lease {
     node: &'static Node,
     log_len: usize,
@@ -87,7 +89,7 @@ impl Drop for Lease {
         let log = self.node.log();
         let new = log.get(self.log_len..).unwrap_or_default();
         if let Some(line) = new.lines().find(|line| line.contains("panicked at")) {
-            panic!("the node said: {line}");
+            panic!("the node panicked: {line}");
         }
     }
 }

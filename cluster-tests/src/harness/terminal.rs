@@ -1,4 +1,4 @@
-//! A command in a real pseudo terminal: keys go in, a screen of characters comes out.
+//! Runs a command in a real pseudo terminal, so that tests can press keys and read the screen.
 
 use std::io::{Read as _, Write as _};
 use std::num::NonZeroU16;
@@ -18,18 +18,18 @@ use vt100::{Parser, Screen};
 
 use super::eventually;
 
-/// What the terminal shows, and everything that it was sent.
-struct Seen {
+/// The emulated screen, and all bytes that the command has written to it.
+struct Captured {
     parser: Parser,
     bytes: Vec<u8>,
 }
 
-/// Dropping it kills the command.
+/// A command running in a pseudo terminal. Dropping it kills the command.
 pub struct Terminal {
-    /// None: it is closed.
+    /// `None` after `close`.
     pty: Option<Arc<Pty>>,
     child: Child,
-    seen: Arc<Mutex<Seen>>,
+    captured: Arc<Mutex<Captured>>,
     reading: JoinHandle<()>,
 }
 
@@ -37,7 +37,7 @@ impl Terminal {
     /// Starts `program` in a terminal of this size.
     ///
     /// # Errors
-    /// When there is no pseudo terminal, or no such program.
+    /// When no pseudo terminal can be opened, or the program cannot be started.
     pub fn start(
         program: &Path,
         arguments: &[&str],
@@ -50,25 +50,25 @@ impl Terminal {
         let child = command.envs(environment.iter().copied()).spawn(inner)?;
         let (rows, columns) = (NonZeroU16::new(rows), NonZeroU16::new(columns));
         let (rows, columns) = (rows.context("no rows")?, columns.context("no columns")?);
-        let seen = Seen { parser: Parser::new(rows, columns, 1_000), bytes: Vec::new() };
-        let (pty, seen) = (Arc::new(pty), Arc::new(Mutex::new(seen)));
-        let (reader, writer) = (pty.clone(), seen.clone());
+        let captured = Captured { parser: Parser::new(rows, columns, 1_000), bytes: Vec::new() };
+        let (pty, captured) = (Arc::new(pty), Arc::new(Mutex::new(captured)));
+        let (reader, writer) = (pty.clone(), captured.clone());
         let reading = std::thread::spawn(move || {
             let mut bytes = [0; 4_096];
-            // The end of the command is an error here (EIO).
+            // When the command exits, the read fails with EIO.
             while let Ok(count @ 1..) = (&*reader).read(&mut bytes) {
-                let Ok(mut seen) = writer.lock() else { return };
-                seen.parser.process(&bytes[..count]);
-                seen.bytes.extend_from_slice(&bytes[..count]);
+                let Ok(mut captured) = writer.lock() else { return };
+                captured.parser.process(&bytes[..count]);
+                captured.bytes.extend_from_slice(&bytes[..count]);
                 if Arc::strong_count(&reader) == 1 {
                     return;
                 }
             }
         });
-        Ok(Self { pty: Some(pty), child, seen, reading })
+        Ok(Self { pty: Some(pty), child, captured, reading })
     }
 
-    /// Closes the terminal, as soon as the command writes to it: whoever sat there has gone.
+    /// Simulates a hang-up. The terminal closes the next time the command writes to it.
     pub fn close(&mut self) {
         self.pty = None;
     }
@@ -78,10 +78,10 @@ impl Terminal {
     }
 
     /// # Panics
-    /// When the thread that reads has panicked.
+    /// When the reader thread has panicked.
     #[must_use]
     pub fn screen(&self) -> Screen {
-        self.seen.lock().expect("the reader does not panic").parser.screen().clone()
+        self.captured.lock().expect("the reader does not panic").parser.screen().clone()
     }
 
     /// The characters on the screen.
@@ -90,25 +90,26 @@ impl Terminal {
         self.screen().contents()
     }
 
-    /// Everything that was sent to the terminal.
+    /// Everything that the command has written to the terminal.
     ///
     /// # Panics
     /// As [`Terminal::screen`].
     #[must_use]
     pub fn transcript(&self) -> String {
-        let seen = self.seen.lock().expect("the reader does not panic");
-        String::from_utf8_lossy(&seen.bytes).into_owned()
+        let captured = self.captured.lock().expect("the reader does not panic");
+        String::from_utf8_lossy(&captured.bytes).into_owned()
     }
 
-    /// Waits until `text` stands on the screen.
+    /// Waits until `text` appears on the screen.
     ///
     /// # Errors
-    /// When it does not come, with what the screen shows instead.
+    /// On timeout. The error includes the screen contents.
     pub fn wait_for(&self, text: &str, limit: Duration) -> anyhow::Result<()> {
         self.wait_until(text, limit, |screen| screen.contains(text))
     }
 
-    /// Waits until the screen is as `is_so` wants it.
+    /// Waits until `matches` accepts the screen contents. `what` describes the condition in the
+    /// error.
     ///
     /// # Errors
     /// As [`Terminal::wait_for`].
@@ -116,17 +117,17 @@ impl Terminal {
         &self,
         what: &str,
         limit: Duration,
-        is_so: impl Fn(&str) -> bool,
+        matches: impl Fn(&str) -> bool,
     ) -> anyhow::Result<()> {
         eventually(limit, || {
             let screen = self.text();
-            anyhow::ensure!(is_so(&screen), "waiting for {what:?}:\n{screen}");
+            anyhow::ensure!(matches(&screen), "waiting for {what:?}:\n{screen}");
             Ok(())
         })
     }
 
     /// # Errors
-    /// When the terminal is gone.
+    /// When the terminal is closed.
     pub fn press(&self, keys: &str) -> anyhow::Result<()> {
         self.pty()?.write_all(keys.as_bytes())?;
         Ok(())
@@ -139,12 +140,12 @@ impl Terminal {
     }
 
     /// # Errors
-    /// When the system refuses.
+    /// When a dimension is 0, or the terminal cannot be resized.
     pub fn resize(&self, columns: u16, rows: u16) -> anyhow::Result<()> {
         let size = (NonZeroU16::new(rows), NonZeroU16::new(columns));
         let (rows_now, columns_now) = (size.0.context("no rows")?, size.1.context("no columns")?);
-        if let Ok(mut seen) = self.seen.lock() {
-            seen.parser.set_size(rows_now, columns_now);
+        if let Ok(mut captured) = self.captured.lock() {
+            captured.parser.set_size(rows_now, columns_now);
         }
         Ok(self.pty()?.resize(Size::new(rows, columns))?)
     }
@@ -154,16 +155,16 @@ impl Terminal {
         self.child.id()
     }
 
-    /// Waits until the command has ended by itself, and the screen shows all that it wrote.
+    /// Waits until the command exits by itself and all of its output is on the screen.
     ///
     /// # Errors
-    /// When it still runs after `limit`, with what it shows.
+    /// When the command is still running after `limit`. The error includes the screen contents.
     pub fn wait_exit(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
-        let seen = self.seen.clone();
+        let captured = self.captured.clone();
         eventually(limit, || {
-            let text = || seen.lock().map(|seen| seen.parser.screen().contents());
+            let text = || captured.lock().map(|captured| captured.parser.screen().contents());
             let status =
-                self.child.try_wait()?.with_context(|| format!("it still runs:\n{:?}", text()))?;
+                self.child.try_wait()?.with_context(|| format!("still running:\n{:?}", text()))?;
             anyhow::ensure!(self.reading.is_finished(), "another process holds the terminal open");
             Ok(status)
         })

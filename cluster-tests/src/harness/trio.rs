@@ -8,26 +8,27 @@ use tempfile::TempDir;
 use super::eventually;
 use super::node::{Node, NodeOptions};
 
-/// Nodes `n1@127.0.0.1` … of one cluster; the first one makes it, the others join it.
+/// A cluster of nodes `n1@127.0.0.1`, `n2@127.0.0.1`, …. The first bootstraps it, and the others
+/// join.
 pub struct Cluster {
     pub nodes: Vec<Node>,
     pub name: String,
-    // Dropped last: the nodes' folders lie in it.
+    // Declared last so that it is dropped last, because it contains the nodes' folders.
     dir: TempDir,
 }
 
 impl Drop for Cluster {
-    /// `SPANMQ_KEEP` leaves data and logs in place, to be looked at.
+    /// If `SPANMQ_KEEP` is set, data and logs are kept for inspection.
     fn drop(&mut self) {
         self.dir.disable_cleanup(std::env::var_os("SPANMQ_KEEP").is_some());
     }
 }
 
 impl Cluster {
-    /// Which node leads, as the first one that runs says; waits for one.
+    /// Waits for a Raft leader and returns its index, as reported by the first running node.
     ///
     /// # Errors
-    /// When there is none for 20 s.
+    /// When no leader is elected before the timeout.
     pub fn leader(&self) -> anyhow::Result<usize> {
         eventually(Duration::from_secs(20), || {
             let asked = self.nodes.iter().find(|node| node.pid().is_some());
@@ -37,7 +38,8 @@ impl Cluster {
         })
     }
 
-    /// Starts `size` (at most five) nodes and waits until all of them vote and serve clients.
+    /// Starts `size` (at most five) nodes, and waits until all of them are voters and serve
+    /// clients.
     ///
     /// # Errors
     /// When a node does not start or join; the error carries its log.
@@ -60,7 +62,7 @@ impl Cluster {
             let view = last.get("/cluster")?.expect(200)?;
             let members = view["nodes"].as_array().map_or(0, Vec::len);
             anyhow::ensure!(members == size && view["settled"] == true, "{view}");
-            // Whoever kills a node next relies on it.
+            // Tests that kill a node next rely on the cluster tolerating that failure.
             let tolerated = view["failures_tolerated"].as_u64();
             anyhow::ensure!(tolerated == Some((size as u64 - 1) / 2), "{view}");
             Ok(())
@@ -69,10 +71,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until every home is on its own node with all the copies that it can have.
+    /// Waits until every running node reports all homes available and their copies in sync.
     ///
     /// # Errors
-    /// When that does not come about.
+    /// On timeout.
     pub fn wait_for_copies(&self) -> anyhow::Result<()> {
         self.nodes.iter().filter(|node| node.pid().is_some()).try_for_each(Node::wait_for_copies)
     }
@@ -81,7 +83,7 @@ impl Cluster {
     /// unless `template` has a `--join-token`.
     ///
     /// # Errors
-    /// When it does not start or join.
+    /// When the node does not start or join.
     pub fn add(&mut self, template: &NodeOptions) -> anyhow::Result<&mut Node> {
         let number = self.nodes.len() + 1;
         let mut options = template.clone();

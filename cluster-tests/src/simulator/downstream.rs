@@ -1,4 +1,4 @@
-//! The remote that connects to a node of ours.
+//! A simulated EMQX cluster in the downstream role: it connects to a SpanMQ node.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use spanmq_link_protocol::topics;
 use super::Profile;
 use crate::client::{Client, Connect, Packet, Property};
 
-/// Response-Topic, Correlation-Data, Session-Expiry-Interval.
+/// The property IDs of Response-Topic, Correlation-Data and Session-Expiry-Interval.
 const RESPONSE_TOPIC: u8 = 0x08;
 const CORRELATION_DATA: u8 = 0x09;
 const SESSION_EXPIRY: u8 = 0x11;
 
-/// What a handshake was answered with.
+/// The SpanMQ node's reply to a link handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     Result(InitResult),
-    /// DISCONNECT with this code, and no answer.
+    /// The node sent DISCONNECT with this reason code instead of a handshake result.
     Disconnected(u8),
 }
 
-/// A replication connection of one node of the remote.
+/// The route replication connection of one simulated EMQX node.
 pub struct Downstream {
     profile: Profile,
     cluster: String,
@@ -41,11 +41,11 @@ pub struct Downstream {
 }
 
 impl Downstream {
-    /// Connects as the only node of cluster `cluster` to ours, called `target`, and subscribes to
-    /// the answers.
+    /// Connects to the SpanMQ cluster `target` as the only node of `cluster`, and subscribes to its
+    /// response topic.
     ///
     /// # Errors
-    /// When refused.
+    /// When the connection or the subscription is refused.
     pub fn connect(
         profile: Profile,
         port: u16,
@@ -75,10 +75,11 @@ impl Downstream {
         })
     }
 
-    /// Introduces itself and waits for PUBACK and answer, in any order.
+    /// Sends the link handshake and waits for the reply, which may arrive before or after the
+    /// PUBACK.
     ///
     /// # Errors
-    /// When neither an answer nor a disconnect comes in time.
+    /// When neither a reply nor a DISCONNECT arrives in time.
     pub fn handshake(&mut self, incarnation: u64) -> anyhow::Result<Answer> {
         self.incarnation = incarnation;
         self.requests += 1;
@@ -107,7 +108,7 @@ impl Downstream {
                     let limits = DecodeLimits::default();
                     match ControlOp::decode(payload.into(), limits)?.message {
                         ControlOp::ActorInitAck(ack) => return Ok(Answer::Result(ack.result)),
-                        other => bail!("{other:?} instead of an answer"),
+                        other => bail!("{other:?} instead of a handshake reply"),
                     }
                 }
                 Some(Packet::Disconnect { code, .. }) => return Ok(Answer::Disconnected(code)),
@@ -117,10 +118,11 @@ impl Downstream {
         }
     }
 
-    /// Adds the intersections of one subscription, as far as the release reports them.
+    /// Adds the routes of one subscription, which are its intersections with the link's topics. The
+    /// oldest profile sends only the first.
     ///
     /// # Errors
-    /// When no PUBACK comes.
+    /// When no PUBACK arrives.
     pub fn subscribe(&mut self, intersections: &[&str], id: &str) -> anyhow::Result<u8> {
         let keys = intersections.iter().map(|filter| RouteKey::new(filter, id)).collect();
         let keys = self.profile.reported(keys);
@@ -128,27 +130,27 @@ impl Downstream {
         self.routes(ops)
     }
 
-    /// One batch; gives the code of its PUBACK.
+    /// Sends one batch of route operations, and returns the reason code of its PUBACK.
     ///
     /// # Errors
-    /// When none comes.
+    /// When no PUBACK arrives.
     pub fn routes(&mut self, ops: Vec<RouteOp>) -> anyhow::Result<u8> {
         let batch = RouteBatch { actor: self.actor.clone(), incarnation: self.incarnation, ops };
         let payload = ControlOp::Route(batch).encode();
         self.client.publish(&topics::route(&self.cluster), &payload, 1)
     }
 
-    /// The same compressed, as newer releases send it (W-50).
+    /// Like `routes`, but compresses the batch as newer EMQX releases do (W-50).
     ///
     /// # Errors
-    /// When no PUBACK comes.
+    /// When no PUBACK arrives.
     pub fn compressed_routes(&mut self, ops: Vec<RouteOp>) -> anyhow::Result<u8> {
         let batch = RouteBatch { actor: self.actor.clone(), incarnation: self.incarnation, ops };
         let payload = compress_when_smaller(ControlOp::Route(batch).encode());
         self.client.publish(&topics::route(&self.cluster), &payload, 1)
     }
 
-    /// A sign of life, QoS 0.
+    /// Sends a heartbeat at QoS 0.
     ///
     /// # Errors
     /// When the connection has ended.
@@ -158,10 +160,11 @@ impl Downstream {
         self.client.send_publish(&topic, &beat.encode(), 0, false, &[]).map(|_| ())
     }
 
-    /// Breaks the protocol with these bytes; gives the code of the DISCONNECT.
+    /// Publishes an invalid `payload` to the route topic, and returns the reason code of the
+    /// resulting DISCONNECT.
     ///
     /// # Errors
-    /// When the connection stays open, or closes without one.
+    /// When the connection stays open, or closes without a DISCONNECT.
     pub fn send_garbage(&mut self, payload: &[u8]) -> anyhow::Result<u8> {
         self.client.send_publish(&topics::route(&self.cluster), payload, 1, false, &[])?;
         let last = self.client.expect_close(Duration::from_secs(15))?;
@@ -172,10 +175,11 @@ impl Downstream {
         disconnect.context("closed without DISCONNECT")
     }
 
-    /// Forwards messages over one connection of its pool; gives the codes of the acknowledgements.
+    /// Forwards messages over a new forwarder connection, and returns the reason codes of their
+    /// acknowledgements.
     ///
     /// # Errors
-    /// When refused.
+    /// When the connection is refused or a publish is not acknowledged.
     pub fn forward(&self, records: &[MessageRecord]) -> anyhow::Result<Vec<u8>> {
         let client_id = forwarder(&self.prefix, &NodeHash::of(&self.actor), 1);
         let mut client = Client::simple(self.port, &client_id)?;

@@ -1,9 +1,10 @@
-//! A remote cluster that behaves like one of the releases of EMQX, in both roles.
+//! A simulated remote cluster that behaves like a given EMQX release, on either end of a link.
 //!
-//! [`Upstream`] is what our links connect to: a minimal MQTT 5 server that answers handshakes, keeps
-//! routes and takes forwarded messages. [`Downstream`] connects to a node of ours, introduces itself,
-//! reports routes and forwards messages. What a release does differently is in [`Profile`]; the
-//! payloads come from `spanmq-link-protocol`, whose vectors were recorded from EMQX.
+//! SpanMQ's links connect to [`Upstream`], a minimal MQTT 5 server that answers handshakes, stores
+//! routes and accepts forwarded messages. [`Downstream`] connects to a SpanMQ node, sends a
+//! handshake, reports routes and forwards messages. [`Profile`] holds the differences between
+//! releases. The payloads come from `spanmq-link-protocol`, whose test vectors were recorded from
+//! EMQX.
 
 mod downstream;
 mod profile;

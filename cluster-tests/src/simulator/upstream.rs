@@ -1,4 +1,4 @@
-//! The remote that our links connect to.
+//! A simulated EMQX cluster in the upstream role: SpanMQ's links connect to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -16,23 +16,23 @@ use super::Profile;
 use super::wire::{self, Request};
 use crate::client::Property;
 
-/// Response-Topic, Correlation-Data.
+/// The property IDs of Response-Topic and Correlation-Data.
 const RESPONSE_TOPIC: u8 = 0x08;
 const CORRELATION_DATA: u8 = 0x09;
 
-/// What the remote has seen so far.
+/// Everything that the simulated remote has received so far.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// Client ids, with clean start.
+    /// The client ID and clean start flag of each CONNECT.
     pub clients: Vec<(String, bool)>,
-    /// Actor, incarnation, target cluster, in order.
+    /// The (actor, incarnation, target cluster) of each handshake, in order.
     pub handshakes: Vec<(String, u64, String)>,
-    /// (filter, route id) of all actors.
+    /// The current routes of all actors, as (filter, route ID).
     pub routes: BTreeSet<(String, String)>,
     pub heartbeats: u32,
-    /// Forwarded messages with the QoS of their hop.
+    /// Forwarded messages, each with the QoS at which it crossed the link.
     pub messages: Vec<(MessageRecord, u8)>,
-    /// What broke the protocol.
+    /// Descriptions of the protocol violations.
     pub errors: Vec<String>,
 }
 
@@ -40,14 +40,15 @@ struct Shared {
     profile: Profile,
     name: String,
     seen: Mutex<Seen>,
-    /// Stored incarnations, as the release keeps them (W-13).
+    /// The latest incarnation of each actor, as EMQX stores it (W-13).
     actors: Mutex<BTreeMap<String, u64>>,
     open: Mutex<Vec<TcpStream>>,
-    /// What it refuses handshakes with since its half is gone, if it is.
-    gone: Mutex<Option<String>>,
+    /// The reason for refusing handshakes while the remote's end of the link is deleted or
+    /// disabled.
+    refusal: Mutex<Option<String>>,
 }
 
-/// A listening remote. Its threads end with their connections.
+/// A simulated EMQX cluster that accepts link connections. Each connection has its own thread.
 pub struct Upstream {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -67,7 +68,7 @@ impl Upstream {
             seen: Mutex::default(),
             actors: Mutex::default(),
             open: Mutex::default(),
-            gone: Mutex::default(),
+            refusal: Mutex::default(),
         });
         let accepting = shared.clone();
         thread::spawn(move || {
@@ -85,29 +86,30 @@ impl Upstream {
     }
 
     /// # Panics
-    /// When a thread of the simulator died: a mistake in it.
+    /// When a thread of the simulator has panicked, which is a bug in the simulator.
     #[must_use]
     pub fn seen(&self) -> Seen {
-        self.shared.seen.lock().expect("no thread dies with it").clone()
+        self.shared.seen.lock().expect("lock is not poisoned").clone()
     }
 
-    /// Its half is deleted or disabled, as the word of the refusal says, or there again. As EMQX does, it
-    /// goes on acknowledging what comes over connections that are open, and gives it to nobody.
+    /// With `Some(reason)`, acts as if this end of the link were deleted or disabled, and refuses
+    /// handshakes with that reason. `None` restores the link. Like EMQX, it still acknowledges
+    /// messages on open connections meanwhile, but discards them.
     ///
     /// # Panics
     /// As [`Self::seen`].
-    pub fn set_gone(&self, word: Option<&str>) {
-        *self.shared.gone.lock().expect("no thread dies with it") = word.map(str::to_owned);
+    pub fn set_gone(&self, reason: Option<&str>) {
+        *self.shared.refusal.lock().expect("lock is not poisoned") = reason.map(str::to_owned);
     }
 
-    /// Ends all connections, as a restart of the remote does, and forgets actors and routes.
+    /// Simulates a restart of the remote: closes all connections, and forgets actors and routes.
     ///
     /// # Panics
     /// As [`Self::seen`].
     pub fn forget(&self) {
-        self.shared.actors.lock().expect("no thread dies with it").clear();
-        self.shared.seen.lock().expect("no thread dies with it").routes.clear();
-        for stream in self.shared.open.lock().expect("no thread dies with it").drain(..) {
+        self.shared.actors.lock().expect("lock is not poisoned").clear();
+        self.shared.seen.lock().expect("lock is not poisoned").routes.clear();
+        for stream in self.shared.open.lock().expect("lock is not poisoned").drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
@@ -115,12 +117,12 @@ impl Upstream {
 
 fn serve(shared: &Shared, mut stream: TcpStream) {
     if let Ok(copy) = stream.try_clone() {
-        shared.open.lock().expect("no thread dies with it").push(copy);
+        shared.open.lock().expect("lock is not poisoned").push(copy);
     }
     let mut next_id = 0_u16;
     while let Ok(Some(request)) = wire::read(&mut stream) {
         if let Err(error) = answer(shared, &mut stream, request, &mut next_id) {
-            let mut seen = shared.seen.lock().expect("no thread dies with it");
+            let mut seen = shared.seen.lock().expect("lock is not poisoned");
             seen.errors.push(format!("{error:#}"));
             if shared.profile.disconnects_on_errors() {
                 let _ = wire::write(&mut stream, 0xe0, &[0x83, 0]);
@@ -136,7 +138,7 @@ fn answer(
     request: Request,
     next_id: &mut u16,
 ) -> anyhow::Result<()> {
-    let seen = || shared.seen.lock().expect("no thread dies with it");
+    let seen = || shared.seen.lock().expect("lock is not poisoned");
     match request {
         Request::Connect { client_id, clean_start } => {
             seen().clients.push((client_id, clean_start));
@@ -150,15 +152,15 @@ fn answer(
         }
         Request::Publish { qos, id, topic, properties, payload } => {
             let mut code = 0;
-            let gone = shared.gone.lock().expect("no thread dies with it").clone();
+            let refusal = shared.refusal.lock().expect("lock is not poisoned").clone();
             let reply = match topic.strip_prefix("$LINK/cluster/") {
-                Some(rest) if rest.starts_with("msg/") && gone.is_some() => {
+                Some(rest) if rest.starts_with("msg/") && refusal.is_some() => {
                     code = 0x10;
                     None
                 }
                 Some(rest) if rest.starts_with("msg/") => {
-                    // EMQX reads nothing else.
-                    anyhow::ensure!(payload.first() == Some(&131), "no term: {payload:?}");
+                    // EMQX accepts only Erlang terms, which start with byte 131.
+                    anyhow::ensure!(payload.first() == Some(&131), "not a term: {payload:?}");
                     let limits = DecodeLimits::default();
                     let record = MessageRecord::decode(payload.into(), limits)?.message;
                     seen().messages.push((record, qos));
@@ -168,7 +170,8 @@ fn answer(
                 _ => anyhow::bail!("published to {topic}"),
             };
             let [high, low] = id.to_be_bytes();
-            // EMQX publishes the answer while it handles the packet: it comes before the PUBACK.
+            // EMQX publishes the handshake reply while it handles the request, so the reply
+            // precedes the PUBACK.
             if let Some((topic, correlation, payload)) = reply {
                 *next_id += 1;
                 let with = [Property::Binary(CORRELATION_DATA, correlation)];
@@ -197,7 +200,7 @@ fn control(
     payload: Vec<u8>,
     properties: &[Property],
 ) -> anyhow::Result<Option<Reply>> {
-    let mut seen = shared.seen.lock().expect("no thread dies with it");
+    let mut seen = shared.seen.lock().expect("lock is not poisoned");
     match ControlOp::decode(payload.into(), DecodeLimits::default())?.message {
         ControlOp::ActorInit(init) => {
             let topic = properties.iter().find_map(|property| match property {
@@ -208,11 +211,11 @@ fn control(
                 Property::Binary(CORRELATION_DATA, data) => Some(data.clone()),
                 _ => None,
             });
-            let mut actors = shared.actors.lock().expect("no thread dies with it");
+            let mut actors = shared.actors.lock().expect("lock is not poisoned");
             let stored = actors.get(&init.actor).copied();
             anyhow::ensure!(stored.is_none_or(|s| s <= init.incarnation), "stale incarnation");
-            let gone = shared.gone.lock().expect("no thread dies with it").clone();
-            let result = if let Some(reason) = gone {
+            let refusal = shared.refusal.lock().expect("lock is not poisoned").clone();
+            let result = if let Some(reason) = refusal {
                 InitResult::Refused { reason }
             } else if init.target_cluster == shared.name {
                 actors.insert(init.actor.clone(), init.incarnation);
@@ -241,6 +244,6 @@ fn control(
             seen.heartbeats += 1;
             Ok(None)
         }
-        ControlOp::ActorInitAck(_) => anyhow::bail!("an answer instead of a request"),
+        ControlOp::ActorInitAck(_) => anyhow::bail!("a handshake reply instead of a request"),
     }
 }

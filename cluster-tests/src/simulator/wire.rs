@@ -1,4 +1,4 @@
-//! The server's half of MQTT 5 on a socket: whole packets in, whole packets out.
+//! The server side of MQTT 5: reads and writes complete packets on a blocking socket.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 
 use crate::client::{Packet, Property, Version, binary, frame, properties};
 
-/// A packet from a client, as far as a link sends it.
+/// The packets that a link's client can send.
 #[derive(Debug)]
 pub(super) enum Request {
     Connect {
@@ -28,13 +28,13 @@ pub(super) enum Request {
     PubRel {
         id: u16,
     },
-    /// PUBACK of what we sent.
+    /// A PUBACK for a message that the simulator sent.
     Acknowledged,
     Ping,
     Disconnect,
 }
 
-/// Reads one packet; none when the client closed.
+/// Reads one packet. Returns `None` if the client closed the connection.
 pub(super) fn read(stream: &mut TcpStream) -> anyhow::Result<Option<Request>> {
     let mut first = [0];
     if stream.read(&mut first)? == 0 {
@@ -62,11 +62,12 @@ fn request(first: u8, body: &[u8]) -> anyhow::Result<Request> {
     };
     Ok(match first >> 4 {
         1 => {
-            // Protocol name (6), level, flags, keep-alive (2), properties, client id.
-            anyhow::ensure!(body.get(6) == Some(&5), "a link speaks MQTT 5");
+            // Layout: protocol name (6 bytes), level, flags, keep-alive (2 bytes), properties,
+            // client ID.
+            anyhow::ensure!(body.get(6) == Some(&5), "a link must use MQTT 5");
             let clean_start = body.get(7).context(short)? & 2 != 0;
             let length = usize::from(*body.get(10).context(short)?);
-            anyhow::ensure!(length < 0x80, "longer properties than a link sends");
+            anyhow::ensure!(length < 0x80, "CONNECT properties exceed 127 bytes");
             let at = 11 + length;
             let id = body.get(at + 2..at + 2 + usize::from(two(at)?)).context(short)?;
             Request::Connect { client_id: String::from_utf8(id.to_vec())?, clean_start }

@@ -1,4 +1,4 @@
-//! A cluster with a TLS listener and a CA of its own.
+//! A hub cluster for sites to link to, with a TLS listener and its own CA.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +19,7 @@ pub struct Hub {
 
 impl Hub {
     /// # Errors
-    /// When it does not start.
+    /// When the hub does not start.
     pub fn start(size: usize, host: Ipv4Addr) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let root = CertifiedIssuer::self_signed(authority("root"), KeyPair::generate()?)?;
@@ -37,11 +37,12 @@ impl Hub {
         let options = NodeOptions { flags, config: Some(config(0)), ..NodeOptions::default() };
         let mut cluster = Cluster::start_with("hub", size, &options)?;
         for node in &mut cluster.nodes {
-            // The port is in the invitations, so it has to survive a restart.
+            // Pin the port: invitations contain it, so it must stay the same after a restart.
             node.write_config(&config(node.addresses().mqtt["ssl:sites"].port()))?;
         }
         let hub = Self { cluster, root, dir };
-        // A node tells the cluster its listeners a moment after it is ready.
+        // Retry a trial invitation, because a node announces its listeners shortly after it becomes
+        // ready.
         eventually(PATIENCE, || hub.invite("trial --topic t --replace"))?;
         hub.cluster.nodes[0].rest().delete("/sites/trial")?.expect(204)?;
         Ok(hub)
@@ -66,10 +67,10 @@ impl Hub {
         certify(&self.dir, &self.root, &self.listeners()[0].ip().to_string())
     }
 
-    /// Runs `spanmq link invite WORDS` and gives the token.
+    /// Runs `spanmq link invite WORDS` and returns the token.
     ///
     /// # Errors
-    /// When it is refused.
+    /// When the command fails.
     pub fn invite(&self, words: &str) -> Result<String> {
         let words: Vec<_> = ["link", "invite"].into_iter().chain(words.split(' ')).collect();
         Ok(on_node(&self.cluster.nodes[0], &words, 0)?.0)

@@ -1,5 +1,5 @@
-//! A hub of three and many one-node sites: one command per site, numbered messages in both directions
-//! through a cut, and a restart of the whole hub.
+//! Tests a three-node hub with many one-node sites. Each site joins with one command. Numbered
+//! messages then flow in both directions during a network outage and a restart of the whole hub.
 
 mod hub;
 mod network;
@@ -18,18 +18,18 @@ pub use plant::serve_site;
 
 const ROUND: Duration = Duration::from_secs(1);
 
-/// A run in which nothing was lost or out of order.
+/// The results of a run in which no message was lost or reordered.
 #[derive(Debug)]
 pub struct Outcome {
     pub messages: usize,
     pub repeats: usize,
-    /// From the end of the cut until the last message had arrived.
+    /// The time from the end of the outage until the last message arrived.
     pub caught_up: Duration,
-    /// From the start of the hub's processes until it listed all sites as connected.
+    /// The time from restarting the hub's processes until it listed all sites as connected.
     pub back: Duration,
 }
 
-/// A client that expects the numbers from 0 on, in order.
+/// A client that expects messages numbered from 0, in order, and counts duplicates.
 struct End {
     client: Client,
     next: usize,
@@ -51,7 +51,7 @@ impl End {
     fn receive(&mut self, count: usize) -> Result<()> {
         while self.next < count {
             let payload =
-                self.client.payload().with_context(|| format!("{} is lost", self.next))?;
+                self.client.payload().with_context(|| format!("message {} is lost", self.next))?;
             let number: usize = str::from_utf8(&payload)?.parse()?;
             ensure!(number <= self.next, "{number} arrived, and {} is missing", self.next);
             *if number == self.next { &mut self.next } else { &mut self.repeats } += 1;
@@ -96,7 +96,8 @@ impl Fleet {
         self.sites.iter_mut().try_for_each(|site| site.device.send("up", self.rounds))
     }
 
-    /// Ends the round that [`Self::send_up`] began.
+    /// Sends one message from the hub to each site, which ends the round that [`Self::send_up`]
+    /// began.
     fn send_down(&mut self) -> Result<()> {
         for site in &mut self.sites {
             site.at_hub.send(&format!("{}/down", site.name), self.rounds)?;
@@ -133,7 +134,7 @@ impl Fleet {
         eventually(PATIENCE, || {
             std::thread::sleep(ROUND / 5);
             let connected = self.hub.sites("connected")?.len();
-            ensure!(connected == self.sites.len(), "only {connected} sites are back");
+            ensure!(connected == self.sites.len(), "only {connected} sites reconnected");
             Ok(())
         })?;
         let back = begun.elapsed();
@@ -146,33 +147,34 @@ impl Fleet {
     }
 }
 
-/// After [`crate::chaos::netns::enter`], each site gets a network namespace.
+/// Runs the test. If [`crate::chaos::netns::enter`] was called, each site gets its own network
+/// namespace.
 ///
 /// # Errors
-/// The step that failed, or the message that is missing.
-pub fn run(count: u16, cut: Duration, tell: &dyn Fn(&str)) -> Result<Outcome> {
+/// When a step fails or a message is lost. The error names the step or the message.
+pub fn run(count: u16, cut: Duration, progress: &dyn Fn(&str)) -> Result<Outcome> {
     let (mut network, host) = Network::new()?;
     let mut fleet = Fleet { hub: Hub::start(3, host)?, sites: Vec::new(), rounds: 0 };
     let routes = fleet.hub.listeners().into_iter().map(|to| Ok(network.route_to(to)?.to_string()));
     let server = routes.collect::<Result<Vec<_>>>()?.join(",");
     (0..count).try_for_each(|number| fleet.add(number, &server))?;
-    tell(&format!("{count} sites have accepted"));
+    progress(&format!("{count} sites have accepted their invitations"));
     fleet.load_for(ROUND)?;
     fleet.receive()?;
     network.set_cut(true)?;
     fleet.load_for(cut)?;
     for end in fleet.sites.iter_mut().flat_map(|site| [&mut site.device, &mut site.at_hub]) {
-        end.client.expect_silence().context("the cut is not tight")?;
+        end.client.expect_silence().context("a message arrived during the outage")?;
     }
-    tell(&format!(
-        "the cut ends; the hub lists {} sites as connected",
+    progress(&format!(
+        "the outage ends; the hub lists {} sites as connected",
         fleet.hub.sites("connected")?.len()
     ));
     network.set_cut(false)?;
     let healed = Instant::now();
     fleet.receive()?;
     let caught_up = healed.elapsed();
-    tell("all messages have arrived; killing the hub");
+    progress("all messages have arrived; killing the hub");
     let back = fleet.restart_hub()?;
     fleet.receive()?;
     let repeats = fleet.sites.iter().map(|site| site.device.repeats + site.at_hub.repeats).sum();

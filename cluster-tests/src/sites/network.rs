@@ -18,7 +18,7 @@ pub(super) enum Network {
 }
 
 impl Network {
-    /// Also gives the address of the hub.
+    /// Sets up the network, and returns it with the hub's IP address.
     pub(super) fn new() -> Result<(Self, Ipv4Addr)> {
         if !netns::inside() {
             return Ok((Self::Loopback(Vec::new()), Ipv4Addr::LOCALHOST));
@@ -30,7 +30,7 @@ impl Network {
         Ok((Self::Namespaces, HUB))
     }
 
-    /// What a site dials to reach a listener.
+    /// The address that a site must dial to reach the hub's `listener`.
     pub(super) fn route_to(&mut self, listener: SocketAddr) -> Result<SocketAddr> {
         let Self::Loopback(proxies) = self else { return Ok(listener) };
         let proxy = FaultProxy::start(listener)?;
@@ -39,7 +39,7 @@ impl Network {
         Ok(address)
     }
 
-    /// Packets vanish in both directions; nobody is told.
+    /// Starts or ends an outage, which silently blocks traffic in both directions.
     pub(super) fn set_cut(&self, is_cut: bool) -> Result<()> {
         match self {
             Self::Namespaces if is_cut => shell(

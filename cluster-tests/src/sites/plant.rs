@@ -1,5 +1,5 @@
-//! One site. In a namespace it is run by a child process, whose standard input is the socket of the
-//! site's device: nothing can dial in.
+//! One site. With network namespaces, a child process runs it. The site's firewall drops inbound
+//! connections, so the test's device client is connected through the child's standard input.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -14,17 +14,17 @@ use crate::chaos::netns;
 use crate::client::{Client, Connect, Packet, Version};
 use crate::harness::{Cluster, on_node};
 
-/// Open at each site, to show that the firewall keeps the hub out.
+/// A port that each site listens on, to verify that its firewall blocks connections from the hub.
 const OPEN_PORT: u16 = 1883;
 
-/// Ends the site when dropped. Drop its device first.
+/// A running site, which stops when dropped. Drop its device client first.
 pub(super) struct Plant {
     _cluster: Option<Cluster>,
     child: Option<Child>,
 }
 
 impl Plant {
-    /// Also gives the connected device.
+    /// Starts a site, and returns it with a device client that is connected to it.
     pub(super) fn start(number: u16, token: &str) -> Result<(Self, Client)> {
         if !netns::inside() {
             let cluster = accept(token)?;
@@ -42,8 +42,8 @@ impl Plant {
         device.send(&Connect::new("device").encode())?;
         device.answer(|packet| matches!(packet, Packet::ConnAck { code: 0, .. }))?;
         let open = (address_of(number), OPEN_PORT).into();
-        let knock = TcpStream::connect_timeout(&open, Duration::from_millis(50));
-        let is_dropped = knock.is_err_and(|error| error.kind() == ErrorKind::TimedOut);
+        let attempt = TcpStream::connect_timeout(&open, Duration::from_millis(50));
+        let is_dropped = attempt.is_err_and(|error| error.kind() == ErrorKind::TimedOut);
         ensure!(is_dropped, "site {number} does not drop inbound connections");
         Ok((Self { _cluster: None, child: Some(child) }, device))
     }
@@ -61,7 +61,7 @@ fn accept(token: &str) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// The child process; it ends when the device disconnects.
+/// The body of a site's child process. It exits when the device client disconnects.
 ///
 /// # Errors
 /// When the network or the node cannot be set up.

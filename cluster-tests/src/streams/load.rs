@@ -1,4 +1,5 @@
-//! What all clients of the load share: when to stop, what to expect, and how to connect again.
+//! State that all clients of a load share: the stop flag, the expected totals, and the ports to
+//! reconnect to.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -9,16 +10,16 @@ use crate::client::{Client, Connect, Packet};
 use crate::harness::eventually;
 use anyhow::ensure;
 
-/// How long a client tries to get in again.
+/// How long a client keeps trying to reconnect.
 const RECONNECT_LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Load {
-    /// Of nodes that clients may be on; who loses one tries the next.
+    /// The nodes' MQTT ports. A client that loses its connection tries the next one.
     ports: Vec<u16>,
     tried: AtomicUsize,
-    /// Publishers finish what is on its way and end.
+    /// When set, publishers complete their in-flight messages and stop.
     pub stop: AtomicBool,
-    /// Topic → messages, once all publishers have ended.
+    /// The number of messages published per topic. Set once all publishers have stopped.
     pub totals: OnceLock<BTreeMap<String, u64>>,
     pub resent: AtomicU64,
     pub acknowledged: AtomicU64,
@@ -26,7 +27,7 @@ pub struct Load {
     connections: AtomicU64,
     /// The longest time that a publisher waited for an acknowledgement, reconnects included.
     pub longest_wait_ms: AtomicU64,
-    /// The first failure: all others end for it.
+    /// The first failure of any client, which makes all other clients stop.
     failed: OnceLock<String>,
 }
 
@@ -46,7 +47,7 @@ impl Load {
         }
     }
 
-    /// Lets the others know of a failure.
+    /// Returns `result` unchanged, and records an error so that the other clients stop.
     pub fn guard<T>(&self, result: anyhow::Result<T>) -> anyhow::Result<T> {
         if let Err(error) = &result {
             self.failed.get_or_init(|| format!("{error:#}"));
@@ -54,7 +55,7 @@ impl Load {
         result
     }
 
-    pub fn go_on(&self) -> anyhow::Result<()> {
+    pub fn ensure_ok(&self) -> anyhow::Result<()> {
         self.failed.get().map_or(Ok(()), |first| Err(anyhow::anyhow!("{first}")))
     }
 
@@ -70,7 +71,7 @@ impl Load {
         self.wait("connections", || self.connections() >= count as u64)
     }
 
-    /// Waits until messages flow.
+    /// Waits until more than 20 further messages have been acknowledged.
     pub fn wait_running(&self) -> anyhow::Result<()> {
         let before = self.acknowledged.load(Ordering::Relaxed);
         self.wait("messages", || self.acknowledged.load(Ordering::Relaxed) > before + 20)
@@ -78,23 +79,23 @@ impl Load {
 
     fn wait(&self, what: &str, done: impl Fn() -> bool) -> anyhow::Result<()> {
         eventually(RECONNECT_LIMIT, || {
-            // A failure elsewhere is not waited for.
-            ensure!(self.go_on().is_err() || done(), "no {what}");
+            // Stop waiting if another client has failed.
+            ensure!(self.ensure_ok().is_err() || done(), "no {what}");
             Ok(())
         })?;
-        self.go_on()
+        self.ensure_ok()
     }
 
-    /// Time in which the load runs: the moment of a kill is what the seed chooses.
+    /// Lets the load run for `time`, for example until the moment that the seed chose for a kill.
     pub fn pause(&self, time: Duration) -> anyhow::Result<()> {
         std::thread::sleep(time);
-        self.go_on()
+        self.ensure_ok()
     }
 
-    /// Connects, again and again while the node is away. A session that was there must be there.
+    /// Connects, and retries while the nodes are down. Checks that Session Present equals `again`.
     pub fn connect(&self, connect: &Connect, again: bool) -> anyhow::Result<Client> {
         let (client, present) = eventually(RECONNECT_LIMIT, || {
-            if let Err(failed) = self.go_on() {
+            if let Err(failed) = self.ensure_ok() {
                 return Ok(Err(failed));
             }
             let next = self.tried.fetch_add(1, Ordering::Relaxed) % self.ports.len();
@@ -106,19 +107,19 @@ impl Load {
     }
 }
 
-/// What came of waiting for a packet.
+/// The result of waiting for a packet.
 pub(super) enum Next {
     Packet(Packet),
     Nothing,
-    /// The connection is gone, perhaps in the middle of a packet.
+    /// The connection was closed, possibly in the middle of a packet.
     Ended,
 }
 
-/// Waits for a packet. What the server breaks is an error; a kill is not.
+/// Waits for a packet. A protocol violation by the server is an error; a lost connection is not.
 pub(super) fn next(client: &mut Client, limit: Duration) -> anyhow::Result<Next> {
     let start = Instant::now();
     match client.receive(limit) {
-        // The node stops, or is drained: it is as good as gone.
+        // The node is shutting down or being drained, which counts as a lost connection.
         Ok(Some(Packet::Disconnect { code: 0x8B | 0x9C, .. })) => Ok(Next::Ended),
         Ok(Some(packet)) => Ok(Next::Packet(packet)),
         Ok(None) => Ok(Next::Ended),

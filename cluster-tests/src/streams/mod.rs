@@ -1,5 +1,5 @@
-//! Numbered streams of messages between clients that keep all of MQTT's promises, whatever happens to
-//! their nodes. What the subscribers get shows whether the broker has kept its own.
+//! Streams of numbered messages between clients that follow MQTT's delivery rules through any node
+//! failure. The messages that the subscribers receive show whether the broker kept its guarantees.
 
 mod load;
 mod publisher;
@@ -13,20 +13,21 @@ use anyhow::{bail, ensure};
 
 pub use self::load::Load;
 pub use self::publisher::Publisher;
-use self::subscriber::Got;
+use self::subscriber::Deliveries;
 pub use self::subscriber::Subscriber;
 
-/// What was acknowledged, and what came.
+/// The messages that the broker acknowledged to the publishers, and those that the subscribers
+/// received.
 pub struct Outcome {
     /// Topic, QoS and number of messages of each publisher.
     sent: Vec<(String, u8, u64)>,
-    received: Vec<Got>,
+    received: Vec<Deliveries>,
 }
 
-/// Runs the clients while `faults` does, then lets them finish.
+/// Runs the clients until `faults` returns, then lets them finish.
 ///
 /// # Errors
-/// That of `faults`, or of a client that was refused, or left without an answer.
+/// When `faults` fails, or a client is refused or times out.
 pub fn run(
     load: &Load,
     publishers: Vec<Publisher>,
@@ -48,38 +49,39 @@ pub fn run(
         load.totals.get_or_init(|| totals.collect::<BTreeMap<_, _>>());
         let received: anyhow::Result<_> =
             receiving.into_iter().map(|one| joined(one.join())).collect();
-        load.go_on().and(faulted)?;
+        load.ensure_ok().and(faulted)?;
         Ok(Outcome { sent: sent?, received: received? })
     })
 }
 
-/// The result of a thread; its panic goes on here.
+/// Returns a joined thread's result, and resumes its panic in the calling thread.
 ///
 /// # Errors
-/// The thread's.
+/// When the thread returned an error.
 pub fn joined<T>(joined: thread::Result<anyhow::Result<T>>) -> anyhow::Result<T> {
     joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 impl Outcome {
-    /// How many were acknowledged.
+    /// The total number of acknowledged messages.
     #[must_use]
     pub fn messages(&self) -> u64 {
         self.sent.iter().map(|(.., total)| total).sum()
     }
 
-    /// Nothing is lost, first receipts are in order, and QoS 2 came once.
+    /// Checks that no message is lost, first deliveries are in order, and QoS 2 messages arrive
+    /// exactly once.
     ///
     /// # Errors
-    /// Who got what instead.
+    /// On a violation. The error names each affected subscriber and topic.
     pub fn check(&self) -> anyhow::Result<()> {
         self.each(check_one)
     }
 
-    /// Nothing is lost, in whatever order it came.
+    /// Checks only that no message is lost, and ignores order and duplicates.
     ///
     /// # Errors
-    /// Who lacks what.
+    /// When a message is lost. The error names each affected subscriber and topic.
     pub fn check_complete(&self) -> anyhow::Result<()> {
         self.each(|numbers, total, _| {
             check_one(&Vec::from_iter(BTreeSet::from_iter(numbers.iter().copied())), total, false)
@@ -87,21 +89,22 @@ impl Outcome {
     }
 
     fn each(&self, check: fn(&[u64], u64, bool) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         for got in &self.received {
             for (topic, qos, total) in self.sent.iter().filter(|(topic, ..)| got.wants(topic)) {
                 let numbers = got.by_topic.get(topic).map_or(&[][..], Vec::as_slice);
                 if let Err(error) = check(numbers, *total, *qos == 2 && got.qos == 2) {
-                    wrong.push(format!("{} from {topic}: {error}", got.name));
+                    violations.push(format!("{} from {topic}: {error}", got.name));
                 }
             }
         }
-        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        ensure!(violations.is_empty(), "{}", violations.join("\n"));
         Ok(())
     }
 }
 
-/// First receipts are 0, 1, 2 … `total`; repetitions are for QoS 1.
+/// Checks that the first deliveries are exactly `0..total`, in order. Duplicates are allowed unless
+/// `exactly_once` is set.
 fn check_one(numbers: &[u64], total: u64, exactly_once: bool) -> anyhow::Result<()> {
     let mut next = 0;
     for (place, number) in numbers.iter().enumerate() {
@@ -110,21 +113,21 @@ fn check_one(numbers: &[u64], total: u64, exactly_once: bool) -> anyhow::Result<
             next += 1;
         } else if *number > next {
             let late = numbers.iter().skip(place).position(|later| *later == next);
-            let fate = match late {
+            let problem = match late {
                 Some(after) => format!("is {after} messages late"),
                 None => "is lost".to_owned(),
             };
-            bail!("{next} {fate}, {number} came; around: {around:?}");
+            bail!("message {next} {problem}, got {number}; around: {around:?}");
         } else if exactly_once {
-            bail!("{number} came twice, {next} was due; around: {around:?}");
+            bail!("message {number} arrived twice, expected {next}; around: {around:?}");
         }
     }
-    ensure!(next == total, "{next} of {total} acknowledged messages came");
+    ensure!(next == total, "{next} of {total} acknowledged messages arrived");
     Ok(())
 }
 
 #[test]
-fn the_check_finds_what_is_lost_doubled_or_out_of_order() {
+fn check_detects_loss_duplicates_and_reordering() {
     assert!(check_one(&[0, 1, 2], 3, true).is_ok());
     assert!(check_one(&[0, 1, 0, 1, 2], 3, false).is_ok());
     assert!(check_one(&[0, 1, 1, 2], 3, true).is_err());

@@ -1,5 +1,5 @@
-//! A publisher that keeps its promises: it repeats what was not acknowledged, in order, with the
-//! same packet ids, after each reconnect (MQTT 5.0 §4.4).
+//! A conforming publisher: after each reconnect it resends its unacknowledged messages in order,
+//! with the same packet IDs (MQTT 5.0 §4.4).
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -10,30 +10,31 @@ use anyhow::{Context, ensure};
 
 use super::load::{Load, Next, next};
 
-/// Messages on their way at once.
+/// The maximum number of messages in flight.
 const WINDOW: usize = 8;
-/// Between two messages; keeps what the absent subscribers miss below their limit.
+/// The wait for a reply between two publishes. It paces the load, so that offline subscribers'
+/// queues stay below their limit.
 const PACE: Duration = Duration::from_millis(4);
 const PACKET_ID_NOT_FOUND: u8 = 0x92;
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Publisher {
     pub topic: String,
     pub qos: u8,
     connect: Connect,
     next: u64,
-    /// Between two messages at least.
+    /// The minimum interval between two messages.
     every: Duration,
     due: Instant,
-    window: VecDeque<OnItsWay>,
+    window: VecDeque<InFlight>,
 }
 
-struct OnItsWay {
+struct InFlight {
     number: u64,
-    /// PUBREC came, so PUBREL is to be repeated instead.
+    /// Set once the PUBREC has arrived. A reconnect then resends the PUBREL instead of the PUBLISH.
     released: bool,
-    /// Sent again after a reconnect.
-    repeated: bool,
+    /// Whether the message was resent after a reconnect.
+    was_resent: bool,
     since: Instant,
 }
 
@@ -57,7 +58,7 @@ impl Publisher {
         }
     }
 
-    /// The same with a topic of its own, at a steady rate.
+    /// Makes the publisher send to its own `topic`, one message per `every`.
     #[must_use]
     pub fn steady(mut self, topic: &str, every: Duration) -> Self {
         (self.connect.client_id, self.topic, self.every) =
@@ -65,25 +66,26 @@ impl Publisher {
         self
     }
 
-    /// Publishes until told to stop; gives topic, QoS and number of messages, all acknowledged.
+    /// Publishes until `load.stop` is set. Returns the topic, the QoS and the number of messages,
+    /// all of which were acknowledged.
     pub fn run(mut self, load: &Load) -> anyhow::Result<(String, u8, u64)> {
         let mut again = false;
         loop {
             let mut client = load.connect(&self.connect, again)?;
             again = true;
-            if self.repeat(&mut client, load).is_err() {
+            if self.resend(&mut client, load).is_err() {
                 continue;
             }
-            match self.talk(&mut client, load).with_context(|| self.connect.client_id.clone())? {
+            match self.exchange(&mut client, load).with_context(|| self.connect.client_id.clone())? {
                 End::Finished => return Ok((self.topic, self.qos, self.next)),
-                End::Lost => load.go_on()?,
+                End::Lost => load.ensure_ok()?,
             }
         }
     }
 
-    /// An error is a lost connection.
-    fn repeat(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<()> {
-        self.window.iter_mut().for_each(|message| message.repeated = true);
+    /// Resends the in-flight messages. An error means that the connection was lost.
+    fn resend(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<()> {
+        self.window.iter_mut().for_each(|message| message.was_resent = true);
         for message in &self.window {
             load.resent.fetch_add(1, Ordering::Relaxed);
             if message.released {
@@ -95,7 +97,7 @@ impl Publisher {
         Ok(())
     }
 
-    fn talk(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<End> {
+    fn exchange(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<End> {
         loop {
             let stopping = load.stop.load(Ordering::Relaxed);
             if stopping && self.window.is_empty() {
@@ -106,10 +108,10 @@ impl Publisher {
                 self.due = (self.due + self.every).max(Instant::now());
                 let number = self.next;
                 self.next += 1;
-                self.window.push_back(OnItsWay {
+                self.window.push_back(InFlight {
                     number,
                     released: false,
-                    repeated: false,
+                    was_resent: false,
                     since: Instant::now(),
                 });
                 if self.send(client, number, false).is_err() {
@@ -117,20 +119,20 @@ impl Publisher {
                 }
             }
             let pace = self.due.saturating_duration_since(Instant::now()).max(PACE);
-            match next(client, if may_send { pace } else { ANSWER_LIMIT })? {
+            match next(client, if may_send { pace } else { ACK_TIMEOUT })? {
                 Next::Packet(packet) => {
-                    if self.answered(client, load, &packet)?.is_err() {
+                    if self.on_ack(client, load, &packet)?.is_err() {
                         return Ok(End::Lost);
                     }
                 }
-                Next::Nothing => ensure!(may_send, "no acknowledgement in {ANSWER_LIMIT:?}"),
+                Next::Nothing => ensure!(may_send, "no acknowledgement in {ACK_TIMEOUT:?}"),
                 Next::Ended => return Ok(End::Lost),
             }
         }
     }
 
-    /// The inner error is a lost connection.
-    fn answered(
+    /// Handles an acknowledgement. The inner error means that the connection was lost.
+    fn on_ack(
         &mut self,
         client: &mut Client,
         load: &Load,
@@ -140,11 +142,11 @@ impl Publisher {
             anyhow::bail!("unexpected {packet:?}")
         };
         let place = self.window.iter().position(|message| packet_id(message.number) == id);
-        // The PUBREL before the kill was the last the server needed; it forgot the id since
-        // (MQTT 5.0 §4.3.3: no error while recovering).
+        // If the server handled the PUBREL before it was killed, it no longer knows the packet ID.
+        // During recovery that is not an error (MQTT 5.0 §4.3.3).
         let forgotten = kind == 7
             && code == PACKET_ID_NOT_FOUND
-            && place.is_some_and(|place| self.window[place].repeated);
+            && place.is_some_and(|place| self.window[place].was_resent);
         ensure!(code == 0 || forgotten, "refused: {packet:?}");
         if let Some(place) = place {
             load.longest_wait_ms.fetch_max(
@@ -165,12 +167,12 @@ impl Publisher {
                 self.window.remove(place);
                 load.acknowledged.fetch_add(1, Ordering::Relaxed);
             }
-            _ => anyhow::bail!("nobody asked for {packet:?}"),
+            _ => anyhow::bail!("unexpected acknowledgement {packet:?}"),
         }
         Ok(Ok(()))
     }
 
-    /// PUBLISH with the number and some filling, so that packets have all sizes.
+    /// Sends a PUBLISH with the message number and variable padding, so that packet sizes vary.
     fn send(&self, client: &mut Client, number: u64, dup: bool) -> anyhow::Result<()> {
         let mut body = Vec::new();
         binary(&mut body, self.topic.as_bytes());
@@ -184,7 +186,7 @@ impl Publisher {
     }
 }
 
-/// Never 0, and no two on their way share one.
+/// The packet ID of a message: never 0, and unique among the messages in flight.
 fn packet_id(number: u64) -> u16 {
     (number % 65_535) as u16 + 1
 }

@@ -1,5 +1,5 @@
-//! A subscriber with a session: it acknowledges what it got, and takes a QoS 2 message once per
-//! packet id until the id is released, also over reconnects (MQTT 5.0 §4.3.3).
+//! A subscriber with a persistent session. It acknowledges every message, and ignores a repeated
+//! QoS 2 packet ID until its PUBREL, even across reconnects (MQTT 5.0 §4.3.3).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -11,37 +11,40 @@ use anyhow::{Context, ensure};
 use super::load::{Load, Next, next};
 
 const POLL: Duration = Duration::from_millis(100);
-/// After the last publisher ended, everything must come within this time.
-const REST_LIMIT: Duration = Duration::from_secs(60);
-/// Without any message for so long, nothing more will come; what is missing is then named.
+/// All remaining messages must arrive within this time after the last publisher has stopped.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// After this long without a packet, the subscriber stops waiting, and the check reports the
+/// missing messages.
 const QUIET: Duration = Duration::from_secs(10);
 
 pub struct Subscriber {
     connect: Connect,
     filter: String,
     absent: bool,
-    got: Got,
-    /// Packet ids of QoS 2 between PUBLISH and PUBREL.
+    got: Deliveries,
+    /// The packet IDs of QoS 2 messages whose PUBREL has not arrived yet.
     held: HashSet<u16>,
 }
 
-/// Numbers in the order of their receipt.
-pub(super) struct Got {
+/// The message numbers that one subscriber received, per topic and in order of arrival.
+pub(super) struct Deliveries {
     pub name: String,
     pub qos: u8,
     pub by_topic: BTreeMap<String, Vec<u64>>,
     prefix: String,
 }
 
-impl Got {
-    /// Whether the subscription matches; filters of this test are a text and one wildcard.
+impl Deliveries {
+    /// Whether the subscription matches `topic`. Filters here are always a prefix followed by one
+    /// wildcard.
     pub(super) fn wants(&self, topic: &str) -> bool {
         topic.starts_with(&self.prefix)
     }
 
     fn is_complete(&self, totals: &BTreeMap<String, u64>) -> bool {
         totals.iter().filter(|(topic, _)| self.wants(topic)).all(|(topic, total)| {
-            // The last need not be the last to come: what follows a session that has moved is late.
+            // Count distinct numbers: messages that are forwarded after a moved session can arrive
+            // after the last one.
             let numbers = self.by_topic.get(topic).map_or(&[][..], Vec::as_slice);
             numbers.len() as u64 >= *total
                 && numbers.iter().collect::<HashSet<_>>().len() as u64 == *total
@@ -56,18 +59,19 @@ impl Subscriber {
             connect: Connect { version, ..Connect::new(name) }.persistent(),
             filter: filter.to_owned(),
             absent: false,
-            got: Got { name: name.to_owned(), qos, by_topic: BTreeMap::new(), prefix },
+            got: Deliveries { name: name.to_owned(), qos, by_topic: BTreeMap::new(), prefix },
             held: HashSet::new(),
         }
     }
 
-    /// Subscribes, goes, and comes back when the publishers have ended.
+    /// Makes the subscriber disconnect after subscribing, and reconnect when the publishers have
+    /// stopped.
     pub fn absent(mut self) -> Self {
         self.absent = true;
         self
     }
 
-    pub(super) fn run(mut self, load: &Load) -> anyhow::Result<Got> {
+    pub(super) fn run(mut self, load: &Load) -> anyhow::Result<Deliveries> {
         let name = self.got.name.clone();
         self.receive_all(load).with_context(|| name)?;
         Ok(self.got)
@@ -80,26 +84,27 @@ impl Subscriber {
         if self.absent {
             client.disconnect()?;
             while load.totals.get().is_none() {
-                load.go_on()?;
+                load.ensure_ok()?;
                 std::thread::sleep(POLL);
             }
             client = load.connect(&self.connect, true)?;
         }
-        while !self.talk(&mut client, load)? {
-            load.go_on()?;
+        while !self.exchange(&mut client, load)? {
+            load.ensure_ok()?;
             client = load.connect(&self.connect, true)?;
         }
         Ok(())
     }
 
-    /// Receives until everything is there (`true`) or the connection is lost.
-    fn talk(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<bool> {
+    /// Receives until all messages have arrived or it times out (`true`), or the connection is lost
+    /// (`false`).
+    fn exchange(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<bool> {
         let mut end: Option<Instant> = None;
         let mut last = Instant::now();
         loop {
-            load.go_on()?;
+            load.ensure_ok()?;
             if let Some(totals) = load.totals.get() {
-                let end = *end.get_or_insert_with(|| Instant::now() + REST_LIMIT);
+                let end = *end.get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
                 let over = last.elapsed() > QUIET || Instant::now() > end;
                 if over || (self.got.is_complete(totals) && self.held.is_empty()) {
                     return Ok(true);
@@ -118,7 +123,7 @@ impl Subscriber {
         }
     }
 
-    /// The inner error is a lost connection.
+    /// Records and acknowledges a packet. The inner error means that the connection was lost.
     fn take(&mut self, client: &mut Client, packet: Packet) -> anyhow::Result<anyhow::Result<()>> {
         match packet {
             Packet::Publish { qos, id, topic, payload, dup, .. } => {

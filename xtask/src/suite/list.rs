@@ -16,7 +16,7 @@ pub(super) enum Kind {
     Unit,
     InProcess,
     RealNodes,
-    /// Many short tests, which keep the cores busy while the last long ones end.
+    /// Many short tests. They start last, to keep the cores busy while the last long tests finish.
     Conformance,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Binary {
     /// The package's folder, followed by the name of an integration test: `raft`, `api/rest`.
     pub(super) name: String,
     pub(super) path: PathBuf,
-    /// Where cargo would run it.
+    /// The package's folder, which is the working directory that cargo would use.
     pub(super) package: PathBuf,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Test<'a> {
 }
 
 impl Binary {
-    /// From one line of cargo's JSON output, if that reports a test binary.
+    /// Parses one line of cargo's JSON output. Returns `None` unless it reports a test binary.
     fn parse(message: &Value, workspace: &Path) -> Option<Self> {
         let path = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
         let package = Path::new(message["manifest_path"].as_str()?).parent()?;
@@ -71,7 +71,8 @@ impl Test<'_> {
     }
 }
 
-/// Builds the node and all tests; cargo shows its progress. The binaries come in the order of [`Kind`].
+/// Builds the node and all tests, with cargo's progress visible. Returns the binaries sorted by
+/// [`Kind`].
 pub(super) fn build() -> anyhow::Result<Vec<Binary>> {
     let mut cargo = child("cargo");
     cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics"]).args(WORKSPACE);
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_tests_come_first_and_programs_are_left_out() {
+    fn unit_tests_sort_first_and_non_test_binaries_are_skipped() {
         let mut binaries = Vec::from_iter(
             [
                 parse("cluster-tests", "test", "conformance", true),

@@ -13,25 +13,27 @@ use anyhow::{Context, ensure};
 
 use self::runner::Runner;
 
-/// Tests with real nodes wait for about two thirds of their time.
+/// Tests with real nodes are idle for about two thirds of their time, so three can share a core.
 const JOBS_PER_CORE: usize = 3;
 /// Each job may start six nodes, so a large machine runs out of memory before it runs out of cores.
 const JOBS_MAX: usize = 24;
-/// Well above the limits of waiting in the tests, which give better errors.
+/// The timeout of one test. It is well above the tests' own timeouts, which give better error
+/// messages.
 const TEST_TIME_MAX: Duration = Duration::from_secs(900);
 
-/// Options that make cargo build the node with fail points, and all tests with the same libraries.
-/// Built by itself, the node would need most libraries a second time, with other features.
+/// Cargo options that build the node with fail points, together with all tests. Building the node
+/// separately would compile most libraries a second time, with different features.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "spanmq/testing"];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Runs only the tests whose name, such as `cluster-tests/homes::failures::…`, contains one of these.
+    /// Runs only the tests whose full name, such as `cluster-tests/homes::failures::…`, contains
+    /// one of these.
     filters: Vec<String>,
-    /// Tests that run at a time [default: three for each core].
+    /// Number of tests that run in parallel [default: three for each core].
     #[arg(short, long, value_name = "N")]
     jobs: Option<NonZero<usize>>,
-    /// Runs each test this many times, to find one that fails only now and then.
+    /// Runs each test this many times, to find flaky tests.
     #[arg(long, value_name = "N", default_value = "1")]
     repeat: NonZero<usize>,
     /// Runs the long tests that are marked `#[ignore]`, instead of the others.

@@ -1,16 +1,17 @@
-//! The results of a test run, and the lines that show them.
+//! The results of a test run, and their progress and summary lines.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How a test begins the line which says that it lacks a tool (`cluster_tests::harness::tools`).
+/// The prefix of the line that a test prints when a tool is missing
+/// (`cluster_tests::harness::tools`).
 const NOT_TESTED: &str = "NOT TESTED";
 const SLOWEST_SHOWN: usize = 5;
 
 pub(super) struct Report {
     begun: Instant,
     total: usize,
-    /// Time and name of each test that has ended.
+    /// The duration and name of each finished test.
     ended: Vec<(Duration, String)>,
     pub(super) failed: Vec<String>,
     not_tested: BTreeSet<String>,

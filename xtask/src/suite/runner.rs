@@ -10,7 +10,8 @@ use anyhow::Context;
 use super::list::Test;
 use super::report::Report;
 
-/// A test's output. It is a file because a process that the test leaves behind would keep a pipe open.
+/// The name of a test's output file. A pipe would not do, because a process that the test leaves
+/// behind would keep it open.
 const OUTPUT: &str = "output";
 const POLL: Duration = Duration::from_millis(5);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        // It has usually ended already. Its nodes end when their standard input closes.
+        // The test has usually exited already. Its nodes exit when their standard input closes.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -68,14 +69,15 @@ impl Runner {
         let file = file.with_context(|| format!("cannot write to {}", folder.display()))?;
         let mut command = test.binary.command();
         command.args(["--exact", &test.name, "--include-ignored", "--nocapture"]);
-        // The nodes' logs and data stay until the result is known.
+        // Keep the nodes' logs and data until the test's result is known.
         command.env("TMPDIR", &folder).env("SPANMQ_KEEP", "1");
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
         Ok(Running { test, child, begun: Instant::now(), folder })
     }
 
-    /// Records the result of a test, if it has ended or has run out of time.
+    /// Records the result of a test that has exited or timed out. Returns false if it is still
+    /// running.
     fn collect(&self, running: &mut Running<'_>, report: &mut Report) -> anyhow::Result<bool> {
         let (status, took) = (running.child.try_wait()?, running.begun.elapsed());
         if status.is_none() && took < self.time_max {
@@ -100,7 +102,8 @@ impl Runner {
                     output.trim()
                 );
             }
-            // A node that is just ending may still write there; the caller removes what is left.
+            // Ignore errors: an exiting node may still write to the folder. The caller removes any
+            // leftovers.
             None => drop(fs::remove_dir_all(&running.folder)),
         }
         report.record(name, took, failure.is_none(), &output);
@@ -115,7 +118,8 @@ mod tests {
     use super::*;
     use crate::suite::list::{Binary, Kind};
 
-    /// Behaves as the name of its test says. `meets` passes only if another test runs beside it.
+    /// A fake test binary whose behaviour depends on the test name. `meets` passes only if two
+    /// copies run concurrently.
     const BINARY: &str = r#"#!/bin/sh
 case $2 in
   fails) echo "the reason"; exit 101 ;;
@@ -127,7 +131,7 @@ esac
 echo "test result: ok. 1 passed; 0 failed"
 "#;
 
-    /// The report, and the outputs that are kept.
+    /// Runs the fake tests in `names`, and returns the report and the outputs of the failed tests.
     fn run(names: &[&str], time_max: Duration) -> anyhow::Result<(Report, Vec<String>)> {
         let dir = tempfile::tempdir()?;
         let (path, package) = (dir.path().join("binary"), dir.path().to_owned());

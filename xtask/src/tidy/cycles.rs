@@ -1,4 +1,5 @@
-//! The modules of a crate import one way: without the listed exceptions, they form no cycle.
+//! Checks that the imports between a crate's modules form no cycle, apart from the listed
+//! exceptions.
 //!
 //! `--update` only removes exceptions. It writes a new list only if the file does not exist.
 
@@ -38,10 +39,11 @@ pub(super) fn check(root: &Path, graph: &Graph, update: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// The listed edges that still close a cycle. Fails if the other edges form one.
+/// Returns the listed exceptions that still close a cycle. Fails if the unlisted edges form a
+/// cycle.
 fn needed(graph: &Graph, listed: &Edges) -> anyhow::Result<Edges> {
-    // A module that imports much and is imported little belongs at the top. Edges that lead down
-    // are accepted first, so the blame falls on those that lead up.
+    // Rank each module by its outgoing minus incoming imports. Edges from a high rank to a low one
+    // are accepted first, so that a cycle is blamed on an edge that points upwards.
     let mut height = BTreeMap::<&String, i32>::new();
     for (from, to) in graph.keys() {
         *height.entry(from).or_default() += 1;
@@ -112,30 +114,30 @@ mod tests {
     }
 
     #[test]
-    fn two_ways_to_one_module_are_not_a_cycle() {
+    fn diamond_dependency_is_not_a_cycle() {
         assert!(kept("a -> b\na -> c\nb -> c", HEADER).is_ok());
     }
 
     #[test]
-    fn a_cycle_is_reported_with_the_place_of_each_import() {
+    fn cycle_is_reported_with_the_location_of_each_import() {
         let error = kept(RING, "").expect_err("a cycle").to_string();
         assert!(error.ends_with("c.rs:1 uses a\n  a.rs:1 uses b\n  b.rs:1 uses c\n"), "{error}");
     }
 
     #[test]
-    fn an_exception_does_not_excuse_another_cycle_among_the_same_modules() {
+    fn exception_does_not_cover_another_cycle_of_the_same_modules() {
         assert_eq!(kept(RING, "b -> c").expect("excused"), "b -> c\n");
         assert!(kept(&format!("{RING}b -> a"), "b -> c").is_err());
     }
 
     #[test]
-    fn an_exception_ends_with_its_import_or_its_cycle() {
+    fn exception_is_dropped_when_its_import_or_cycle_is_gone() {
         assert_eq!(kept("a -> b", "b -> a").expect("no cycle"), "");
         assert_eq!(kept("b -> a", "b -> a").expect("no cycle"), "");
     }
 
     #[test]
-    fn a_new_list_holds_only_the_imports_that_lead_up() {
+    fn new_exception_list_contains_only_upward_imports() {
         let edges = "top -> base\ntop -> mid\nmid -> base\nbase -> top";
         assert_eq!(kept(edges, edges).expect("excused"), "base -> top\n");
     }

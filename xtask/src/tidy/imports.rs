@@ -13,7 +13,7 @@ use super::Sources;
 
 /// The importing and the imported module, such as `mqtt/src/worker`.
 pub(super) type Edge = (String, String);
-/// Each edge with one `file:line` that causes it.
+/// Maps each import edge to one `file:line` that causes it.
 pub(super) type Graph = BTreeMap<Edge, String>;
 
 type Segments = Vec<String>;
@@ -71,7 +71,7 @@ struct Reader<'a> {
     modules: &'a mut Modules,
     file: &'a str,
     at: Segments,
-    /// Modules that have files of their own.
+    /// The declared child modules that have their own files.
     declared: Vec<Segments>,
 }
 
@@ -114,7 +114,7 @@ impl Reader<'_> {
         self.note(&path);
     }
 
-    /// Macro arguments have no grammar, so this looks for names joined by `::`.
+    /// Macro arguments are unparsed tokens, so this looks for identifiers joined by `::`.
     fn scan(&mut self, tokens: TokenStream) {
         let (mut path, mut joined) = (Vec::new(), false);
         for token in tokens {
@@ -195,12 +195,13 @@ fn is_test_only(attributes: &[syn::Attribute]) -> bool {
     conditions.any(|cfg| cfg.parse_args::<syn::Ident>().is_ok_and(|name| name == "test"))
 }
 
-/// Finds the module that a path leads to; `None` if that is outside the crate.
+/// Resolves a path to the module that it refers to, or to `None` if that is outside the crate.
 struct Resolver<'a> {
     modules: &'a Modules,
     /// The module in which the path is written.
     user: &'a [String],
-    /// Look-ups in progress: globs and aliases can refer to each other.
+    /// The lookups in progress. Globs and aliases can refer to each other, so this prevents endless
+    /// recursion.
     open: BTreeSet<Segments>,
 }
 
@@ -215,7 +216,8 @@ impl Resolver<'_> {
                 _ => match self.name(&at, name) {
                     Some(next) if next != at => at = next,
                     None if index == 0 => return None,
-                    // An item of this module, perhaps one that a macro defines.
+                    // The name is an item of this module, possibly defined by a macro, so the path
+                    // ends here.
                     _ => break,
                 },
             }
@@ -230,7 +232,8 @@ impl Resolver<'_> {
         }
         let module = self.modules.get(at)?;
         let alias = module.aliases.get(name);
-        // What a sibling re-exports counts as its own; what an ancestor re-exports does not.
+        // A sibling's re-export is attributed to that sibling. An ancestor's re-export is followed
+        // to its source.
         if module.items.contains(name) || (alias.is_some() && !self.user.starts_with(at)) {
             return Some(at.to_vec());
         }
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_of_naming_a_sibling_is_an_edge() {
+    fn every_kind_of_path_to_a_sibling_module_is_an_edge() {
         for a in [
             "use crate::b::B;",
             "use super::{b::{self}};",
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_re_export_of_a_sibling_belongs_to_that_sibling() {
+    fn re_exported_item_is_attributed_to_the_re_exporting_sibling() {
         let root = "mod a { use crate::b::C; } mod b { pub use crate::c::C; } mod c {}";
         assert_eq!(edges(&[("lib.rs", root)]), ["a b", "b c"]);
     }

@@ -1,4 +1,4 @@
-//! Every rule id that the code cites is defined in the docs.
+//! Checks that every rule ID cited in a comment is defined in the docs.
 //!
 //! A page defines an id by naming it in the first cell of a table row, alone or in a range.
 
@@ -13,7 +13,7 @@ use super::Sources;
 const PAGES: [&str; 4] =
     ["docs/dev/link-protocol.md", "docs/limits.md", "docs/security.md", "docs/dev/chaos.md"];
 
-/// An id is one of these, followed by one or two digits.
+/// A rule ID consists of one of these prefixes and one or two digits.
 const PREFIXES: [&str; 16] =
     ["A-", "C-", "D-", "O-", "R-", "T-", "U-", "W-", "A", "C", "J", "K", "L", "N", "P", "R"];
 
@@ -66,7 +66,7 @@ fn comment(line: &str) -> &str {
     line.match_indices(" // ").map(|(at, _)| at).find(outside_string).map_or("", |at| &line[at..])
 }
 
-/// The ids in a text, with ranges expanded.
+/// The rule IDs in `text`, with ranges expanded.
 fn ids(text: &str) -> Vec<Id> {
     let mut found = Vec::new();
     for word in text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_%–…".contains(c)) {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mention_outside_the_first_cell_defines_nothing() {
+    fn rule_id_outside_the_first_table_cell_is_not_a_definition() {
         assert_eq!(missing("// L2", "L2 is good.\n| L1 | unlike L2 |"), ["f.rs:1: L2"]);
     }
 
