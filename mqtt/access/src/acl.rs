@@ -1,10 +1,10 @@
-//! Rules about who may publish and subscribe where (A-5…A-7).
+//! Access rules (ACL) for publishing and subscribing (A-5…A-7).
 //!
-//! First matching rule wins. `$SYS/#` and `$LINK/#` are closed unless a rule that names them allows
-//! them: neither `{allow, all}` nor a placeholder nor `no_match = allow` opens them.
+//! The first matching rule wins. `$SYS/#` and `$LINK/#` are denied unless an allow rule names them
+//! explicitly: `{allow, all}`, a placeholder and `no_match = allow` do not grant access to them.
 //!
-//! As in the peer, a deny rule does not narrow a wider subscription: after
-//! `{deny, all, subscribe, ["a/b"]}.` a client may still be allowed `a/#`. Prefer rules that allow.
+//! As in EMQX, a deny rule does not narrow a wider subscription: after
+//! `{deny, all, subscribe, ["a/b"]}.` a client may still be allowed `a/#`. Prefer allow rules.
 
 mod compile;
 mod error;
@@ -23,10 +23,10 @@ pub use error::{AclError, Place};
 pub use json::BadClientAcl;
 use rule::Rule;
 
-/// Longer files are refused.
+/// Maximum size of a rule file.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// What only an explicit rule opens (A-7, A4).
+/// Reserved topics, which only a rule that names them explicitly can allow (A-7, A4).
 const RESERVED: [&str; 2] = ["$SYS/#", "$LINK/#"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Permission {
     Deny,
 }
 
-/// The answer to a request, and whence it comes.
+/// The result of an access check, and its cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub permission: Permission,
@@ -45,19 +45,19 @@ pub struct Decision {
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Cause {
-    /// The rule that begins on this line.
+    /// The rule that starts at this file and line matched.
     #[display("the rule at {file}:{line}")]
     Rule { file: Arc<str>, line: u32 },
     #[display("a superuser may do everything")]
     Superuser,
-    /// No rule that names `$SYS/…` or `$LINK/…` allowed it.
-    #[display("only a rule that names $SYS/ or $LINK/ opens it")]
+    /// The topic is under `$SYS/` or `$LINK/`, and no rule allows it explicitly.
+    #[display("it needs a rule that explicitly names $SYS/ or $LINK/")]
     Reserved,
     /// No rule matched; `no_match` decided.
     #[display("no rule allows it")]
     NoMatch,
-    /// The text is no topic name or filter.
-    #[display("it is no topic")]
+    /// The topic is not a valid topic name or filter.
+    #[display("it is not a valid topic")]
     Malformed,
 }
 
@@ -66,12 +66,12 @@ impl Decision {
         self.permission == Permission::Allow
     }
 
-    /// False if no rule matched, so that a later source may still decide.
+    /// Returns false if no rule matched, in which case the next rule source may decide.
     pub fn is_final(&self) -> bool {
         !matches!(self.cause, Cause::NoMatch | Cause::Reserved)
     }
 
-    /// The line of the rule that decided.
+    /// The line number of the matching rule, if any.
     #[cfg(test)]
     pub fn rule(&self) -> Option<u32> {
         match self.cause {
@@ -81,7 +81,7 @@ impl Decision {
     }
 }
 
-/// An ordered list of rules with an answer for the rest.
+/// An ordered list of rules, with a default permission for requests that match none.
 #[derive(Debug, Clone)]
 pub struct Acl {
     rules: Vec<Rule>,
@@ -89,10 +89,11 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Parses the text of a rule file; `file` appears in errors and decisions. No match: deny.
+    /// Parses a rule file. `file` is the name shown in errors and decisions. Requests that match no
+    /// rule are denied.
     ///
     /// # Errors
-    /// [`AclError`] at the first fault, and for a file without rules (A8).
+    /// [`AclError`] for the first invalid rule, or if the file has no rules (A8).
     pub fn parse(file: &str, text: &str) -> Result<Self, AclError> {
         let file: Arc<str> = file.into();
         if text.len() > FILE_BYTES_MAX {
@@ -106,19 +107,19 @@ impl Acl {
         Ok(Self { rules, no_match: Permission::Deny })
     }
 
-    /// No rules at all: everything but the reserved topics is answered with `no_match`.
+    /// Creates an empty ACL, which applies `no_match` to every topic except the reserved ones.
     pub fn without_rules(no_match: Permission) -> Self {
         Self { rules: Vec::new(), no_match }
     }
 
-    /// The answer when no rule matches. It does not open reserved topics.
+    /// Sets the permission that applies when no rule matches. It never allows reserved topics.
     #[must_use]
     pub fn with_no_match(mut self, no_match: Permission) -> Self {
         self.no_match = no_match;
         self
     }
 
-    /// Adds the rules of a further file behind ours; our `no_match` stays.
+    /// Appends the rules of `next`. The `no_match` of `next` is ignored.
     pub fn append(&mut self, next: Self) {
         self.rules.extend(next.rules);
     }
@@ -127,8 +128,8 @@ impl Acl {
         self.rules.len()
     }
 
-    /// Decides one request. A shared subscription is decided by its inner filter
-    /// (A5), whether it comes as `$share/G/F` or as `F`.
+    /// Checks one publish or subscribe request. A shared subscription `$share/G/F` is checked by
+    /// its inner filter `F` (A5).
     pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
         match action {
             Action::Publish { .. } => match spanmq_topic::check_name(topic) {
@@ -169,7 +170,7 @@ impl Acl {
     }
 }
 
-/// Whether a name or filter lies in the broker's own part of the topic space.
+/// Whether a topic name or filter is under `$SYS/` or `$LINK/`.
 pub fn is_reserved(topic: &str) -> bool {
     RESERVED.iter().any(|reserved| matches(topic, reserved))
 }

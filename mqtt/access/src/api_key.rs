@@ -15,16 +15,16 @@ use crate::users::BadRecord;
 #[strum(serialize_all = "snake_case", ascii_case_insensitive)]
 #[strum(parse_err_ty = UnknownRole, parse_err_fn = unknown_role)]
 pub enum Role {
-    /// Everything.
+    /// May use all endpoints.
     #[default]
     Administrator,
-    /// GET only.
+    /// May use GET requests only.
     Viewer,
-    /// The publish endpoints only; for keys, not for users.
+    /// May use the publish endpoints only. Available for API keys, not for users.
     Publisher,
 }
 
-/// A text that names no role.
+/// The string is not the name of a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the role is unknown; use administrator, viewer or publisher")]
 pub struct UnknownRole;
@@ -35,8 +35,8 @@ fn unknown_role(_: &str) -> UnknownRole {
 
 /// Salted SHA-256 of an API secret.
 ///
-/// Such secrets are long and random (ours have 256 bits), so guessing is hopeless and a slow hash
-/// would only cost every request. Passwords that people choose go through
+/// API secrets are long and random (generated ones have 256 bits), so guessing is infeasible and a
+/// slow hash would only delay every request. User-chosen passwords are hashed with
 /// [`HashScheme`](crate::HashScheme) instead.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("***")]
@@ -62,17 +62,17 @@ impl ApiSecretHash {
     }
 }
 
-/// One API key. As with users, only [`to_record`](Self::to_record) shows the hash.
+/// An API key. Only [`to_record`](Self::to_record) exposes the hash of its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKey {
     pub key: String,
     pub secret: ApiSecretHash,
     pub role: Role,
-    /// Absent = all scopes of the role.
+    /// The scopes that the key is limited to; `None` means all scopes of its role.
     pub scopes: Option<Vec<String>>,
 }
 
-/// The stored form; the tag is its version.
+/// The stored form of an API key. The tag `v` is the format version.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v", deny_unknown_fields)]
 enum ApiKeyRecord {
@@ -92,7 +92,7 @@ impl ApiKey {
         self.scopes.as_ref().is_none_or(|scopes| scopes.iter().any(|own| own == scope))
     }
 
-    /// JSON for the replicated state, hash included.
+    /// Serializes the key, including its hash, as JSON for the replicated state.
     pub fn to_record(&self) -> String {
         let record = ApiKeyRecord::V1 {
             key: self.key.clone(),
@@ -112,7 +112,8 @@ impl ApiKey {
     }
 }
 
-/// A bootstrap file that cannot be used. The content of a line is never told: it holds a secret.
+/// An error in an API key bootstrap file. Messages never quote the line, because it contains a
+/// secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ApiKeyError {
     #[error(
@@ -124,28 +125,28 @@ pub enum ApiKeyError {
     )]
     BadRole { line: usize },
     #[error(
-        "line {line}: a scope is empty or holds other characters than a-z, 0-9 and _ (content hidden)"
+        "line {line}: a scope is empty or contains characters other than a-z, 0-9 and _ (content hidden)"
     )]
     BadScope { line: usize },
     #[error("line {line}: there are more than {keys_max} keys; remove some")]
     TooMany { line: usize, keys_max: usize },
 }
 
-/// A-4.
+/// Maximum number of keys in a bootstrap file (A-4).
 const KEYS_MAX: usize = 100;
 
-/// What one line of an API key bootstrap file grants.
+/// One parsed line of an API key bootstrap file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKeyLine {
     pub key: String,
     pub secret: Secret,
     pub role: Role,
-    /// Absent = all scopes of the role.
+    /// The scopes that the key is limited to; `None` means all scopes of its role.
     pub scopes: Option<Vec<String>>,
 }
 
 impl ApiKeyLine {
-    /// The key with its secret hashed; `salt` must be random.
+    /// Converts the line to an `ApiKey` by hashing its secret. `salt` must be random.
     pub fn hashed(&self, salt: [u8; 16]) -> ApiKey {
         ApiKey {
             key: self.key.clone(),
@@ -155,7 +156,7 @@ impl ApiKeyLine {
         }
     }
 
-    /// Whether a stored key is the one of this line.
+    /// Whether `stored` has the same key, role, scopes and secret as this line.
     pub fn is(&self, stored: &ApiKey) -> bool {
         stored.key == self.key
             && stored.role == self.role
@@ -164,15 +165,14 @@ impl ApiKeyLine {
     }
 }
 
-/// How a line begins that says nothing.
+/// The character that starts a comment line.
 pub const COMMENT: char = '#';
 
-/// Parses an API key bootstrap file: `key:secret[:role[:scope,scope…]]` per line; blank lines and
-/// those that begin with `#` are skipped. A key given twice has its last line, as a key that exists is
-/// replaced.
+/// Parses an API key bootstrap file with one `key:secret[:role[:scope,scope…]]` per line. Blank
+/// lines and lines that start with `#` are skipped. If a key occurs twice, its last line wins.
 ///
 /// # Errors
-/// [`ApiKeyError`] at the first bad line; no key of the file is to be used then.
+/// [`ApiKeyError`] for the first invalid line. In that case no key of the file is returned.
 pub fn parse_api_keys(text: &str) -> Result<Vec<ApiKeyLine>, ApiKeyError> {
     let mut keys: Vec<ApiKeyLine> = Vec::new();
     for (line, content) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
@@ -190,9 +190,9 @@ pub fn parse_api_keys(text: &str) -> Result<Vec<ApiKeyLine>, ApiKeyError> {
     Ok(keys)
 }
 
-/// Warnings about lines that are valid, and probably not what their author meant. They show no content.
+/// Returns warnings about lines that are valid but probably mistaken. They never quote the line.
 pub fn api_key_doubts(text: &str) -> Vec<String> {
-    let doubt = |(number, line): (usize, &str)| {
+    let warning = |(number, line): (usize, &str)| {
         let is_quote = |c: char| "\"'\u{2018}\u{2019}\u{201c}\u{201d}".contains(c);
         let parts = || line.split(':').map(str::trim);
         let advice = match () {
@@ -209,7 +209,7 @@ pub fn api_key_doubts(text: &str) -> Vec<String> {
         };
         Some(format!("line {number}: {advice}"))
     };
-    (1..).zip(text.lines().map(str::trim)).filter_map(doubt).collect()
+    (1..).zip(text.lines().map(str::trim)).filter_map(warning).collect()
 }
 
 fn parse_line(line: usize, content: &str) -> Result<ApiKeyLine, ApiKeyError> {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_commented_out_makes_no_key() {
+    fn comment_lines_are_skipped() {
         let text =
             "\u{feff}# keys of the site\n#ops:secret\n  # old:secret:viewer\r\nme:sec#ret\n#\n";
         let keys = parse(text).unwrap();
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_knows_the_key_that_was_made_of_it() {
+    fn line_matches_only_an_identical_stored_key() {
         let lines = parse_api_keys("k:s:viewer\nk2:s:viewer").unwrap();
         let stored = lines[0].hashed([3; 16]);
         assert!(lines[0].is(&stored) && !lines[1].is(&stored));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_of_a_line_is_understood_a4() {
+    fn lines_with_optional_role_and_scopes_are_parsed_a4() {
         let text = "k1: s1\n\n  k2 :s2 : viewer \r\nk3:s3:publisher:publish\nk4:s4:administrator:cluster_operations,audit\n";
         let keys = parse(text).unwrap();
         let roles: Vec<_> = keys.iter().map(|key| (key.key.as_str(), key.role)).collect();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_told_by_number_and_never_by_content_a4() {
+    fn errors_report_the_line_number_but_no_content_a4() {
         let table = [
             ("a:b\nsecret", ApiKeyError::BadLine { line: 2 }),
             (":secret", ApiKeyError::BadLine { line: 1 }),
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_given_twice_has_its_last_line_and_there_are_at_most_100_a4() {
+    fn last_duplicate_wins_and_keys_are_limited_to_100_a4() {
         let keys = parse("k:old\nk:new:viewer").unwrap();
         assert_eq!(keys.len(), 1);
         assert!(keys[0].secret.verify("new"));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back_and_debug_hides_the_hash_a9() {
+    fn record_round_trips_and_debug_hides_the_hash_a9() {
         let key = parse("k:s:viewer:audit").unwrap().remove(0);
         let record = key.to_record();
         assert!(record.starts_with(r#"{"v":"1","key":"k""#), "{record}");

@@ -7,13 +7,15 @@ use ipnet::IpNet;
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
-/// Bans by pattern or network in a cluster. Each CONNECT is compared with all of them.
+/// Maximum number of regex and network bans in a cluster. Each CONNECT is compared with all of
+/// them.
 pub const PATTERN_BANS_MAX: usize = 1_000;
-/// Of `by` and `reason`, of a pattern, and of the part of a name that patterns see.
+/// Maximum length of `by`, `reason` and a pattern. Patterns also search only this many bytes of a
+/// name.
 const TEXT_BYTES_MAX: usize = 1_024;
 const COMPILED_BYTES_MAX: usize = 256 << 10;
 
-/// What a ban compares; `as` in EMQX's API.
+/// The client property that a ban matches; called `as` in EMQX's API.
 #[derive(
     Debug,
     Clone,
@@ -36,9 +38,9 @@ pub enum BanKind {
     Username,
     /// The IP address.
     Peerhost,
-    /// A regular expression that is found in the client ID.
+    /// A regular expression that matches anywhere in the client ID.
     ClientidRe,
-    /// A regular expression that is found in the user name.
+    /// A regular expression that matches anywhere in the user name.
     UsernameRe,
     /// A network, in CIDR notation.
     PeerhostNet,
@@ -49,15 +51,15 @@ impl BanKind {
     pub const PATTERNS: [Self; 3] = [Self::ClientidRe, Self::UsernameRe, Self::PeerhostNet];
 
     /// # Errors
-    /// The word names no kind.
+    /// `word` is not the name of a ban kind.
     pub fn parse(word: &str) -> Result<Self, BadBan> {
         word.parse().map_err(|_| BadBan::Kind)
     }
 
-    /// The one spelling of `who` under which a ban is stored.
+    /// Returns the canonical form of `who`, under which the ban is stored.
     ///
     /// # Errors
-    /// It is no value of this kind.
+    /// `who` is not a valid value for this kind of ban.
     pub fn canonical(self, who: &str) -> Result<String, BadBan> {
         let bytes_max =
             if Self::PATTERNS.contains(&self) { TEXT_BYTES_MAX } else { u16::MAX.into() };
@@ -91,36 +93,36 @@ fn pattern(text: &str) -> Result<Regex, BadBan> {
 
 /// Why a ban is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum BadBan {
     #[error("as: use clientid, username, peerhost, clientid_re, username_re or peerhost_net")]
     Kind,
     #[error("{field}: use {least} to {most} bytes")]
     Length { field: &'static str, least: usize, most: usize },
     #[error(
-        "who: use an IP address without a port, such as 10.0.0.7; a network takes peerhost_net"
+        "who: use an IP address without a port, such as 10.0.0.7; to ban a network, use peerhost_net"
     )]
     Address,
     #[error("who: use a network such as 10.0.0.0/8")]
     Network,
-    #[error("who: this is no usable regular expression ({0})")]
+    #[error("who: the regular expression is invalid ({0})")]
     Pattern(String),
 }
 
 /// One ban, in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ban {
-    /// What is compared.
+    /// The client property to match.
     pub kind: BanKind,
-    /// With what.
+    /// The banned value: a name, address, regular expression or network.
     pub who: String,
-    /// Who has made the ban.
+    /// The author of the ban.
     pub by: String,
-    /// Why.
+    /// The reason for the ban, as free text.
     pub reason: String,
-    /// When, in seconds since 1970.
+    /// Creation time, in Unix seconds.
     pub at_s: u64,
-    /// Its end; `None`: never.
+    /// Expiry time, in Unix seconds; `None` for a permanent ban.
     pub until_s: Option<u64>,
 }
 
@@ -132,13 +134,13 @@ enum Record {
 }
 
 impl Ban {
-    /// The names of all stored bans begin with this.
+    /// Prefix of the record names of all stored bans.
     pub const RECORD_PREFIX: &str = "ban/";
 
-    /// The same with the canonical `who`.
+    /// Validates the ban and converts `who` to its canonical form.
     ///
     /// # Errors
-    /// The field that is wrong.
+    /// A field is invalid; the error names it.
     pub fn checked(self) -> Result<Self, BadBan> {
         let lengths = [("by", self.by.len()), ("reason", self.reason.len())];
         match lengths.into_iter().find(|(_, length)| *length > TEXT_BYTES_MAX) {
@@ -147,31 +149,31 @@ impl Ban {
         }
     }
 
-    /// The name under which a ban is stored.
+    /// Returns the record name under which a ban of `kind` and `who` is stored.
     #[must_use]
     pub fn name_of(kind: BanKind, who: &str) -> String {
         format!("{}{kind}/{who}", Self::RECORD_PREFIX)
     }
 
-    /// The name of this one.
+    /// Returns the record name of this ban.
     #[must_use]
     pub fn name(&self) -> String {
         Self::name_of(self.kind, &self.who)
     }
 
-    /// Whether it holds at this time.
+    /// Whether the ban is still in force at `now_s`.
     #[must_use]
     pub fn holds(&self, now_s: u64) -> bool {
         self.until_s.is_none_or(|until| now_s < until)
     }
 
-    /// Its stored text.
+    /// Serializes the ban as JSON for the replicated state.
     #[must_use]
     pub fn to_record(&self) -> String {
         serde_json::to_string(&Record::V1(self.clone())).unwrap_or_default()
     }
 
-    /// `None` for the text of another version.
+    /// Parses a stored ban. Returns `None` if the record is invalid or has an unknown version.
     #[must_use]
     pub fn from_record(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok().map(|Record::V1(ban)| ban)
@@ -185,7 +187,8 @@ enum Matcher {
     Network(IpNet),
 }
 
-/// Bans in the form that is quick to ask. Both tables go by the stored name, and hold the end in seconds.
+/// An index of bans for fast lookup. Both maps are keyed by record name and hold the expiry time in
+/// Unix seconds.
 #[derive(Debug, Default)]
 pub struct BanList {
     ends: HashMap<String, u64>,
@@ -206,25 +209,25 @@ impl BanList {
         self.ends.insert(ban.name(), until_s);
     }
 
-    /// Removes the ban with this stored name.
+    /// Removes the ban with this record name.
     pub fn remove(&mut self, name: &str) {
         self.ends.remove(name);
         self.patterns.remove(name);
     }
 
-    /// With those that have ended.
+    /// The number of bans, including expired ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there is none.
+    /// Whether the list has no bans.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// The stored names of the bans that have ended.
+    /// Returns the record names of all expired bans.
     pub fn ended(&self, now_s: u64) -> impl Iterator<Item = &str> {
         self.ends
             .iter()
@@ -232,7 +235,7 @@ impl BanList {
             .map(|(name, _)| name.as_str())
     }
 
-    /// The stored name of a ban that holds for this client.
+    /// Returns the record name of an unexpired ban that matches this client.
     #[must_use]
     pub fn find(
         &self,
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_bans_its_clients_only_and_until_its_end() {
+    fn each_ban_kind_matches_only_its_clients_until_expiry() {
         let bans = [
             ("clientid", "truck/7"),
             ("username", "ann"),
@@ -291,7 +294,7 @@ mod tests {
             ("username_re", "nn"),
             ("peerhost_net", "10.1.9.9/16"),
         ];
-        // A listener on [::] sees IPv4 clients like this.
+        // A listener on [::] sees IPv4 clients as IPv4-mapped addresses.
         let address = "::ffff:10.1.2.3".parse().ok();
         for (kind, who) in bans {
             let (mut list, ban) = (BanList::default(), ban(kind, who).unwrap());
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_one_spelling_and_bad_values_are_named() {
+    fn addresses_are_canonicalized_and_invalid_bans_rejected() {
         assert_eq!(ban("peerhost", "2001:DB8:0::1").unwrap().who, "2001:db8::1");
         assert_eq!(ban("peerhost_net", "10.1.9.9/16").unwrap().who, "10.1.0.0/16");
         assert_eq!(ban("peerhost", "10.0.0.1:1883"), Err(BadBan::Address));

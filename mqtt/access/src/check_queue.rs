@@ -1,11 +1,12 @@
-//! Who gets the next password check, when there are more than the cores can do. Pure.
+//! A fair queue for password checks, for when requests arrive faster than the cores can hash. Pure.
 //!
-//! Whoever has waited longest is next, and waiting counts over several tries: a client that gives up
-//! and comes back has its old place. So each one is served, whatever the patience of clients, as the
-//! check that began for one that has left just now is remembered for its next try.
+//! The longest-waiting request goes first, and waiting time adds up across attempts: a client that
+//! times out and reconnects keeps its position. The result of a check is cached even if its client
+//! has just disconnected. Every client is therefore served eventually, however short its timeout.
 //!
-//! Those who lately gave wrong passwords have a class of their own, which gets an eighth of the checks
-//! while others wait. The class of operators exists so that the management API answers meanwhile.
+//! Clients with recent wrong passwords form a separate class, which gets an eighth of the checks
+//! while other classes are waiting. Operators have their own class, so that the management API
+//! stays responsive.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -15,17 +16,17 @@ use std::time::Instant;
 use crate::recent::Recent;
 use crate::throttle::Throttle;
 
-/// Who asks for a check.
+/// The kind of caller that requests a password check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Asker {
     /// An MQTT client.
     Client,
-    /// A caller of the management API, which slows down guessers itself.
+    /// A caller of the management API, which throttles failed logins itself.
     Operator,
 }
 
-/// In the order in which they are filled when one has nobody: who is last in the last one gives way
-/// when there is no more room.
+/// Request classes, highest priority first. An empty class passes its turn to the first non-empty
+/// one. When the queue is full, the newest request of the lowest class is evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Operators,
@@ -47,20 +48,21 @@ const SCHEDULE: [Class; 8] = [
     Class::Suspects,
 ];
 
-/// Half of those whose place is kept at most while they are disconnected.
+/// The positions of disconnected clients are remembered for between this many and twice as many
+/// clients.
 const ABSENT_HALF: usize = 50_000;
 
-/// Names are untrusted input: what is kept of them is bounded.
+/// Maximum characters kept of a username, which is untrusted input.
 const NAME_MAX: usize = 64;
 
-/// Since when somebody waits, and a number that tells two of the same moment apart.
+/// A position in the queue: the start of the wait, and a sequence number that breaks ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     since: Instant,
     number: u64,
 }
 
-/// Whose password it is: what somebody is known by when he comes back.
+/// The username and address by which a client is recognized across login attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Who {
     name: String,
@@ -73,13 +75,13 @@ impl Who {
     }
 }
 
-/// What became of somebody who asks for a check.
+/// The result of adding a request to the queue.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Joined<J> {
     Waits(Ticket),
-    /// It waits, and another one has to go.
+    /// The request is queued, and the returned job was evicted to make space.
     InPlaceOf(Ticket, J),
-    /// There is no room, and it has waited no longer than anybody else.
+    /// The request is rejected: the queue is full, and no queued request has a lower priority.
     Full(J),
 }
 
@@ -88,12 +90,12 @@ pub enum Joined<J> {
 pub struct CheckQueue<J> {
     classes: [BTreeMap<Ticket, (Who, J)>; 3],
     waiting_max: usize,
-    /// Since when those have waited who left before their check.
+    /// The start of the wait of each client that left the queue before its check.
     absent: Recent<u64, Instant>,
     hasher: RandomState,
     throttle: Throttle,
-    /// How many came so far, and how many had their check.
-    came: u64,
+    /// The number of requests so far, used as the sequence number of tickets.
+    requests: u64,
     served: usize,
 }
 
@@ -105,17 +107,17 @@ impl<J> CheckQueue<J> {
             absent: Recent::new(ABSENT_HALF),
             hasher: RandomState::new(),
             throttle: Throttle::default(),
-            came: 0,
+            requests: 0,
             served: 0,
         }
     }
 
-    /// How many wait.
+    /// The number of queued requests.
     pub fn waiting(&self) -> usize {
         self.classes.iter().map(BTreeMap::len).sum()
     }
 
-    /// Asks for a check.
+    /// Adds a request to the queue. A returning client gets its previous position.
     pub fn join(&mut self, now: Instant, asker: Asker, who: Who, job: J) -> Joined<J> {
         let class = match asker {
             Asker::Operator => Class::Operators,
@@ -123,9 +125,9 @@ impl<J> CheckQueue<J> {
             Asker::Client => Class::Clients,
         };
         let since = self.absent.remove(&self.hasher.hash_one(&who)).unwrap_or(now);
-        self.came += 1;
-        let place = Ticket { since, number: self.came };
-        let mut gone = None;
+        self.requests += 1;
+        let place = Ticket { since, number: self.requests };
+        let mut evicted = None;
         if self.waiting() >= self.waiting_max {
             let last = CLASSES.into_iter().rev().find_map(|class| {
                 let (place, _) = self.classes[class as usize].last_key_value()?;
@@ -135,28 +137,29 @@ impl<J> CheckQueue<J> {
                 self.keep_place(&who, since);
                 return Joined::Full(job);
             };
-            gone = self.take(last_class, last);
+            evicted = self.take(last_class, last);
         }
         self.classes[class as usize].insert(place, (who, job));
-        match gone {
-            Some(gone) => Joined::InPlaceOf(place, gone),
+        match evicted {
+            Some(evicted) => Joined::InPlaceOf(place, evicted),
             None => Joined::Waits(place),
         }
     }
 
-    /// Removes a caller that has gone, unless its check has begun. Its place is kept.
+    /// Removes the request of a disconnected caller, unless its check has started. The position is
+    /// remembered for the next attempt.
     pub fn leave(&mut self, place: Ticket) -> Option<J> {
         CLASSES.into_iter().find_map(|class| self.take(class, place))
     }
 
-    /// The next check.
+    /// Removes and returns the next request to check.
     pub fn next(&mut self, now: Instant) -> Option<(Who, J)> {
         loop {
             let wanted = SCHEDULE[self.served % SCHEDULE.len()];
             let mut classes = [wanted].into_iter().chain(CLASSES);
             let class = classes.find(|class| !self.classes[*class as usize].is_empty())?;
             let (place, (who, job)) = self.classes[class as usize].pop_first()?;
-            // Wrong passwords may have come from there since.
+            // The client may have become a suspect, through wrong passwords, since it was queued.
             if class == Class::Clients && self.is_suspect(now, &who) {
                 self.classes[Class::Suspects as usize].insert(place, (who, job));
                 continue;
@@ -166,7 +169,8 @@ impl<J> CheckQueue<J> {
         }
     }
 
-    /// What came of a client's check.
+    /// Records whether a client's password was correct, which decides whether it counts as a
+    /// suspect.
     pub fn checked(&mut self, now: Instant, who: &Who, right: bool) {
         match right {
             true => self.throttle.succeeded(&who.name, who.address),

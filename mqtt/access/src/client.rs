@@ -1,22 +1,22 @@
-//! Who asks, and for what.
+//! The client and the action of an access check.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What rules may ask about a connected client.
+/// The properties of a connected client that rules can match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientInfo {
     pub client_id: Arc<str>,
     pub username: Option<Arc<str>>,
     pub peer_ip: IpAddr,
-    /// Of a verified client certificate.
+    /// The common name of the client's verified certificate.
     pub cert_common_name: Option<Arc<str>>,
     pub client_attrs: BTreeMap<String, String>,
     /// Name of the listener, such as `tcp:default`.
     pub listener: Arc<str>,
     pub zone: Arc<str>,
-    /// A superuser is asked nothing.
+    /// A superuser bypasses all rules.
     pub is_superuser: bool,
 }
 

@@ -1,28 +1,29 @@
-//! Finds clients that connect too often.
+//! Detects flapping: clients that connect too often.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 
-/// Client IDs that are counted at a time. Further ones are not counted until older windows have ended.
+/// Maximum number of client IDs tracked at once. Further IDs are not counted until older windows
+/// expire.
 const IDS_MAX: usize = 1_000_000;
 
-/// What one more connect of a client means.
+/// The client's flapping state after a connect is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flap {
-    /// It is below the limit.
+    /// The client is below the limit.
     Calm,
-    /// It has reached the limit, and is to be banned.
+    /// The client has just reached the limit and must be banned.
     Detected,
-    /// It is beyond the limit, and its ban is on its way.
+    /// The client is above the limit, and its ban is not stored yet.
     Beyond,
 }
 
-/// Counts the connects of each client ID in a window that begins with its first one.
+/// Counts the connects of each client ID within a window that starts at its first connect.
 #[derive(Debug)]
 pub struct Flapping {
     window_ms: u64,
     count_max: u32,
-    /// By a keyed hash of the client ID: the end of the window, and the count.
+    /// The end of the window and the connect count, by keyed hash of the client ID.
     counts: HashMap<u64, (u64, u32)>,
     sweep_at_ms: u64,
 }
@@ -53,7 +54,8 @@ impl Flapping {
         }
     }
 
-    /// Its ban is stored, so that lifting the ban lets it in again.
+    /// Resets a client's count. Call this once its ban is stored, so that lifting the ban admits it
+    /// again.
     pub fn forget(&mut self, client_id: &str) {
         self.counts.remove(&self.counts.hasher().hash_one(client_id));
     }
@@ -65,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_connects_of_one_client_within_one_window_add_up() {
+    fn connects_are_counted_per_client_and_window() {
         let mut flapping = Flapping::new(1_000, 3);
         assert_eq!([0, 999, 1_000, 1_500].map(|at| flapping.connected(at, "a")), [Calm; 4]);
         assert_eq!(flapping.connected(1_600, "b"), Calm);

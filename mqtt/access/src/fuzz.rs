@@ -1,13 +1,13 @@
-//! Body of the fuzz target `acl_rules`: any text is rules, or an error with a place.
+//! Body of the fuzz target `acl_rules`: any text must yield rules or an error, never a panic.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::{Acl, Action, ClientInfo};
 
-/// A rule file, and what it says about a few topics.
+/// Parses `data` as a rule file, and checks a few topics against the rules.
 ///
 /// # Panics
-/// When reading the text twice gives different rules.
+/// If parsing the same text twice leads to different decisions.
 pub fn acl_rules(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let Ok(acl) = Acl::parse("acl.conf", &text) else { return };
@@ -24,8 +24,8 @@ pub fn acl_rules(data: &[u8]) {
     };
     for topic in ["a", "a/b", "$SYS/x", "$LINK/x", "c/+#", "#", "a/+"] {
         for action in [Action::Publish { qos: 1, retain: false }, Action::Subscribe { qos: 2 }] {
-            let said = acl.check(&client, action, topic);
-            assert_eq!(said, again.check(&client, action, topic), "{topic}");
+            let decision = acl.check(&client, action, topic);
+            assert_eq!(decision, again.check(&client, action, topic), "{topic}");
         }
     }
 }
@@ -38,12 +38,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_survived(text in "[{}\\[\\],.\"a-z0-9%$#+/ \n]{0,200}") {
+        fn arbitrary_text_never_panics(text in "[{}\\[\\],.\"a-z0-9%$#+/ \n]{0,200}") {
             acl_rules(text.as_bytes());
         }
 
         #[test]
-        fn rules_of_any_shape_are_survived(
+        fn rules_with_arbitrary_topics_never_panic(
             who in prop::sample::select(vec!["all", "{user, \"u\"}", "{ipaddr, \"127.0.0.1\"}", "{'and', [all]}"]),
             topic in "[a-c$#+/%{}]{0,12}",
         ) {
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         let corpus =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/acl_rules");
         for entry in std::fs::read_dir(corpus).unwrap() {

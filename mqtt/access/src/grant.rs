@@ -8,10 +8,12 @@ use serde_json::Value;
 use crate::acl::{Acl, BadClientAcl, Decision};
 use crate::client::{Action, ClientInfo};
 
-/// The attribute that holds when the rights end. The serde form cannot grow, and older nodes ignore this.
+/// A hidden client attribute with the time at which the client loses its permissions. It is an
+/// attribute because the serialized form cannot gain fields, and older nodes ignore it.
 const RIGHTS_END: &str = "\0rights_end_ms";
 
-/// The serde form travels with a connection that is relayed to another node.
+/// The ACL, attributes and expiry of a login. Serialized when the connection is relayed to another
+/// node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "Source", into = "Source")]
 pub struct Grant {
@@ -47,7 +49,8 @@ impl Grant {
         self.source.expires_at_ms
     }
 
-    /// The same, with a connection that stays when the grant expires, and loses its rights instead.
+    /// Changes the grant so that expiry revokes the client's permissions instead of closing its
+    /// connection.
     #[must_use]
     pub fn ending_rights_only(mut self) -> Self {
         let end = self.source.expires_at_ms.take();
@@ -57,7 +60,7 @@ impl Grant {
         self
     }
 
-    /// What takes its place once its rights have ended.
+    /// Returns a deny-all replacement for this grant if its permissions have expired by `now_ms`.
     pub fn without_rights(&self, now_ms: u64) -> Option<Self> {
         self.source
             .client_attrs

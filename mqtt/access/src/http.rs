@@ -1,4 +1,5 @@
-//! The requests and responses of HTTP authentication and authorization. Sending is the node's job.
+//! Builds requests and parses responses for HTTP authentication and authorization. The `node` crate
+//! sends them.
 
 mod cache;
 mod request;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// A boolean in the spellings that database-backed services produce.
+/// Reads `true`, `false`, `1` or `0`, quoted or not, as database-backed services send them.
 pub(crate) fn boolean(value: &Value) -> Option<bool> {
     match plain(value).as_str() {
         "true" | "1" => Some(true),
@@ -11,13 +11,13 @@ pub(crate) fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// Unix seconds, also fractional or quoted, as milliseconds.
+/// Converts Unix seconds, which may be fractional or quoted, to milliseconds.
 pub(crate) fn timestamp_ms(value: &Value) -> Option<u64> {
     let seconds = plain(value).parse::<f64>().ok().filter(|seconds| seconds.is_finite())?;
     Some((seconds * 1_000.0) as u64)
 }
 
-/// A string without its quotes; anything else as JSON.
+/// Returns a JSON string without its quotes, and any other value as JSON text.
 pub(crate) fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

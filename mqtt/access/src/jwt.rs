@@ -15,10 +15,11 @@ use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 
 pub use key::{BadKey, KeySet};
 
-/// Beyond the year 33,000: the issuer wrote `exp` in milliseconds, and the token would never expire.
+/// Threshold after the year 33,000. An `exp` at or above it was written in milliseconds instead of
+/// seconds, and is rescaled so that the token still expires.
 const MILLISECONDS_FROM_MS: u64 = 1_000_000_000_000_000;
 
-/// Why a token is refused. Nothing of the token is quoted.
+/// Why a token is refused. Messages never quote the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     #[error("the client sent no JWT")]
@@ -55,7 +56,8 @@ pub struct Claims(Value);
 
 impl<'a> Token<'a> {
     /// # Errors
-    /// When it is not a JWT, or not one that any key could verify.
+    /// If the bytes are not a JWT, or the token is unsigned or uses an unsupported algorithm or
+    /// extension.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BadToken> {
         let text = std::str::from_utf8(bytes.trim_ascii()).map_err(|_| BadToken::NotJwt)?;
         let (signed, signature) = text.rsplit_once('.').ok_or(BadToken::NotJwt)?;
@@ -81,23 +83,23 @@ impl<'a> Token<'a> {
     }
 
     /// # Errors
-    /// When none of `keys` signed it.
+    /// If none of `keys` verifies the signature.
     pub fn verify(&self, keys: &KeySet) -> Result<Claims, BadToken> {
         keys.verify(self)?;
         object(self.payload).map(Claims)
     }
 }
 
-/// What a client loses when its token expires.
+/// What happens to a connected client when its token expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expiry {
     EndsConnection,
-    /// It can no longer publish or subscribe.
+    /// The client stays connected, but can no longer publish or subscribe.
     EndsRights,
     EndsNothing,
 }
 
-/// What is required of the claims.
+/// The rules for validating the claims of a token.
 pub struct ClaimRules {
     expected: Vec<(String, Template)>,
     acl_claim: String,
@@ -122,7 +124,7 @@ impl ClaimRules {
     }
 
     /// # Errors
-    /// The first claim that does not hold.
+    /// The first claim that is invalid or does not have the expected value.
     pub fn check(
         &self,
         Claims(claims): &Claims,
@@ -172,7 +174,7 @@ fn object(part: &str) -> Result<Value, BadToken> {
     json.filter(Value::is_object).ok_or(BadToken::NotJwt)
 }
 
-/// Some issuers pad, or use the standard alphabet.
+/// Decodes base64url leniently, because some issuers add padding or use the standard alphabet.
 fn base64url(text: &str) -> Option<Vec<u8>> {
     let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     BASE64_URL_SAFE_NO_PAD.decode(text).ok()

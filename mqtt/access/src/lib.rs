@@ -1,7 +1,7 @@
-//! Who may connect and do what: users, password hashes, acl.conf, JWT, HTTP formats. Pure.
+//! Authentication and authorization: users, password hashes, acl.conf, JWT and HTTP formats. Pure.
 //!
-//! Rule ids are defined in docs/security.md. This crate decides; reading files, drawing salts and
-//! keeping the CPU-heavy password checks off the workers is for the callers.
+//! Rule IDs are defined in docs/security.md. This crate only makes decisions. Callers read files,
+//! generate salts, and keep the CPU-heavy password checks off the worker threads.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod acl;

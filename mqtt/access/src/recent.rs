@@ -1,5 +1,5 @@
-//! A table that forgets what was not used for longest, in two halves: when the young one is full, it
-//! takes the place of the old one.
+//! An approximate LRU map with two generations. When the young generation is full, it replaces the
+//! old one, whose entries are dropped.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -12,7 +12,7 @@ pub(crate) struct Recent<K, V> {
 }
 
 impl<K: Hash + Eq + Copy, V> Recent<K, V> {
-    /// Holds `half` to twice as many entries.
+    /// Creates a map that keeps between `half` and `2 * half` of the most recently used entries.
     pub(crate) fn new(half: usize) -> Self {
         Self { young: HashMap::new(), old: HashMap::new(), half }
     }
@@ -29,7 +29,7 @@ impl<K: Hash + Eq + Copy, V> Recent<K, V> {
         self.young.remove(key).or_else(|| self.old.remove(key))
     }
 
-    /// Looking counts as use.
+    /// Looks up an entry and marks it as recently used.
     pub(crate) fn get(&mut self, key: K) -> Option<&V> {
         if let Some(value) = self.old.remove(&key) {
             self.insert(key, value);
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_stays_and_the_rest_is_forgotten() {
+    fn recently_used_entries_stay_and_others_are_evicted() {
         let mut recent = Recent::new(10);
         (0..1_000).for_each(|n| {
             recent.insert(n, n);

@@ -1,4 +1,4 @@
-//! A text that must not be seen (A9).
+//! A string type that keeps secrets out of logs and errors (A9).
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ impl Secret {
         Self(Zeroizing::new(text.into()))
     }
 
-    /// The text itself. Each caller is a place to look at when secrets leak.
+    /// Returns the plain text. Audit the callers of this method when looking for leaks.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -28,7 +28,7 @@ impl Secret {
 }
 
 impl PartialEq for Secret {
-    /// Takes as long for a near miss as for a far one.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         same_bytes(self.0.as_bytes(), other.0.as_bytes())
     }
@@ -54,12 +54,12 @@ impl<'de> Deserialize<'de> for Secret {
     }
 }
 
-/// Compares without telling by its duration where the difference is.
+/// Compares in constant time, so that timing does not reveal where the inputs differ.
 pub(crate) fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
 }
 
-/// Lower-case hexadecimal digits.
+/// Encodes bytes as lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     use fmt::Write;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_never_prints_a9() {
+    fn display_and_debug_hide_the_secret_a9() {
         let secret = Secret::new("hunter2");
         assert_eq!(format!("{secret} {secret:?} {:?}", Some(&secret)), "*** *** Some(***)");
         assert_eq!(secret.expose(), "hunter2");

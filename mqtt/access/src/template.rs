@@ -22,7 +22,7 @@ pub struct Values<'a> {
     pub request: Option<(Action, &'a str)>,
 }
 
-/// When a template is rendered, which decides the placeholders it may use.
+/// The stage at which a template is rendered, which determines the available placeholders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     Authentication,
@@ -55,8 +55,9 @@ impl Stage {
         [own, &COMMON].concat()
     }
 
-    /// A client gets its attributes from its login.
-    fn knows(self, name: &str) -> bool {
+    /// Whether the placeholder is available at this stage. Client attributes exist only after the
+    /// login.
+    fn has_placeholder(self, name: &str) -> bool {
         self.names().contains(&name) || (self == Self::Authorization && name.starts_with(ATTRIBUTE))
     }
 }
@@ -105,11 +106,12 @@ enum Piece {
     Placeholder(String),
 }
 
-/// Not `Debug`: the fixed text may be an API key.
+/// A parsed template. Does not implement `Debug`, because the fixed text may contain an API key.
 pub(crate) struct Template(Vec<Piece>);
 
 impl Template {
-    /// `${$}` is a dollar sign; braces around anything but a name are plain text.
+    /// Parses a template. `${$}` yields a dollar sign, and `${…}` around anything but a name stays
+    /// literal.
     pub(crate) fn parse(mut text: &str, stage: Stage) -> Result<Self, UnknownPlaceholder> {
         let mut pieces = Vec::new();
         while let Some((before, rest)) = text.split_once("${")
@@ -119,7 +121,7 @@ impl Template {
             pieces.push(Piece::Text(before.to_owned()));
             pieces.push(match name {
                 "$" => Piece::Text(name.to_owned()),
-                _ if stage.knows(name) => Piece::Placeholder(name.to_owned()),
+                _ if stage.has_placeholder(name) => Piece::Placeholder(name.to_owned()),
                 _ if is_name => return Err(UnknownPlaceholder { name: name.to_owned(), stage }),
                 _ => Piece::Text(format!("${{{name}}}")),
             });

@@ -1,19 +1,20 @@
-//! Slows down whoever tries passwords (A2). Pure: time comes in as an argument.
+//! Throttles password guessing (A2). Pure: time comes in as an argument.
 //!
-//! Failures count per (name, address) and per address. Beyond some free ones each failure doubles a
-//! pause, up to a minute. The table is bounded; its oldest entry goes first.
+//! Failures are counted per (name, address) and per address. After a few free attempts, each
+//! failure doubles the delay, up to a minute. The table is bounded and evicts its oldest entry.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// Failures without a pause, per name and address.
+/// Number of failures for one name and address at which the delay starts.
 const FREE: u32 = 5;
-/// Failures without a pause, per address: several people may sit behind one.
+/// Number of failures for one address at which the delay starts. Higher, because users may share an
+/// address.
 const FREE_PER_ADDRESS: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// After so long without a failure everything is forgotten.
-const MEMORY: Duration = Duration::from_secs(600);
+/// A failure count is forgotten after this long without a new failure.
+const FORGET_AFTER: Duration = Duration::from_secs(600);
 const ENTRIES_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -28,7 +29,7 @@ struct Failures {
     last: Instant,
 }
 
-/// Who failed how often.
+/// Counts of recent login failures, by name and address.
 #[derive(Debug, Clone, Default)]
 pub struct Throttle {
     failures: HashMap<Key, Failures>,
@@ -36,7 +37,7 @@ pub struct Throttle {
 
 impl Throttle {
     /// # Errors
-    /// How long to wait before the next attempt.
+    /// The time that the caller must wait before the next attempt.
     pub fn check(&self, now: Instant, name: &str, from: IpAddr) -> Result<(), Duration> {
         if self.failures.is_empty() {
             return Ok(());
@@ -50,7 +51,7 @@ impl Throttle {
     }
 
     pub fn failed(&mut self, now: Instant, name: &str, from: IpAddr) {
-        self.failures.retain(|_, f| now.saturating_duration_since(f.last) < MEMORY);
+        self.failures.retain(|_, f| now.saturating_duration_since(f.last) < FORGET_AFTER);
         for (key, _) in keys(name, from) {
             if self.failures.len() >= ENTRIES_MAX && !self.failures.contains_key(&key) {
                 let oldest = self.failures.iter().min_by_key(|(_, f)| f.last);
@@ -72,13 +73,13 @@ impl Throttle {
 }
 
 fn keys(name: &str, address: IpAddr) -> [(Key, u32); 2] {
-    // Names are untrusted input: what is kept of them is bounded.
+    // Truncate the name, because it is untrusted input.
     let name: String = name.chars().take(64).collect();
     let address = network(address);
     [(Key { name: Some(name), address }, FREE), (Key { name: None, address }, FREE_PER_ADDRESS)]
 }
 
-/// Whoever has one address of IPv6 has 2^64 of them.
+/// Reduces an IPv6 address to its /64 prefix, because one host usually controls the whole prefix.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_doubles_with_each_failure_and_a_success_ends_it_a2() {
+    fn delay_doubles_per_failure_and_success_resets_it_a2() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for _ in 0..FREE - 1 {
             throttle.failed(now, "ann", HERE);
@@ -115,14 +116,14 @@ mod tests {
             assert_eq!(throttle.check(now, "ann", HERE), Err(Duration::from_secs(pause)));
         }
         assert_eq!(throttle.check(now, "bob", HERE), Ok(()));
-        assert_eq!(throttle.check(now, "ann", there(1)), Ok(()), "a stranger cannot lock ann out");
+        assert_eq!(throttle.check(now, "ann", there(1)), Ok(()), "other addresses are not affected");
         assert_eq!(throttle.check(now + PAUSE_MAX, "ann", HERE), Ok(()));
         throttle.succeeded("ann", HERE);
         assert_eq!(throttle.check(now, "ann", HERE), Ok(()));
     }
 
     #[test]
-    fn an_address_that_tries_many_names_is_slowed_too_a2() {
+    fn address_that_tries_many_names_is_throttled_a2() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..FREE_PER_ADDRESS {
             throttle.failed(now, &format!("u{n}"), HERE);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_of_a_network_of_ipv6_count_as_one() {
+    fn ipv6_addresses_in_one_64_prefix_share_a_counter() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..FREE {
             throttle.failed(now, "ann", format!("2001:db8::{n}").parse().unwrap());
@@ -141,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_forgets() {
+    fn failure_table_is_bounded_and_entries_expire() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..3_000 {
             throttle.failed(now, &format!("u{n}"), [10, 1, (n / 256) as u8, n as u8].into());
         }
         assert_eq!(throttle.failures.len(), ENTRIES_MAX);
-        throttle.failed(now + MEMORY, "x", HERE);
+        throttle.failed(now + FORGET_AFTER, "x", HERE);
         assert_eq!(throttle.failures.len(), 2);
     }
 }

@@ -1,4 +1,4 @@
-//! The built-in user database: who is who, and with which password.
+//! The built-in user database: user IDs and their password hashes.
 
 mod digest;
 mod hash;
@@ -19,15 +19,15 @@ pub use mosquitto::import_mosquitto;
 pub use scheme::{BadHash, HashScheme};
 pub use scratch::Scratch;
 
-/// Which field of CONNECT names the user.
+/// The CONNECT field that identifies the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UserIdType {
     Username,
     ClientId,
 }
 
-/// One user. It has no serde of its own, so that a hash does not slip into an API answer; the stored
-/// form is [`to_record`](Self::to_record).
+/// A built-in user. Does not implement serde, so that the hash cannot leak into an API response;
+/// use [`to_record`](Self::to_record) to store it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub user_id: String,
@@ -36,7 +36,7 @@ pub struct User {
     pub namespace: Option<String>,
 }
 
-/// The stored form; the tag is its version.
+/// The stored form of a user. The tag `v` is the format version.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v", deny_unknown_fields)]
 enum UserRecord {
@@ -51,7 +51,7 @@ enum UserRecord {
 }
 
 impl User {
-    /// JSON for the replicated state, hash included.
+    /// Serializes the user, including the password hash, as JSON for the replicated state.
     pub fn to_record(&self) -> String {
         let record = UserRecord::V1 {
             user_id: self.user_id.clone(),
@@ -71,8 +71,8 @@ impl User {
     }
 }
 
-/// A stored record that cannot be read. The cause is told by position only, as a JSON error may quote
-/// the text.
+/// A stored record cannot be parsed. Only the position is reported, because a JSON error may quote
+/// secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the stored record cannot be read (line {line}, column {column}); restore it from a backup or add it again"
@@ -105,18 +105,18 @@ impl UserStore {
         self.users.get(user_id)
     }
 
-    /// All users by id.
+    /// Iterates over all users, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &User> {
         self.users.values()
     }
 
-    /// Adds or replaces a user; returns the former one.
+    /// Adds or replaces a user, and returns the replaced one.
     #[cfg(test)]
     pub fn insert(&mut self, user: User) -> Option<User> {
         self.users.insert(user.user_id.clone(), user)
     }
 
-    /// Adds the users that are not there yet and says how many those were.
+    /// Adds the users that do not exist yet, and returns how many were added.
     pub fn bootstrap(&mut self, users: impl IntoIterator<Item = User>) -> usize {
         let before = self.users.len();
         for user in users {
@@ -125,7 +125,7 @@ impl UserStore {
         self.users.len() - before
     }
 
-    /// The user that a CONNECT names.
+    /// Finds the user for a CONNECT, by username or client ID as configured.
     pub fn find(&self, client_id: &str, username: Option<&str>) -> Option<&User> {
         self.users.get(match self.user_id_type {
             UserIdType::Username => username?,

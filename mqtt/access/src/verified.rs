@@ -1,7 +1,7 @@
-//! Passwords that were verified a while ago, so that their next check costs microseconds.
+//! Caches recently verified passwords, so that their next check takes microseconds.
 //!
-//! What is kept is a digest with a key of this process, over user id, stored hash and password: it says
-//! nothing without the key, and fits no longer once the stored hash is another one.
+//! An entry is an HMAC of user ID, stored hash and password, under a per-process key. It reveals
+//! nothing without the key, and stops matching when the stored hash changes.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -10,22 +10,22 @@ use crate::recent::Recent;
 use crate::secret::same_bytes;
 use crate::users::PasswordHash;
 
-/// Half of the users that are remembered at most; each takes some 60 bytes.
+/// The cache keeps between this many and twice as many users, at about 60 bytes each.
 const HALF: usize = 100_000;
 
-/// Whose password was right.
+/// A cache of successfully verified passwords.
 pub struct Verified {
     key: [u8; 32],
     passwords: Recent<[u8; 16], [u8; 16]>,
 }
 
 impl Verified {
-    /// `key` must be random and known to nobody.
+    /// `key` must be random and kept secret.
     pub fn new(key: [u8; 32]) -> Self {
         Self { key, passwords: Recent::new(HALF) }
     }
 
-    /// Whether this password was found right for the hash that is stored now.
+    /// Whether this password was already verified against the user's current hash.
     pub fn knows(&mut self, user_id: &str, hash: &PasswordHash, password: &[u8]) -> bool {
         let stored = hash.text();
         let Some(known) = self.passwords.get(self.digest(&[user_id.as_bytes(), &stored])) else {
@@ -35,17 +35,17 @@ impl Verified {
         same_bytes(&known, &self.digest(&[user_id.as_bytes(), &stored, password]))
     }
 
-    /// The password is right.
+    /// Records that `password` was verified against `hash`.
     pub fn remember(&mut self, user_id: &str, hash: &PasswordHash, password: &[u8]) {
         let stored = hash.text();
-        let whose = self.digest(&[user_id.as_bytes(), &stored]);
-        self.passwords.insert(whose, self.digest(&[user_id.as_bytes(), &stored, password]));
+        let user_key = self.digest(&[user_id.as_bytes(), &stored]);
+        self.passwords.insert(user_key, self.digest(&[user_id.as_bytes(), &stored, password]));
     }
 
     fn digest(&self, parts: &[&[u8]]) -> [u8; 16] {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("any length is a key");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC accepts keys of any length");
         for part in parts {
-            // Where one part ends is digested, too.
+            // Prefix each part with its length, so that part boundaries are unambiguous.
             mac.update(&part.len().to_le_bytes());
             mac.update(part);
         }
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_known_until_its_stored_hash_changes() {
+    fn password_stays_cached_until_its_stored_hash_changes() {
         let (mut verified, stored) = (Verified::new([7; 32]), hash("secret", 1));
         assert!(!verified.knows("ann", &stored, b"secret"));
         verified.remember("ann", &stored, b"secret");
@@ -76,7 +76,7 @@ mod tests {
         {
             assert!(!verified.knows(user, &stored, password.as_bytes()), "{user} {password}");
         }
-        assert!(!verified.knows("ann", &hash("secret", 2), b"secret"), "set anew");
+        assert!(!verified.knows("ann", &hash("secret", 2), b"secret"), "same password, new salt");
         assert!(!verified.knows("ann", &hash("other", 3), b"secret"));
     }
 }

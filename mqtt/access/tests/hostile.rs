@@ -1,4 +1,4 @@
-//! Hostile files: any text gives an answer, never a panic (A8).
+//! Property tests with hostile files: any text yields a result or an error, never a panic (A8).
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use spanmq_access::{
     Acl, Action, ClientInfo, HashScheme, ImportKind, User, import_csv, import_json, parse_api_keys,
 };
 
-/// Pieces of rules, so that random texts get past the lexer.
+/// Generates text from rule fragments, so that random input gets past the lexer.
 fn pieces() -> impl Strategy<Value = String> {
     let piece = prop::sample::select(vec![
         "{",
@@ -78,7 +78,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn any_rule_file_is_answered(text in prop_oneof![pieces(), any::<String>()], topic in any::<String>()) {
+    fn arbitrary_rule_file_never_panics(text in prop_oneof![pieces(), any::<String>()], topic in any::<String>()) {
         match Acl::parse("acl.conf", &text) {
             Ok(acl) => {
                 prop_assert!(acl.rule_count() > 0);
@@ -91,7 +91,7 @@ proptest! {
     }
 
     #[test]
-    fn an_ordinary_client_never_gets_a_reserved_topic_from_a_rule_that_does_not_name_it(
+    fn wildcards_and_placeholders_never_grant_reserved_topics(
         name in "[$A-Z+#/a-z]{0,6}", filter in prop::sample::select(vec![
             "#", "+/#", "+/+", "${username}/#", "${clientid}/+", "$${username}/#", "$L${username}/#", "${zone}",
         ]),
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn any_user_or_key_file_is_answered(
+    fn arbitrary_user_or_api_key_file_never_panics(
         text in prop_oneof![any::<String>(), "(user_id,password,salt\n)?([a-z,\"\n\\[{:}]|\\]){0,40}"],
     ) {
         let scheme = HashScheme::Plain;

@@ -1,5 +1,5 @@
-//! Listeners of the API and the web UI that a file leaves closed, as EMQX reads it: `bind = 0` closes
-//! either, and HTTPS without `bind` is not opened. EMQX's own file has such a section.
+//! Disables API and web UI listeners as EMQX does: `bind = 0` disables either listener, and HTTPS
+//! without `bind` is not opened. EMQX's stock configuration has such an HTTPS section.
 
 use std::io;
 use std::path::Path;
@@ -15,10 +15,10 @@ use crate::setting::{Effective, Scalar};
 use crate::types::BindAddr;
 
 const LISTENERS: &str = "dashboard.listeners";
-/// Where releases listened that opened HTTPS without `bind`.
-const FORMER: BindAddr = bind([0, 0, 0, 0], 18_084);
+/// The address on which earlier releases served HTTPS when `bind` was not set.
+const LEGACY_HTTPS_BIND: BindAddr = bind([0, 0, 0, 0], 18_084);
 
-/// Closes them in `config` and `effective`.
+/// Disables those listeners in `config` and `effective`.
 pub(crate) fn close(
     config: &mut Config,
     effective: &mut Vec<Effective>,
@@ -36,7 +36,7 @@ pub(crate) fn close(
         }
     };
     let is_zero = |listener: &str| {
-        // With --listen-api 0 any free port is meant.
+        // Exception: `--listen-api 0` means any free port.
         set(listener)
             .is_some_and(|(text, origin)| text == "0" && !matches!(origin, Origin::Flag(_)))
     };
@@ -54,14 +54,14 @@ pub(crate) fn close(
     };
     if set("https").is_none() {
         if has_served_https(&config.node.data_dir, read) {
-            https.bind = Some(FORMER);
+            https.bind = Some(LEGACY_HTTPS_BIND);
             let (key, origin) = (key_of("https"), Origin::Default);
-            effective.push(Effective { key, value: Scalar::show(&FORMER), origin });
+            effective.push(Effective { key, value: Scalar::show(&LEGACY_HTTPS_BIND), origin });
             advise(format!(
                 "is not set. This data folder has served HTTPS before, so {} stays open; write \
                  `bind = {}` to keep it, or `bind = 0` to close it",
-                FORMER.0,
-                FORMER.0.port()
+                LEGACY_HTTPS_BIND.0,
+                LEGACY_HTTPS_BIND.0.port()
             ));
             return;
         }
@@ -81,7 +81,7 @@ fn off(effective: &mut [Effective], listener: &str) {
     }
 }
 
-/// Whether the last run of a node on this folder had an address for HTTPS.
+/// Whether the node served HTTPS in its last run with this data folder.
 fn has_served_https(data_dir: &Path, read: &dyn Fn(&Path) -> io::Result<String>) -> bool {
     let text = read(&data_dir.join("addresses.json")).unwrap_or_default();
     let addresses: Value = serde_json::from_str(&text).unwrap_or_default();

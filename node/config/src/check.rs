@@ -1,4 +1,4 @@
-//! Rules between settings, and what only files can tell.
+//! Validation across settings, and checks of the files that settings refer to.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::origin::{KeyPath, Origin};
 use crate::types::BindAddr;
 use spanmq_link_protocol::config::Secret;
 
-/// The rules that need no file.
+/// Runs the checks that need no file access.
 pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     binds(config, origin, findings);
     bootstrap_and_join(config, origin, findings);
@@ -26,7 +26,7 @@ pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findin
             .child(listener.name)
             .child("mountpoint");
         let reason = "write a prefix that ends with /, such as \"tenants/${username}/\": without wildcards or a leading $, \
-                      and with a / behind each ${username} and ${clientid}";
+                      and with a / after each ${username} and ${clientid}";
         findings.error(origin(&key), Problem::Unusable { key, reason: reason.into() });
     }
     let problem = match config.session.copies {
@@ -50,7 +50,7 @@ pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findin
     }
 }
 
-/// Every address that is listened on, with its key.
+/// Returns every listen address, with its configuration key.
 fn binds_of(config: &Config) -> Vec<(KeyPath, BindAddr)> {
     let mut binds: Vec<_> = config
         .listeners
@@ -78,7 +78,7 @@ fn binds(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
         if config.dev && !bind.is_loopback() {
             findings.conflict(
                 origin(key),
-                format!("`{key}`: {} leaves loopback, which --dev does not allow", bind.0),
+                format!("`{key}`: {} is not a loopback address, which --dev requires", bind.0),
             );
         }
         let earlier = binds.iter().take(index).find(|(_, other)| overlap(other.0, bind.0));
@@ -116,7 +116,7 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
     if cluster.init && joins {
         findings.conflict(
             origin(&seeds),
-            "--init makes a new cluster, --join enters an existing one; give only one of them",
+            "--init creates a new cluster and --join joins an existing one; use only one of them",
         );
     }
     if joins && cluster.join.token.is_none() && cluster.ssl.is_none() && !config.dev {
@@ -128,16 +128,16 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
     }
     if cluster.join.token.is_some() && !joins && !cluster.init {
         let key = KeyPath::of("cluster.join.token");
-        let use_of_it =
-            "a join token is of use only with --join, a cluster secret also with --init";
-        findings.missing(origin(&key), seeds, use_of_it);
+        let explanation =
+            "a join token needs --join, and a cluster secret needs --join or --init";
+        findings.missing(origin(&key), seeds, explanation);
     }
     if let Some(advertise) = cluster.advertise.as_ref().filter(|address| address.port == 0) {
         let key = KeyPath::of("cluster.advertise");
         let problem = Problem::BadValue {
             key: key.clone(),
             found: advertise.to_string(),
-            expected: "an address that others can dial; port 0 is for listening".into(),
+            expected: "an address that other members can connect to; port 0 is valid only for listening".into(),
         };
         findings.error(origin(&key), problem);
     }
@@ -149,7 +149,7 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
             ("keyfile", tls.keyfile.is_some()),
         ];
         for (field, _) in files.into_iter().filter(|(_, given)| !given) {
-            let why = "the cluster port proves both sides, so it needs all three files";
+            let why = "the cluster port uses mutual TLS, so it needs all three files";
             findings.missing(origin(&at), at.child(field), why);
         }
     }
@@ -162,12 +162,12 @@ fn access(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
         Some("") => findings.conflict(origin(&password), format!("`{password}` is empty")),
         Some("public") => findings.conflict(
             origin(&password),
-            format!("`{password}` is one that everybody knows; leave it out to get a random one"),
+            format!("`{password}` is a well-known default password; leave it out to get a random one"),
         ),
         _ => {}
     }
-    let nobody = !config.authentication.iter().any(|source| source.enable);
-    if nobody && !config.allow_anonymous && !config.dev {
+    let has_no_authenticator = !config.authentication.iter().any(|source| source.enable);
+    if has_no_authenticator && !config.allow_anonymous && !config.dev {
         let key = KeyPath::of("authentication");
         findings.warnings.push(Warning::Advice {
             origin: origin(&key),
@@ -179,8 +179,7 @@ fn access(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     }
 }
 
-/// The TLS servers that will be opened.
-/// Where this node has private keys of its own: files, and its data folder.
+/// Returns the paths that contain this node's private keys: its key files and its data folder.
 #[must_use]
 pub fn own_secrets(config: &Config) -> Vec<PathBuf> {
     let servers = tls_servers(config);
@@ -189,7 +188,8 @@ pub fn own_secrets(config: &Config) -> Vec<PathBuf> {
     servers.chain(cluster).chain([config.node.data_dir.clone()]).collect()
 }
 
-/// Each placeholder ends a level, so that no two names give the same topic.
+/// Whether `template` is a valid mountpoint. Each placeholder must end a topic level, so that
+/// different names never yield the same topic.
 fn is_mountpoint(template: &str) -> bool {
     let plain = template.replace("${username}/", "name/").replace("${clientid}/", "name/");
     let is_valid = plain.ends_with('/')
@@ -199,6 +199,7 @@ fn is_mountpoint(template: &str) -> bool {
     template.is_empty() || is_valid
 }
 
+/// Returns the TLS settings of every enabled listener, with their configuration key.
 fn tls_servers(config: &Config) -> Vec<(KeyPath, &ServerTls)> {
     let mqtt = config.listeners.enabled().filter_map(|listener| {
         let at = KeyPath::of("listeners").child(listener.kind.as_str()).child(listener.name);
@@ -252,8 +253,9 @@ pub(crate) fn files(
     findings: &mut Findings,
 ) {
     for (key, path) in named_files(config) {
-        // What is in it is judged by who reads it: certificates need not be text.
-        if let Err(error) = read(&path).or_else(is_there) {
+        // Only check that the file is readable. It may be binary, and its consumer validates the
+        // content.
+        if let Err(error) = read(&path).or_else(accept_binary) {
             let reason = reason(&error);
             findings.error(origin(&key), Problem::File { key, path, reason });
         }
@@ -272,7 +274,7 @@ pub(crate) fn files(
     }
 }
 
-fn is_there(error: io::Error) -> io::Result<String> {
+fn accept_binary(error: io::Error) -> io::Result<String> {
     if error.kind() == io::ErrorKind::InvalidData { Ok(String::new()) } else { Err(error) }
 }
 

@@ -1,4 +1,4 @@
-//! Rules between the settings of authenticators and rule sources, and the secrets that they name.
+//! Validates the settings of authenticators and rule sources, and lists their secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,15 +12,16 @@ use crate::model::{
 use crate::origin::KeyPath;
 use crate::scalars::in_folder;
 
-/// A key, whether it is set, and whether this kind of entry needs it.
+/// A key's name, whether it is set, and whether this kind of entry requires it.
 type Need = (&'static str, bool, bool);
 
 fn element(list: &str, index: usize) -> KeyPath {
     KeyPath::of(list).child((index + 1).to_string())
 }
 
-/// Whether a problem lies in a disabled HTTP or JWT entry, which may hold any setting of EMQX.
-pub(crate) fn is_moot(config: &Config, problem: &Problem) -> bool {
+/// Whether a problem can be ignored because it is in a disabled HTTP or JWT entry, which may
+/// contain any EMQX setting.
+pub(crate) fn is_in_disabled_entry(config: &Config, problem: &Problem) -> bool {
     let key = match problem {
         Problem::UnknownKey { key, .. } | Problem::BadValue { key, .. } => Some(key),
         Problem::Absent { keys, .. } => keys.first(),
@@ -92,7 +93,7 @@ fn entry(
     }
 }
 
-/// `public_key` is PEM text or a path; a relative path counts from `base`.
+/// Resolves each `public_key` that is a relative path, rather than PEM text, against `base`.
 pub(crate) fn rebase_keys(config: &mut Config, base: &Path) {
     let keys = config.authentication.iter_mut().filter_map(|one| one.public_key.as_mut());
     for key in keys.filter(|key| !key.contains("-----BEGIN")) {
@@ -100,7 +101,7 @@ pub(crate) fn rebase_keys(config: &mut Config, base: &Path) {
     }
 }
 
-/// The secrets that may be given as `file://PATH`.
+/// Returns all secret settings that may be given as `file://PATH`.
 pub(crate) fn secrets(config: &mut Config) -> Vec<(KeyPath, &mut Secret)> {
     let mut all = vec![
         (KeyPath::of("dashboard.default_password"), config.dashboard.default_password.as_mut()),

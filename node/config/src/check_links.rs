@@ -1,4 +1,5 @@
-//! The links of the file: their own rules, those of the list, their certificate files.
+//! Validates the links in the configuration file: each link, the list as a whole, and certificate
+//! files.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::findings::Findings;
 use crate::model::{Config, LinkSeed};
 use crate::origin::{KeyPath, Origin};
 
-/// Checks every link (docs/linking.md); relative certificate paths count from `base`.
+/// Validates every link (docs/linking.md). Relative certificate paths are resolved against `base`.
 pub(crate) fn links(
     config: &mut Config,
     base: &Path,
@@ -54,7 +55,7 @@ pub(crate) fn links(
     }
 }
 
-/// One violation in our words; each unknown field is one of its own.
+/// Converts a link validation error to configuration problems, one for each unknown field.
 fn problems(at: &KeyPath, error: &ValidationError) -> Vec<(KeyPath, Problem)> {
     let inner = error.path.clone().unwrap_or_default();
     let key = at.joined(&KeyPath::from_segments(inner));
@@ -73,7 +74,8 @@ fn problems(at: &KeyPath, error: &ValidationError) -> Vec<(KeyPath, Problem)> {
         .collect()
 }
 
-/// `reason (detail = value, …)`; without a reason the details alone.
+/// Formats an error body as `reason (detail = value, …)`, or as only the details if it has no
+/// reason.
 fn text(body: &serde_json::Map<String, Value>) -> String {
     let mut reason = String::new();
     let mut details = vec![];

@@ -1,8 +1,8 @@
-//! How sections and choices are declared.
+//! Macros that declare configuration sections and enumerations.
 //!
-//! A section of the configuration is declared once with [`settings!`]: key, field, type, default
-//! and range. From that come the struct, its defaults, the reader that collects every error, the
-//! redacted output and the JSON Schema, so that they cannot disagree.
+//! A section is declared once with [`settings!`]: key, field, type, default and range. The macro
+//! generates the struct, its defaults, a reader that collects every error, the redacted output and
+//! the JSON Schema, so that they cannot disagree.
 
 /// Declares a section: `/// doc` `"key" => field: Type = default [=> least..=most]`.
 macro_rules! settings {
@@ -95,7 +95,7 @@ macro_rules! settings {
     };
 }
 
-/// Declares a choice between words: `/// doc` `Variant = "word"`; further words are aliases.
+/// Declares an enumeration: `/// doc` `Variant = "word"`. Further words after `|` are aliases.
 macro_rules! choice {
     (
         $(#[doc = $doc:literal])*
@@ -108,7 +108,7 @@ macro_rules! choice {
         pub enum $name { $( $(#[doc = $variant_doc])* $variant ),* }
 
         impl $name {
-            /// The word as it stands in the configuration file.
+            /// The value as written in the configuration file.
             pub fn as_str(self) -> &'static str {
                 match self { $( Self::$variant => $word ),* }
             }

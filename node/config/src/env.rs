@@ -1,7 +1,8 @@
-//! Environment variables to values (docs/configuration.md, D-1).
+//! Applies environment variables to the configuration (docs/configuration.md, D-1).
 //!
-//! `SPANMQ_A__B` sets the key `a.b`; list elements count from 1. Text that begins with `{`, `[` or
-//! `"` is HOCON, any other text is the value itself: a password with `#` or `$` needs no quotes.
+//! `SPANMQ_A__B` sets the key `a.b`; list indexes start at 1. A value that begins with `{`, `[` or
+//! `"` is parsed as HOCON. Any other value is taken literally, so a password with `#` or `$` needs
+//! no quotes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,14 +11,15 @@ use serde_json::Value;
 
 use crate::error::{ConfigError, Problem, Warning, closest};
 use crate::hocon::load_document;
-use crate::legacy::{Treatment, fate};
+use crate::legacy::{Treatment, treatment};
 use crate::origin::{KeyPath, Node, Origin};
 use crate::overlay::{PutError, put};
 
-const OURS: &str = "SPANMQ_";
+const PREFIX: &str = "SPANMQ_";
 const ALIAS: &str = "EMQX_";
 
-/// Variables with our prefix that are no settings: those the command line reads itself.
+/// `SPANMQ_` variables that are not configuration keys, because the command line tool reads them
+/// itself.
 pub const RESERVED_ENVIRONMENT: &[&str] = &[
     "SPANMQ_CONFIG",
     "SPANMQ_CONTEXT",
@@ -33,11 +35,11 @@ pub const RESERVED_ENVIRONMENT: &[&str] = &[
     "SPANMQ_PASSWORD",
 ];
 
-/// Whether a variable has a meaning for `spanmq`, as a setting or for a command. Who starts a node
-/// that is to be independent of its surroundings leaves these out.
+/// Whether `spanmq` may read this variable, as a setting or for a command. Remove such variables to
+/// start a node that must not depend on the caller's environment.
 #[must_use]
 pub fn is_for_spanmq(name: &str) -> bool {
-    [OURS, ALIAS].iter().any(|prefix| name.starts_with(prefix))
+    [PREFIX, ALIAS].iter().any(|prefix| name.starts_with(prefix))
 }
 
 struct Variable<'a> {
@@ -47,7 +49,7 @@ struct Variable<'a> {
     alias: bool,
 }
 
-/// Lays the environment over `tree`. `schema` tells which keys exist.
+/// Applies the environment variables to `tree`. `schema` defines which keys exist.
 pub(crate) fn overlay(
     tree: &mut Node,
     env: &[(String, String)],
@@ -57,7 +59,8 @@ pub(crate) fn overlay(
 ) {
     let mut variables: Vec<Variable<'_>> =
         env.iter().filter_map(|(name, text)| variable(name, text)).collect();
-    // Aliases first, so that ours win; parents before children, elements by number.
+    // Apply `EMQX_` variables first so that `SPANMQ_` ones win, parents before children, and list
+    // elements by index.
     variables.sort_by_cached_key(|variable| {
         let segments = variable.path.segments().iter();
         let order: Vec<_> =
@@ -69,12 +72,12 @@ pub(crate) fn overlay(
             warnings.extend(unknown(&variable, nearest));
             continue;
         }
-        // Compose files hand on unset variables as empty ones.
+        // Treat empty as unset, because Docker Compose passes unset variables as empty ones.
         if variable.text.is_empty() {
             continue;
         }
         if variable.alias {
-            let ours = spelled(variable.path.segments());
+            let ours = variable_name(variable.path.segments());
             warnings.push(Warning::EnvironmentAlias { name: variable.name.into(), ours });
         }
         if let Err(problem) = apply(tree, &variable) {
@@ -84,11 +87,11 @@ pub(crate) fn overlay(
 }
 
 fn variable<'a>(name: &'a str, text: &'a str) -> Option<Variable<'a>> {
-    let (rest, alias) = match name.strip_prefix(OURS) {
+    let (rest, alias) = match name.strip_prefix(PREFIX) {
         Some(rest) => (rest, false),
         None => (name.strip_prefix(ALIAS)?, true),
     };
-    // EMQX keeps its own switches under names without `__`, such as EMQX_HOME.
+    // EMQX variables without `__`, such as EMQX_HOME, are not configuration keys.
     if RESERVED_ENVIRONMENT.contains(&name) || alias && !rest.contains("__") {
         return None;
     }
@@ -96,20 +99,20 @@ fn variable<'a>(name: &'a str, text: &'a str) -> Option<Variable<'a>> {
     Some(Variable { name, text, path: KeyPath::from_segments(path), alias })
 }
 
-fn spelled(segments: &[String]) -> String {
-    format!("{OURS}{}", segments.join("__").to_ascii_uppercase())
+fn variable_name(segments: &[String]) -> String {
+    format!("{PREFIX}{}", segments.join("__").to_ascii_uppercase())
 }
 
 fn unknown(variable: &Variable<'_>, nearest: Option<KeyPath>) -> Option<Warning> {
-    // A key of EMQX without meaning here needs no second word: its file says so too.
-    if variable.alias && matches!(fate(&variable.path), Some(Treatment::Ignored(_))) {
+    // Do not warn about an `EMQX_` variable for a known EMQX key that SpanMQ ignores.
+    if variable.alias && matches!(treatment(&variable.path), Some(Treatment::Ignored(_))) {
         return None;
     }
-    let nearest = match fate(&variable.path) {
+    let nearest = match treatment(&variable.path) {
         Some(Treatment::Moved(ours)) => Some(KeyPath::of(ours)),
         _ => nearest,
     };
-    let nearest = nearest.map(|path| spelled(path.segments()));
+    let nearest = nearest.map(|path| variable_name(path.segments()));
     Some(Warning::UnknownEnvironment { name: variable.name.into(), nearest })
 }
 
@@ -119,7 +122,7 @@ fn apply(tree: &mut Node, variable: &Variable<'_>) -> Result<(), Problem> {
     let node = Node::from_json(value, &variable.path, &|_| origin.clone());
     put(tree, variable.path.segments(), node, &origin).map_err(|error| {
         let message = match error {
-            PutError::NotAnIndex => "elements of a list are counted 1, 2, …".to_owned(),
+            PutError::NotAnIndex => "a list index must be a number, starting at 1".to_owned(),
             PutError::Hole { len } => {
                 format!("the list has {len} elements, so the next one is number {}", len + 1)
             }
@@ -134,7 +137,7 @@ fn value(variable: &Variable<'_>) -> Result<Value, Problem> {
         return Ok(variable.text.into());
     }
     let none = |_: &Path| Err(std::io::ErrorKind::NotFound.into());
-    // Its own line, so that the columns are those of the variable.
+    // Put the value on its own line, so that error columns match the variable's text.
     let document = load_document(Path::new(variable.name), &format!("value =\n{text}"), &[], &none);
     let errors = match &document {
         Ok(document) => &document.errors,
@@ -151,7 +154,7 @@ fn value(variable: &Variable<'_>) -> Result<Value, Problem> {
     Ok(value.unwrap_or_default())
 }
 
-/// Whether `schema` has the key; else the nearest one that it has.
+/// Checks that `schema` has the key. The error contains the most similar existing key, if any.
 fn find(schema: &Value, path: &[String]) -> Result<(), Option<KeyPath>> {
     let mut at = schema;
     for (index, segment) in path.iter().enumerate() {
@@ -170,7 +173,8 @@ fn find(schema: &Value, path: &[String]) -> Result<(), Option<KeyPath>> {
         } else if let Some(item) = at.get("additionalProperties").filter(|item| item.is_object()) {
             item
         } else {
-            // An object that others check, such as a link, takes any key; a scalar takes none.
+            // An object that is validated elsewhere, such as a link, accepts any key. A scalar
+            // accepts none.
             return if at.get("type") == Some(&"object".into()) { Ok(()) } else { Err(None) };
         };
         at = next;

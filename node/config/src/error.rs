@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration, told to the operator: what, where, what to do.
+//! Configuration errors and warnings. Their messages say what is wrong, where, and what to do.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::origin::{KeyPath, Origin};
 
-/// One thing that keeps the node from starting. Prints as `file:line:column: what`.
+/// An error that prevents the node from starting. Displayed as `file:line:column: problem`.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("{origin}: {problem}")]
 pub struct ConfigError {
@@ -15,7 +15,7 @@ pub struct ConfigError {
     pub problem: Problem,
 }
 
-/// What is wrong, without the place.
+/// The description of a configuration error, without its location.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum Problem {
     #[error("cannot read {}: {reason}", path.display())]
@@ -48,10 +48,10 @@ fn did_you_mean(nearest: &Option<KeyPath>) -> String {
     nearest.as_ref().map(|near| format!("; did you mean `{near}`?")).unwrap_or_default()
 }
 
-/// Names that one message lists.
+/// Maximum number of keys listed in one message; the rest are only counted.
 const KEYS_SHOWN: usize = 5;
 
-/// `a`, `b` and 3 more do something.
+/// Lists the keys, followed by the singular or plural verb: "`a`, `b` and 3 more are ignored".
 fn verb(keys: &[KeyPath], one: &str, many: &str) -> String {
     let names: Vec<_> = keys.iter().take(KEYS_SHOWN).map(|key| format!("`{key}`")).collect();
     let more = match keys.len() - names.len() {
@@ -65,21 +65,21 @@ fn it_or_them(keys: &[KeyPath]) -> &'static str {
     if keys.len() == 1 { "it" } else { "them" }
 }
 
-/// Something the operator should know that does not keep the node from starting.
+/// A configuration issue that does not prevent the node from starting.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Warning {
-    /// Keys of EMQX that have no meaning here, and the place of the first.
+    /// EMQX keys that have no effect in SpanMQ. `origin` is the location of the first key.
     Ignored { keys: Vec<KeyPath>, reason: &'static str, origin: Origin },
-    /// An environment variable with our prefix that names no key.
+    /// A `SPANMQ_` or `EMQX_` environment variable that matches no configuration key.
     UnknownEnvironment { name: String, nearest: Option<String> },
-    /// `EMQX_A__B` was taken for `SPANMQ_A__B`; to be logged at `info`.
+    /// `EMQX_A__B` was used as an alias of `SPANMQ_A__B`. Logged at `info` level.
     EnvironmentAlias { name: String, ours: String },
-    /// Anything else, as one sentence.
+    /// Any other warning about a key, with a free-form message.
     Advice { key: KeyPath, message: String, origin: Origin },
 }
 
 impl Warning {
-    /// Whether it only informs (level `info` rather than `warn`).
+    /// Whether this is logged at `info` level rather than `warn`.
     pub fn is_notice(&self) -> bool {
         matches!(self, Self::EnvironmentAlias { .. })
     }
@@ -99,17 +99,17 @@ impl std::fmt::Display for Warning {
                 }
             }
             Self::EnvironmentAlias { name, ours } => {
-                write!(f, "environment variable {name} is read as {ours}, its name here")
+                write!(f, "environment variable {name} is read as {ours}")
             }
             Self::Advice { key, message, origin } => write!(f, "{origin}: `{key}`: {message}"),
         }
     }
 }
 
-/// Why a configuration is of no use, with all else that is to be said about it.
+/// All errors and warnings of an invalid configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ConfigErrors {
-    /// Everything that is wrong, in the order of the file.
+    /// The errors, in file order.
     pub errors: Vec<ConfigError>,
     pub warnings: Vec<Warning>,
 }
@@ -128,7 +128,7 @@ impl std::fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// The known word that `word` was most likely meant to be.
+/// Returns the known word that is most similar to the misspelled `word`, if any is close enough.
 pub(crate) fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     known
         .into_iter()
@@ -138,7 +138,7 @@ pub(crate) fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
         .map(|(_, candidate)| candidate)
 }
 
-/// A scalar as an operator would write it.
+/// Formats a value for messages; strings are not quoted.
 pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

@@ -3,7 +3,7 @@
 use crate::error::{ConfigError, Problem, Warning};
 use crate::origin::{KeyPath, Origin};
 
-/// What the checks found.
+/// The errors and warnings found so far.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) errors: Vec<ConfigError>,

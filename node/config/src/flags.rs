@@ -1,11 +1,11 @@
-//! The flags of `spanmq start`, as plain text; they win over environment and file.
+//! The flags of `spanmq start`, which override the environment and the file.
 
 use std::path::PathBuf;
 
 use crate::origin::{KeyPath, Node, Origin};
 use crate::overlay::put;
 
-/// What was given on the command line. Texts are checked together with all other values.
+/// Raw command line flags. Their values are validated together with the rest of the configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Flags {
     pub data_dir: Option<PathBuf>,
@@ -32,7 +32,7 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Each given flag with the key it sets.
+    /// Returns the name, configuration key and value of each flag that was given.
     fn values(&self) -> Vec<(&'static str, &'static str, serde_json::Value)> {
         fn text(value: Option<&str>) -> Option<serde_json::Value> {
             value.map(Into::into)
@@ -73,7 +73,7 @@ impl Flags {
         .collect()
     }
 
-    /// Lays the flags over `tree`.
+    /// Applies the flags to `tree`, overriding existing values.
     pub(crate) fn overlay(&self, tree: &mut Node) {
         for (flag, key, value) in self.values() {
             let origin = Origin::Flag(flag);

@@ -1,4 +1,4 @@
-//! Body of the fuzz target `config_file`: any text as a configuration.
+//! Body of the fuzz target `config_file`, which loads arbitrary text as a configuration.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,14 @@ use crate::{Flags, Inputs, load, render};
 
 const CONFIG: &str = "/etc/spanmq/spanmq.conf";
 const INCLUDED: &str = "/etc/spanmq/more.conf";
-/// A line that is this and nothing else ends the file and begins `more.conf`.
+/// The line that separates the main file from `more.conf` in the fuzz input.
 const SEPARATOR: &str = "\n----\n";
 
-/// Loads a text as a configuration file, and the part after a line `----` as `more.conf` beside
-/// it. Errors name a place and end in no line break; what loads also prints.
+/// Loads `data` as a configuration file. The part after a `----` line is available for inclusion as
+/// `more.conf`. Checks that errors have a message and that a valid configuration can be rendered.
 ///
 /// # Panics
-/// When an error has no text, or loading twice gives two answers.
+/// If an error message is empty, or loading twice gives different results.
 pub fn config_file(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let (main, more) = text.split_once(SEPARATOR).unwrap_or((text, ""));
@@ -37,7 +37,7 @@ pub fn config_file(data: &[u8]) {
         }
     }
     assert_eq!(load(&inputs, read).ok(), first.ok());
-    // The same text as the value of a variable, which is parsed by itself.
+    // Also load the text as the value of an environment variable, which is parsed separately.
     let env = vec![("SPANMQ_CLUSTER__LINKS".to_owned(), main.to_owned())];
     let _ = load(&Inputs { file: None, env, flags: Flags::default() }, read);
 }
@@ -45,7 +45,7 @@ pub fn config_file(data: &[u8]) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         let corpus =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/config_file");
         for entry in std::fs::read_dir(corpus).unwrap() {

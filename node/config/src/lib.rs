@@ -1,8 +1,8 @@
-//! The configuration of a node: HOCON, environment and flags into checked values, each with its
-//! origin. Pure: files are read by a function that the caller gives.
+//! The configuration of a node: turns HOCON, environment variables and flags into validated values,
+//! each with its origin. Pure: the caller supplies the function that reads files.
 //!
-//! Decides what keys exist, their defaults, ranges and cross rules. What a link may say is decided
-//! by `spanmq_link_protocol::config`; what rule and user files say by `spanmq_access`.
+//! Defines the keys, their defaults and ranges, and the constraints between them. Links are
+//! validated by `spanmq_link_protocol::config`, and rule and user files by `spanmq_access`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod api_listeners;

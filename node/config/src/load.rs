@@ -1,4 +1,4 @@
-//! From texts to a checked configuration: default < file < environment < flags.
+//! Loads and validates a configuration. Precedence: default < file < environment < flags.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::{check, check_links, legacy};
 /// Lists that may be written as one section, without brackets, as in EMQX.
 const LISTS_OF_SECTIONS: [&str; 3] = ["authentication", "authorization.sources", "cluster.links"];
 
-/// What a configuration is made of.
+/// The sources of a configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Inputs {
     /// The configuration file, if one is given.
@@ -29,12 +29,12 @@ pub struct Inputs {
     pub flags: Flags,
 }
 
-/// A checked configuration, with what is to be said about it.
+/// A validated configuration, with its warnings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
     pub config: Config,
     pub warnings: Vec<Warning>,
-    /// Every value in force, in the order of the sections; secrets are `***`.
+    /// Every effective value, in section order. Secrets are shown as `***`.
     pub effective: Vec<Effective>,
 }
 
@@ -45,10 +45,10 @@ impl Loaded {
     }
 }
 
-/// The value of a HOCON or JSON file with its includes and substitutions, of whatever keys.
+/// Reads a HOCON or JSON file with its includes and substitutions, without validating its keys.
 ///
 /// # Errors
-/// What is wrong with the text, and where.
+/// The first read or syntax error, with its position.
 pub fn document(
     file: &Path,
     env: &[(String, String)],
@@ -61,10 +61,10 @@ pub fn document(
     }
 }
 
-/// Reads, merges and checks a configuration. `read` gives the content of a file.
+/// Reads, merges and validates a configuration. `read` returns the content of a file.
 ///
 /// # Errors
-/// Everything that is wrong with it, not only the first.
+/// All errors that were found, not only the first.
 pub fn load(
     inputs: &Inputs,
     read: impl Fn(&Path) -> io::Result<String>,
@@ -77,7 +77,7 @@ pub fn load(
     let mut findings = Findings { errors, warnings };
     for key in LISTS_OF_SECTIONS {
         if let Some(node) = tree.get_mut(KeyPath::of(key).segments()) {
-            node.bracket();
+            node.wrap_in_list();
         }
     }
     let schema = schema();
@@ -95,7 +95,7 @@ pub fn load(
         &KeyPath::root(),
         &mut reader,
     );
-    reader.errors.retain(|error| !crate::check_access::is_moot(&config, &error.problem));
+    reader.errors.retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
     findings.errors.append(&mut reader.errors);
     findings.warnings.append(&mut reader.warnings);
     let mut effective = reader.effective;
@@ -144,7 +144,7 @@ fn read_file(
 }
 
 fn first(errors: Vec<ConfigError>) -> ConfigError {
-    errors.into_iter().next().expect("who fails says why")
+    errors.into_iter().next().expect("a failed load has at least one error")
 }
 
 /// Whether `dev` is set; needed before the rest, because it changes defaults.
@@ -162,9 +162,10 @@ fn origin_of(effective: &[Effective], key: &KeyPath) -> Origin {
         .map_or(Origin::Default, |value| value.origin.clone())
 }
 
-/// In the order of the file; what has no line comes after that. Nothing twice.
+/// Sorts errors in file order, with those from other sources last, and removes duplicates.
 fn sorted(mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
-    // Of a value that lacks its quotes, nothing else is known.
+    // Drop value errors on lines with a syntax error, such as missing quotes: they are only a
+    // consequence.
     let line = |error: &ConfigError| match &error.origin {
         Origin::File { file, line, .. } => Some((Arc::clone(file), *line)),
         _ => None,
@@ -180,7 +181,7 @@ fn sorted(mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
     errors
 }
 
-/// Files by line, then the environment, flags and what is nowhere.
+/// The sort key of an origin: files by position, then the environment, flags and defaults.
 fn order(origin: &Origin) -> (u8, PathBuf, u32, u32) {
     match origin {
         Origin::File { file, line, column } => (0, file.to_path_buf(), *line, *column),

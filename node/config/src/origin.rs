@@ -1,4 +1,4 @@
-//! Where a value came from, and the tree of values before they have types.
+//! The origin of a value, key paths, and the untyped tree of configuration values.
 
 use std::fmt;
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Where a value was set. Later variants win over earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, Default, derive_more::Display)]
 pub enum Origin {
-    /// Built in.
+    /// The built-in default.
     #[default]
     #[display("default")]
     Default,
@@ -35,12 +35,12 @@ impl KeyPath {
         Self::default()
     }
 
-    /// Reads a path written with dots. Segments that hold dots themselves need [`KeyPath::child`].
+    /// Parses a dotted path. Use [`KeyPath::child`] for segments that contain a dot.
     pub fn of(dotted: &str) -> Self {
         Self(dotted.split('.').filter(|segment| !segment.is_empty()).map(str::to_owned).collect())
     }
 
-    /// This path, one segment longer.
+    /// Returns this path with `segment` appended.
     pub fn child(&self, segment: impl Into<String>) -> Self {
         let mut path = self.clone();
         path.0.push(segment.into());
@@ -51,13 +51,13 @@ impl KeyPath {
         Self(segments)
     }
 
-    /// The path one segment shorter; `None` for the root.
+    /// Returns this path without its last segment, or `None` for the root.
     pub fn parent(&self) -> Option<Self> {
         let (_, parent) = self.0.split_last()?;
         Some(Self(parent.to_vec()))
     }
 
-    /// This path, then `below`.
+    /// Returns this path with `below` appended.
     pub(crate) fn joined(&self, below: &KeyPath) -> Self {
         Self(self.0.iter().chain(&below.0).cloned().collect())
     }
@@ -113,7 +113,7 @@ impl Node {
         Self { origin, value: NodeValue::Map(IndexMap::new()) }
     }
 
-    /// Gives every value of `value` the origin that `origin_of` finds for its path.
+    /// Converts JSON to a tree, calling `origin_of` to get the origin of each value.
     pub(crate) fn from_json(
         value: Value,
         path: &KeyPath,
@@ -144,7 +144,7 @@ impl Node {
         Self { origin, value }
     }
 
-    /// The value without its origins.
+    /// Converts the tree to JSON, dropping the origins.
     pub(crate) fn to_json(&self) -> Value {
         match &self.value {
             NodeValue::Scalar(value) => value.clone(),
@@ -155,8 +155,9 @@ impl Node {
         }
     }
 
-    /// Puts brackets around a section. One whose keys are 1, 2, … is a list already.
-    pub(crate) fn bracket(&mut self) {
+    /// Wraps a section in a one-element list, unless its keys are 1, 2, …, which already denotes a
+    /// list.
+    pub(crate) fn wrap_in_list(&mut self) {
         let NodeValue::Map(fields) = &mut self.value else { return };
         if !fields.keys().all(|key| key.parse::<usize>().is_ok()) {
             let section =

@@ -1,17 +1,17 @@
-//! Lays single values over a tree of values.
+//! Sets and merges values in the configuration tree.
 
 use crate::origin::{Node, NodeValue, Origin};
 
 /// Why an element of a list cannot be set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PutError {
-    /// The index is 0 or no number.
+    /// The index is 0 or not a number.
     NotAnIndex,
-    /// The index leaves a hole; the list has so many elements.
+    /// The index would leave a gap in the list, which has `len` elements.
     Hole { len: usize },
 }
 
-/// Sets `value` at `path`, making sections on the way. A list may grow by one element.
+/// Sets `value` at `path`, creating missing sections. A list may grow by one element.
 pub(crate) fn put(
     tree: &mut Node,
     path: &[String],
@@ -39,7 +39,7 @@ pub(crate) fn put(
     put(child, rest, value, origin)
 }
 
-/// Sections merge key by key; everything else is replaced.
+/// Merges `above` into `below`. Sections are merged key by key; any other value is replaced.
 pub(crate) fn merge(below: &mut Node, above: Node) {
     match (&mut below.value, above.value) {
         (NodeValue::Map(fields), NodeValue::Map(over)) => {

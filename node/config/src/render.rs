@@ -1,11 +1,11 @@
-//! Values as lines of HOCON.
+//! Renders effective values as HOCON.
 
 use serde_json::Value;
 
 use crate::setting::Effective;
 
-/// One `key = value` line per value, with a comment that tells the origin if asked for. Reads back
-/// as a configuration file, apart from the secrets, which are `***`.
+/// Renders one `key = value` line per value, optionally with its origin as a comment. The output is
+/// a valid configuration file, except that secrets are shown as `***`.
 pub fn render(values: &[Effective], with_origin: bool) -> String {
     let lines: Vec<String> =
         values.iter().map(|value| format!("{} = {}", value.key, hocon(&value.value))).collect();
@@ -22,7 +22,7 @@ pub fn render(values: &[Effective], with_origin: bool) -> String {
     text
 }
 
-/// Words stand bare, all else as in JSON.
+/// Formats a value as JSON, but leaves simple words unquoted.
 fn hocon(value: &Value) -> String {
     match value {
         Value::String(text) if is_word(text) => text.clone(),

@@ -1,4 +1,4 @@
-//! How each scalar type is read and shown.
+//! Parsing, display and JSON Schema of each scalar type.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -133,7 +133,7 @@ impl Scalar for Duration {
         parse_duration(&text(value))
     }
 
-    fn doubt(value: &Value) -> Option<String> {
+    fn likely_mistake(value: &Value) -> Option<String> {
         let number = text(value).parse().ok().filter(|number| *number > 0)?;
         let meaning = show_duration(Duration::from_millis(number));
         Some(format!(
@@ -191,7 +191,7 @@ impl Scalar for Rate {
     }
 }
 
-/// Reads `word` itself or a value of the inner type.
+/// Returns `None` if the value is the keyword `word`, and otherwise parses it as `T`.
 fn word_or<T: Scalar>(value: &Value, word: &str, fallback: T) -> Result<Option<T>, String> {
     if text(value) == word {
         return Ok(None);
@@ -201,8 +201,8 @@ fn word_or<T: Scalar>(value: &Value, word: &str, fallback: T) -> Result<Option<T
 }
 
 impl<T: Scalar + Clone> Scalar for OrInfinity<T> {
-    fn doubt(value: &Value) -> Option<String> {
-        T::doubt(value)
+    fn likely_mistake(value: &Value) -> Option<String> {
+        T::likely_mistake(value)
     }
 
     fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
@@ -229,8 +229,8 @@ impl<T: Scalar + Clone> Scalar for OrInfinity<T> {
 }
 
 impl<T: Scalar + Clone> Scalar for OrDisabled<T> {
-    fn doubt(value: &Value) -> Option<String> {
-        T::doubt(value)
+    fn likely_mistake(value: &Value) -> Option<String> {
+        T::likely_mistake(value)
     }
 
     fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
@@ -258,7 +258,7 @@ impl Scalar for PathBuf {
         match value {
             Value::Number(name) => Ok(hint.base.join(name.to_string())),
             Value::String(text) if is_content(text) => {
-                Err("a path; save it in a file, and name that".into())
+                Err("a path; save it in a file and give the path of that file".into())
             }
             Value::String(path) if !path.is_empty() => Ok(in_folder(hint.base, path)),
             _ => Err("a path".into()),
@@ -286,7 +286,7 @@ impl BindAddr {
     /// Reads `ADDRESS:PORT`; a bare port keeps the address of `default`.
     ///
     /// # Errors
-    /// How an address is written.
+    /// A description of the expected format.
     pub fn parse(text: &str, default: IpAddr) -> Result<Self, String> {
         const EXPECTED: &str = "an address such as 0.0.0.0:1883, \"[::1]:1883\" or a port";
         if let Ok(address) = text.parse::<SocketAddr>() {
@@ -325,10 +325,10 @@ impl Scalar for BindAddr {
 }
 
 impl HostPort {
-    /// Reads `HOST:PORT`; an IPv6 literal stands in brackets.
+    /// Parses `HOST:PORT`. An IPv6 address must be in brackets.
     ///
     /// # Errors
-    /// How such an address is written.
+    /// A description of the expected format.
     pub fn parse(text: &str) -> Result<Self, String> {
         let fail = || "an address such as 10.0.0.1:5370 or n1.example:5370".to_owned();
         let (host, port) = text.rsplit_once(':').ok_or_else(fail)?;
@@ -377,20 +377,20 @@ macro_rules! checked_names {
             }
 
             fn blank() -> Self {
-                <$ty>::parse($example).expect("the example obeys the rule")
+                <$ty>::parse($example).expect("the default name is valid")
             }
         }
     )*};
 }
 checked_names!(NodeName: "spanmq@127.0.0.1", ClusterName: ClusterName::DEFAULT);
 
-/// Where a relative path leads that counts from `base`, which is also what EMQX calls its `etc` folder.
+/// Resolves a relative path against `base`. A leading `${EMQX_ETC_DIR}` also stands for `base`.
 pub(crate) fn in_folder(base: &Path, path: &str) -> PathBuf {
     let inside = path.strip_prefix("${EMQX_ETC_DIR}").map(|rest| rest.trim_start_matches('/'));
     base.join(inside.unwrap_or(path))
 }
 
-/// An address known to the program.
+/// Builds a constant listen address, for defaults.
 pub(crate) const fn bind(ip: [u8; 4], port: u16) -> BindAddr {
     BindAddr(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(ip[0], ip[1], ip[2], ip[3])), port))
 }

@@ -1,6 +1,6 @@
-//! How a declared setting is read, shown and described.
+//! Traits for reading a setting, displaying it and generating its JSON Schema.
 //!
-//! [`crate::declare`] makes sections of such settings.
+//! [`crate::declare`] combines settings into sections.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,43 +14,43 @@ use crate::variables::Variables;
 
 /// Something that can be read from the configuration: a scalar, a list, a map or a section.
 pub(crate) trait Setting: Sized {
-    /// Reads `node`; what is absent or wrong keeps its `default`.
+    /// Reads `node`. A missing or invalid value falls back to `default`.
     fn read(node: Option<&Node>, default: Self, at: &KeyPath, reader: &mut Reader<'_>) -> Self;
-    /// The value as it may be printed: secrets are `***`.
+    /// Returns the value for display, with secrets as `***`.
     fn show(&self) -> Value;
     /// JSON Schema of the setting.
     fn schema() -> Value;
-    /// What a list element or a named section starts from.
+    /// The default for a list element or a named section.
     fn blank() -> Self;
-    /// Whether it has no parts, so that a list of it may be written `a, b`.
+    /// Whether this is a scalar, so that a list of it may be written as the string `a, b`.
     const IS_SCALAR: bool = false;
 }
 
-/// A setting without parts.
+/// A setting with a single value, as opposed to a list or section.
 pub(crate) trait Scalar: Sized {
     /// # Errors
-    /// What was expected instead, continuing the sentence "… is not".
+    /// A description of the expected value, which completes the sentence "… is not".
     fn parse(value: &Value, hint: &Hint<'_, Self>) -> Result<Self, String>;
     fn show(&self) -> Value;
     fn schema() -> Value;
-    /// Stands in for a value that was refused.
+    /// A placeholder that is used instead of an invalid value.
     fn blank() -> Self;
-    /// The same value with its relative path counted from `base`; `None` for all but paths.
+    /// Resolves a relative path against `base`. Returns `None` for types that are not paths.
     fn rebase(&self, _base: &Path) -> Option<Self> {
         None
     }
-    /// A warning about a valid text that is probably not what its author meant.
-    fn doubt(_value: &Value) -> Option<String> {
+    /// Returns a warning if the value is valid but probably a mistake.
+    fn likely_mistake(_value: &Value) -> Option<String> {
         None
     }
-    /// Whether the text must not appear in messages.
+    /// Whether the value must be hidden in messages.
     const SECRET: bool = false;
 }
 
-/// What a scalar may need to know besides its text.
+/// Context for parsing a scalar.
 pub(crate) struct Hint<'a, T> {
     pub(crate) default: &'a T,
-    /// The folder from which a relative path counts; empty = the working directory.
+    /// The folder against which relative paths are resolved; empty for the working directory.
     pub(crate) base: &'a Path,
 }
 
@@ -58,19 +58,19 @@ pub(crate) struct Hint<'a, T> {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Effective {
     pub key: KeyPath,
-    /// The value as it may be printed: secrets are `***`.
+    /// The value for display, with secrets as `***`.
     pub value: Value,
     pub origin: Origin,
 }
 
-/// Collects what reading finds: errors, warnings and the effective values.
+/// Collects errors, warnings and effective values while the configuration is read.
 pub(crate) struct Reader<'a> {
     /// Folder of the configuration file.
     pub(crate) base: &'a Path,
     pub(crate) errors: Vec<ConfigError>,
     pub(crate) warnings: Vec<Warning>,
     pub(crate) effective: Vec<Effective>,
-    /// Keys that need not be ours.
+    /// Keys that substitutions refer to. They are not reported as unknown.
     pub(crate) variables: &'a Variables,
 }
 
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         self.error(&node.origin, problem);
     }
 
-    /// The fields of a section; reports keys that it does not have.
+    /// Returns the fields of a section, and reports keys that are not in `known`.
     pub(crate) fn section<'n>(
         &mut self,
         node: Option<&'n Node>,
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
             if known.contains(&key.as_str()) || is_null(child) {
                 continue;
             }
-            if self.variables.need(&path) {
+            if self.variables.is_referenced(&path) {
                 continue;
             }
             if crate::legacy::explain(&path, child, &mut self.errors, &mut self.warnings) {
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The elements of a list; reports what is none.
+    /// Returns the elements of a list, or reports an error if the node is not a list.
     pub(crate) fn list<'n>(&mut self, node: Option<&'n Node>, at: &KeyPath) -> Vec<&'n Node> {
         let Some(node) = node.filter(|node| !is_null(node)) else { return vec![] };
         let items = match &node.value {
@@ -148,7 +148,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Keeps `default` and reports when `value` lies outside `range`.
+    /// Returns `value` if it is in `range`. Otherwise reports an error and returns `default`.
     pub(crate) fn in_range<T: Scalar + PartialOrd + Clone>(
         &mut self,
         node: Option<&Node>,
@@ -170,9 +170,10 @@ pub(crate) fn is_null(node: &Node) -> bool {
     matches!(node.value, NodeValue::Scalar(Value::Null))
 }
 
-/// Whether a text is what a file holds, and so perhaps a secret, rather than a path or a word.
+/// Whether `text` looks like the content of a file, and so may be a secret, rather than a path or a
+/// word.
 pub fn is_content(text: &str) -> bool {
-    /// Of one name in a path, and of a whole path.
+    /// Maximum length of one path component, and of a whole path.
     const BYTES_MAX: (usize, usize) = (255, 1_024);
     text.contains(['\n', '\r'])
         || text.contains("-----BEGIN")
@@ -201,7 +202,7 @@ impl<T: Scalar> Setting for T {
             },
             Some(node) => {
                 origin = node.origin.clone();
-                // A flag is typed in a shell, so its paths count from there.
+                // Relative paths in flags are resolved against the working directory.
                 let from_shell = matches!(node.origin, Origin::Flag(_));
                 let base = if from_shell { Path::new("") } else { reader.base };
                 let result = match &node.value {
@@ -210,13 +211,13 @@ impl<T: Scalar> Setting for T {
                 };
                 match result {
                     Ok(value) => {
-                        let doubt = T::doubt(&node.to_json()).filter(|_| !from_shell);
+                        let likely_mistake = T::likely_mistake(&node.to_json()).filter(|_| !from_shell);
                         let warning = |message| Warning::Advice {
                             key: at.clone(),
                             message,
                             origin: origin.clone(),
                         };
-                        reader.warnings.extend(doubt.map(warning));
+                        reader.warnings.extend(likely_mistake.map(warning));
                         value
                     }
                     Err(expected) => {
@@ -255,7 +256,8 @@ impl<T: Setting> Setting for Option<T> {
             (node, None) => {
                 let errors = reader.errors.len();
                 let value = T::read(node, T::blank(), at, reader);
-                // What stands for a refused value must not look like one.
+                // An invalid scalar becomes `None`, so that later checks do not mistake its
+                // placeholder for a real value.
                 (reader.errors.len() == errors || !T::IS_SCALAR).then_some(value)
             }
         }
@@ -327,7 +329,7 @@ impl<T: Setting> Setting for Vec<T> {
     }
 }
 
-/// The elements of `{ 1 = …, 2 = … }`, which HOCON allows for a list.
+/// Returns the elements of `{ 1 = …, 2 = … }`, which HOCON allows as a list.
 fn numbered(fields: &IndexMap<String, Node>) -> Option<Vec<&Node>> {
     (1..=fields.len()).map(|index| fields.get(&index.to_string())).collect()
 }
@@ -381,7 +383,7 @@ pub(crate) fn described(
     schema
 }
 
-/// Schema of a section from those of its fields.
+/// Builds the schema of a section from the schemas of its fields.
 pub(crate) fn object_schema(doc: &str, fields: Map<String, Value>) -> Value {
     json!({
         "type": "object",

@@ -40,12 +40,12 @@ impl<T: Copy> OrDisabled<T> {
     }
 }
 
-/// So many in each period, written `1000/s`, `500/10s` or `1MB/s`.
+/// A count per period, written `1000/s`, `500/10s` or `1MB/s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate(pub Option<(u64, Duration)>);
 
 impl Rate {
-    /// Written `infinity` or, as EMQX does for a burst, `0`.
+    /// No rate, written `infinity` or `0`. EMQX uses `0` for an unset burst.
     pub const UNSET: Self = Self(None);
 }
 
@@ -59,7 +59,7 @@ impl BindAddr {
     }
 }
 
-/// `host:port` of something to be reached; the host may be a name.
+/// A `host:port` to connect to. The host may be a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     pub host: String,
@@ -76,7 +76,8 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// `NAME@HOST`, unique in the cluster; becomes a topic level, hence no `/ + #`.
+/// `NAME@HOST`, unique in the cluster. It is used as a topic level, so it cannot contain `/`, `+`
+/// or `#`.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("{text}")]
 pub struct NodeName {
@@ -85,13 +86,13 @@ pub struct NodeName {
 }
 
 impl NodeName {
-    /// Most bytes a node name may have.
+    /// Maximum length of a node name.
     pub const BYTES_MAX: usize = 255;
 
-    /// Checks and takes a node name.
+    /// Validates a node name.
     ///
     /// # Errors
-    /// The sentence that tells what a node name looks like.
+    /// A description of the naming rule that `text` violates.
     pub fn parse(text: &str) -> Result<Self, String> {
         let bad = |why: &str| Err(format!("a node name is NAME@HOST {why}"));
         if text.len() > Self::BYTES_MAX {
@@ -101,7 +102,7 @@ impl NodeName {
             return bad("without `/`, `+` and `#`");
         }
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-            return bad("without blanks and control characters");
+            return bad("without spaces or control characters");
         }
         match text.split_once('@') {
             Some((name, host)) if !name.is_empty() && !host.is_empty() && !host.contains('@') => {
@@ -121,22 +122,22 @@ impl NodeName {
     }
 }
 
-/// The name of a cluster as linked clusters know it; becomes a topic level.
+/// The name by which linked clusters identify a cluster. It is used as a topic level.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub struct ClusterName(String);
 
 impl ClusterName {
-    /// The name of a cluster that was given none.
+    /// The default cluster name.
     pub const DEFAULT: &str = "emqxcl";
-    /// What the log and `spanmq link add` say about that name.
+    /// The warning that the log and `spanmq link add` show for the default name.
     pub const DEFAULT_ADVICE: &str = "this cluster has the default name emqxcl, and two clusters \
         with the same name cannot be linked; set cluster.name (--cluster-name) before a cluster's \
         first start";
 
-    /// Checks and takes a cluster name (C-2).
+    /// Validates a cluster name (C-2).
     ///
     /// # Errors
-    /// The sentence that tells what a cluster name looks like.
+    /// A description of the naming rule that `text` violates.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() || text.len() > 254 {
             return Err("a cluster name has 1 to 254 bytes".into());

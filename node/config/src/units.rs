@@ -1,11 +1,11 @@
-//! Durations and sizes as text. They are read as links read them (docs/linking.md); here they are also
-//! written in the shortest form.
+//! Parses and formats durations, sizes and rates. Parsing accepts the formats of link settings
+//! (docs/linking.md); formatting uses the shortest form.
 
 use std::time::Duration;
 
 use spanmq_link_protocol::config;
 
-/// Names that HOCON has for units of time, and ours.
+/// HOCON's long names for time units, each with its short form.
 const LONG_UNITS: [(&str, &str); 10] = [
     ("milliseconds", "ms"),
     ("millisecond", "ms"),
@@ -18,7 +18,7 @@ const LONG_UNITS: [(&str, &str); 10] = [
     ("days", "d"),
     ("day", "d"),
 ];
-/// Names that HOCON has for powers of 1024, and ours.
+/// HOCON's names for powers of 1024, each with its canonical form.
 const SHORT_SIZES: [(&str, &str); 12] = [
     ("KiB", "KB"),
     ("MiB", "MB"),
@@ -34,8 +34,9 @@ const SHORT_SIZES: [(&str, &str); 12] = [
     ("g", "GB"),
 ];
 
-/// A number and its unit without blanks between them, the unit by the name it has here.
-fn joined(text: &str, names: &[(&str, &str)]) -> String {
+/// Removes spaces between a number and its unit, and converts the unit to its canonical form from
+/// `names`.
+fn normalized(text: &str, names: &[(&str, &str)]) -> String {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
@@ -47,14 +48,14 @@ fn joined(text: &str, names: &[(&str, &str)]) -> String {
 /// Reads `15s`, `1m30s`, `1.5s` or a whole number of milliseconds.
 ///
 /// # Errors
-/// The text that tells how a duration is written.
+/// A description of the expected format.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    config::Span::parse(&joined(text, &LONG_UNITS))
+    config::Span::parse(&normalized(text, &LONG_UNITS))
         .map(|span| span.as_duration())
         .ok_or_else(|| "a duration such as 15s, 1m30s or a number of milliseconds".into())
 }
 
-/// The shortest way to write a duration that [`parse_duration`] reads back.
+/// Formats a duration in the shortest form that [`parse_duration`] accepts.
 pub(crate) fn show_duration(duration: Duration) -> String {
     const UNITS: [(&str, u64); 5] =
         [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
@@ -75,22 +76,23 @@ pub(crate) fn show_duration(duration: Duration) -> String {
 /// Reads `512KB`, `1mb` or a number of bytes; units are 1024-based.
 ///
 /// # Errors
-/// The text that tells how a size is written.
+/// A description of the expected format.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    config::ByteSize::parse(&joined(text, &SHORT_SIZES))
+    config::ByteSize::parse(&normalized(text, &SHORT_SIZES))
         .map(|size| size.as_bytes())
         .ok_or_else(|| "a size such as 512KB, 1MB or a number of bytes".into())
 }
 
-/// The shortest exact way to write a size.
+/// Formats a size in the largest unit that represents it exactly.
 pub(crate) fn show_size(bytes: u64) -> String {
     config::ByteSize::from_bytes(bytes).as_text().to_owned()
 }
 
-/// Reads `1000/s`, `500/10s`, `1MB/s` or a number per second. `None`: `infinity` or zero.
+/// Reads `1000/s`, `500/10s`, `1MB/s` or a number per second. Returns `None` for `infinity` or
+/// zero.
 ///
 /// # Errors
-/// The text that tells how a rate is written.
+/// A description of the expected format.
 pub(crate) fn parse_rate(text: &str) -> Result<Option<(u64, Duration)>, String> {
     if text == "infinity" {
         return Ok(None);
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_written_so_that_they_read_back() {
+    fn durations_round_trip_through_text() {
         for (text, millis) in [("0s", 0), ("15s", 15_000), ("1m30s", 90_000), ("7d", 604_800_000)] {
             assert_eq!(parse_duration(text).unwrap().as_millis(), millis, "{text}");
             assert_eq!(show_duration(Duration::from_millis(millis as u64)), text);
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_read_as_emqx_writes_them() {
+    fn rates_are_parsed_in_emqx_format() {
         let rates = [
             ("1000/s", 1_000, 1),
             ("500/10s", 500, 10),

@@ -1,10 +1,10 @@
-//! Keys that a file sets for its own substitutions, not for the node.
+//! Tracks keys that a file defines only for use in its own substitutions.
 
 use std::collections::HashSet;
 
 use crate::origin::KeyPath;
 
-/// What the substitutions of a file refer to.
+/// The keys that a file's substitutions refer to.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Variables {
     targets: HashSet<KeyPath>,
@@ -20,8 +20,8 @@ impl Variables {
         self.targets.insert(target);
     }
 
-    /// Whether a substitution refers to this key, to one below it or to one that it is in.
-    pub(crate) fn need(&self, path: &KeyPath) -> bool {
+    /// Whether a substitution refers to this key, or to one of its ancestors or descendants.
+    pub(crate) fn is_referenced(&self, path: &KeyPath) -> bool {
         let mut keys = std::iter::successors(Some(path.clone()), KeyPath::parent);
         self.parents.contains(path) || keys.any(|key| self.targets.contains(&key))
     }
@@ -32,12 +32,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_around_a_target_are_needed() {
+    fn ancestors_and_descendants_of_a_target_count_as_referenced() {
         let mut variables = Variables::default();
         variables.add(KeyPath::of("a.b.c"));
         variables.add(KeyPath::of("a.b.d"));
-        let need = |path| variables.need(&KeyPath::of(path));
-        assert!(need("a") && need("a.b") && need("a.b.c") && need("a.b.c.d"));
-        assert!(!need("b") && !need("a.c") && !need("a.b.e"));
+        let is_referenced = |path| variables.is_referenced(&KeyPath::of(path));
+        assert!(is_referenced("a") && is_referenced("a.b") && is_referenced("a.b.c") && is_referenced("a.b.c.d"));
+        assert!(!is_referenced("b") && !is_referenced("a.c") && !is_referenced("a.b.e"));
     }
 }

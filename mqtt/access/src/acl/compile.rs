@@ -1,4 +1,4 @@
-//! Terms → rules: the grammar of A-5.
+//! Compiles parsed Erlang terms into rules, following the grammar of A-5.
 
 use std::net::IpAddr;
 
@@ -8,13 +8,13 @@ use regex::RegexBuilder;
 use super::Permission;
 use super::error::AclError;
 use super::pattern::{BadPattern, TopicPattern};
-use super::rule::{Rule, Text, Topics, What, Who};
+use super::rule::{Rule, Text, Topics, ActionMatcher, ClientMatcher};
 use super::term::{Kind, Term};
 
-/// Memory that one compiled pattern may take.
+/// Maximum memory of one compiled regular expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
-const WHO: &str = "who: all, {username, X}, {clientid, X}, {ipaddr, \"CIDR\"}, {ipaddrs, [\"CIDR\"]}, \
+const WHO: &str = "a client condition (Who): all, {username, X}, {clientid, X}, {ipaddr, \"CIDR\"}, {ipaddrs, [\"CIDR\"]}, \
     {client_attr, \"Name\", X}, {zone, X}, {listener, X}, anonymous, {'and', [Who]} or {'or', [Who]}";
 const ACTION: &str =
     "an action: publish, subscribe, all, or {Action, [{qos, 0..2}, {retain, true|false|all}]}";
@@ -23,12 +23,12 @@ const RULE: &str = "a rule: {allow|deny, Who, Action, Topics}, {allow|deny, all}
     {allow|deny, {security_profile, legacy|hardened}}";
 
 pub(super) fn compile_rule(term: &Term) -> Result<Rule, AclError> {
-    let everything = What { publish: true, subscribe: true, qos: [true; 3], retain: None };
+    let everything = ActionMatcher { publish: true, subscribe: true, qos: [true; 3], retain: None };
     let items = term.tuple().ok_or_else(|| term.unexpected(RULE))?;
-    let (permission, who, what, topics) = match items {
+    let (permission, who, actions, topics) = match items {
         [permission, who] => (permission, short_who(who)?, everything, Topics::All),
         [permission, who, action, topics] => {
-            (permission, compile_who(who)?, compile_what(action)?, compile_topics(topics)?)
+            (permission, compile_who(who)?, compile_action(action)?, compile_topics(topics)?)
         }
         _ => return Err(term.unexpected(RULE)),
     };
@@ -37,18 +37,18 @@ pub(super) fn compile_rule(term: &Term) -> Result<Rule, AclError> {
         Some("deny") => Permission::Deny,
         _ => return Err(permission.unexpected("allow or deny")),
     };
-    Ok(Rule { file: term.at.file.clone(), line: term.at.line, permission, who, what, topics })
+    Ok(Rule { file: term.at.file.clone(), line: term.at.line, permission, who, actions, topics })
 }
 
-/// The second half of a rule of two.
-fn short_who(term: &Term) -> Result<Who, AclError> {
+/// Compiles the client condition of a two-element rule such as `{allow, all}`.
+fn short_who(term: &Term) -> Result<ClientMatcher, AclError> {
     match (term.atom(), term.tuple()) {
-        (Some("all"), _) => Ok(Who::All),
+        (Some("all"), _) => Ok(ClientMatcher::All),
         (_, Some([name, profile])) if name.atom() == Some("security_profile") => {
             match profile.atom() {
-                // There is one way to run this broker, and it is the closed one.
-                Some("hardened") => Ok(Who::All),
-                Some("legacy") => Ok(Who::Nobody),
+                // SpanMQ always behaves like EMQX's `hardened` security profile.
+                Some("hardened") => Ok(ClientMatcher::All),
+                Some("legacy") => Ok(ClientMatcher::Nobody),
                 _ => Err(profile.unexpected("legacy or hardened")),
             }
         }
@@ -57,38 +57,39 @@ fn short_who(term: &Term) -> Result<Who, AclError> {
     }
 }
 
-fn compile_who(term: &Term) -> Result<Who, AclError> {
+fn compile_who(term: &Term) -> Result<ClientMatcher, AclError> {
     match term.atom() {
-        Some("all") => return Ok(Who::All),
-        Some("anonymous") => return Ok(Who::Anonymous),
+        Some("all") => return Ok(ClientMatcher::All),
+        Some("anonymous") => return Ok(ClientMatcher::Anonymous),
         _ => {}
     }
     let items = term.tuple().ok_or_else(|| term.unexpected(WHO))?;
     let (name, values) = items.split_first().ok_or_else(|| term.unexpected(WHO))?;
     match (name.atom(), values) {
-        (Some("username" | "user"), [text]) => Ok(Who::Username(compile_text(text)?)),
-        (Some("clientid" | "client"), [text]) => Ok(Who::ClientId(compile_text(text)?)),
-        (Some("zone"), [text]) => Ok(Who::Zone(compile_text(text)?)),
-        (Some("listener"), [text]) => Ok(Who::Listener(compile_text(text)?)),
+        (Some("username" | "user"), [text]) => Ok(ClientMatcher::Username(compile_text(text)?)),
+        (Some("clientid" | "client"), [text]) => Ok(ClientMatcher::ClientId(compile_text(text)?)),
+        (Some("zone"), [text]) => Ok(ClientMatcher::Zone(compile_text(text)?)),
+        (Some("listener"), [text]) => Ok(ClientMatcher::Listener(compile_text(text)?)),
         (Some("client_attr"), [name, text]) => {
             let name = name.text("the name of a client attribute in double quotes")?;
-            Ok(Who::Attribute(name.to_owned(), compile_text(text)?))
+            Ok(ClientMatcher::Attribute(name.to_owned(), compile_text(text)?))
         }
-        (Some("ipaddr"), [net]) => Ok(Who::Address(vec![compile_net(net)?])),
+        (Some("ipaddr"), [net]) => Ok(ClientMatcher::Address(vec![compile_net(net)?])),
         (Some("ipaddrs"), [nets]) => {
             let nets = nets.list("a list of addresses such as [\"10.0.0.0/8\"]")?;
-            Ok(Who::Address(nets.iter().map(compile_net).collect::<Result<_, _>>()?))
+            Ok(ClientMatcher::Address(nets.iter().map(compile_net).collect::<Result<_, _>>()?))
         }
-        (Some("and"), [members]) => Ok(Who::Every(members_of(members)?)),
-        (Some("or"), [members]) => Ok(Who::Any(members_of(members)?)),
+        (Some("and"), [members]) => Ok(ClientMatcher::Every(compile_operands(members)?)),
+        (Some("or"), [members]) => Ok(ClientMatcher::Any(compile_operands(members)?)),
         _ => Err(term.unexpected(WHO)),
     }
 }
 
-/// An empty `and` would be everybody, an empty `or` nobody; neither is ever meant.
-fn members_of(term: &Term) -> Result<Vec<Who>, AclError> {
-    match term.list("a list of who")? {
-        [] => Err(term.unexpected("a list with at least one who")),
+/// Compiles the operands of `'and'` or `'or'`. An empty list is rejected: it would match all
+/// clients or none, which is never intended.
+fn compile_operands(term: &Term) -> Result<Vec<ClientMatcher>, AclError> {
+    match term.list("a list of client conditions")? {
+        [] => Err(term.unexpected("a list with at least one client condition")),
         members => members.iter().map(compile_who).collect(),
     }
 }
@@ -123,17 +124,17 @@ fn compile_text(term: &Term) -> Result<Text, AclError> {
     }
 }
 
-/// Whether a pattern is fine for PCRE and refused here because it needs backtracking.
+/// Whether the pattern is valid PCRE that the `regex` crate rejects because it needs backtracking.
 fn is_unsupported(pattern: &str, error: &regex::Error) -> bool {
-    let said = error.to_string();
-    said.contains("look-around")
-        || said.contains("backreference")
+    let message = error.to_string();
+    message.contains("look-around")
+        || message.contains("backreference")
         || ["(?>", "(?(", "(?R", "(?&", "(?|", "*+", "++", "?+"]
             .iter()
             .any(|form| pattern.contains(form))
 }
 
-fn compile_what(term: &Term) -> Result<What, AclError> {
+fn compile_action(term: &Term) -> Result<ActionMatcher, AclError> {
     let (action, options): (&Term, &[Term]) = match (&term.kind, term.tuple()) {
         (Kind::Atom(_), _) => (term, &[]),
         (_, Some([action, options])) => {
@@ -144,18 +145,18 @@ fn compile_what(term: &Term) -> Result<What, AclError> {
     let (publish, subscribe) = match action.atom() {
         Some("publish") => (true, false),
         Some("subscribe") => (false, true),
-        // EMQX 4 says pubsub.
+        // `pubsub` is the EMQX 4 name for `all`.
         Some("all" | "pubsub") => (true, true),
         _ => return Err(action.unexpected(ACTION)),
     };
-    let mut what = What { publish, subscribe, qos: [true; 3], retain: None };
+    let mut actions = ActionMatcher { publish, subscribe, qos: [true; 3], retain: None };
     for option in options {
         const EXPECTED: &str = "{qos, 0..2 or a list of them} or {retain, true|false|all}";
         let Some([name, value]) = option.tuple() else { return Err(option.unexpected(EXPECTED)) };
         match name.atom() {
-            Some("qos") => what.qos = compile_qos(value)?,
+            Some("qos") => actions.qos = compile_qos(value)?,
             Some("retain") => {
-                what.retain = match value.atom() {
+                actions.retain = match value.atom() {
                     Some("true") => Some(true),
                     Some("false") => Some(false),
                     Some("all") => None,
@@ -165,7 +166,7 @@ fn compile_what(term: &Term) -> Result<What, AclError> {
             _ => return Err(option.unexpected(EXPECTED)),
         }
     }
-    Ok(what)
+    Ok(actions)
 }
 
 fn compile_qos(term: &Term) -> Result<[bool; 3], AclError> {

@@ -1,11 +1,11 @@
-//! Why a rule file was refused. A refused file means no start and no reload, never "allow all"
-//! (A8).
+//! Errors in a rule file. An invalid file fails the start or the reload; it never results in "allow
+//! all" (A8).
 
 use std::sync::Arc;
 
 use spanmq_topic::BadFilter;
 
-/// A place in a rule file; line and column count from 1, columns in characters.
+/// A position in a rule file. Line and column start at 1; columns count characters.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("{file}:{line}:{column}")]
 pub struct Place {
@@ -28,7 +28,7 @@ pub enum AclError {
         source: BadFilter,
     },
     #[error(
-        "{at}: the pattern {pattern:?} uses look-around, a back-reference or the like, which could run for ever; rewrite it without"
+        "{at}: the pattern {pattern:?} uses look-around, a back-reference or another feature that needs backtracking; rewrite it without that feature"
     )]
     UnsupportedPattern {
         at: Place,
@@ -43,16 +43,16 @@ pub enum AclError {
         #[source]
         source: regex::Error,
     },
-    #[error("{file}: the file holds no rule; write at least {{deny, all}}.")]
+    #[error("{file}: the file has no rules; write at least {{deny, all}}.")]
     Empty { file: Arc<str> },
     #[error(
-        "{file}: the file has {bytes} bytes, allowed are {bytes_max}; move rules for single clients to the user database"
+        "{file}: the file has {bytes} bytes, but the limit is {bytes_max}; move rules for individual clients to the user database"
     )]
     TooLarge { file: Arc<str>, bytes: usize, bytes_max: usize },
 }
 
 impl AclError {
-    /// Where the fault is, when it is at one place.
+    /// The position of the error, or `None` if it concerns the whole file.
     #[cfg(test)]
     pub fn place(&self) -> Option<&Place> {
         match self {

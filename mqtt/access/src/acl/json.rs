@@ -5,14 +5,15 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::pattern::TopicPattern;
-use super::rule::{Rule, Topics, What, Who};
+use super::rule::{Rule, Topics, ActionMatcher, ClientMatcher};
 use super::{Acl, Permission};
 use crate::json_value::{boolean, plain};
 
-/// Stands in for the file name in decisions; the line is the number of the rule.
+/// The file name shown in decisions of a login ACL. The rule's index is shown as its line number.
 const ORIGIN: &str = "login ACL";
 
-/// A rule that cannot be read might be a denial, so the whole login is refused.
+/// An invalid ACL in a login response or token. The login is refused, because the invalid rule
+/// might be a deny rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadClientAcl {
     #[error("the ACL must be a list of rules, or an object with the lists pub, sub and all")]
@@ -36,11 +37,11 @@ impl Acl {
     }
 }
 
-/// The older format denies everything that it does not list.
+/// Compiles the older format with `pub`, `sub` and `all` lists, which denies all unlisted topics.
 fn allow_lists(file: &Arc<str>, lists: &Map<String, Value>) -> Result<Vec<Rule>, BadClientAcl> {
     let rule = |line, permission, action, topics| {
-        let what = what(action).ok_or(BadClientAcl::Format)?;
-        Ok(Rule { file: file.clone(), line, permission, who: Who::All, what, topics })
+        let actions = actions(action).ok_or(BadClientAcl::Format)?;
+        Ok(Rule { file: file.clone(), line, permission, who: ClientMatcher::All, actions, topics })
     };
     let mut rules = Vec::new();
     for (number, field) in (1..).zip(["pub", "sub", "all"]) {
@@ -55,7 +56,7 @@ fn allow_lists(file: &Arc<str>, lists: &Map<String, Value>) -> Result<Vec<Rule>,
 
 fn rule(file: &Arc<str>, number: u32, json: &Value) -> Result<Rule, BadClientAcl> {
     let bad = |field| BadClientAcl::Rule { number, field };
-    // Ignoring a condition would widen the rule.
+    // Reject unsupported conditions, because ignoring them would widen the rule.
     let conditions =
         ["clientid_re", "username_re", "ipaddr", "zone", "zone_re", "listener", "listener_re"];
     if let Some(field) = conditions.into_iter().find(|field| !json[field].is_null()) {
@@ -66,25 +67,25 @@ fn rule(file: &Arc<str>, number: u32, json: &Value) -> Result<Rule, BadClientAcl
         Some("deny") => Permission::Deny,
         _ => return Err(bad("permission")),
     };
-    let mut what = json["action"].as_str().and_then(what).ok_or(bad("action"))?;
+    let mut actions = json["action"].as_str().and_then(actions).ok_or(bad("action"))?;
     if !json["qos"].is_null() {
-        what.qos = qos(&json["qos"]).ok_or(bad("qos"))?;
+        actions.qos = qos(&json["qos"]).ok_or(bad("qos"))?;
     }
     if !json["retain"].is_null() && json["retain"] != "all" {
-        what.retain = Some(boolean(&json["retain"]).ok_or(bad("retain"))?);
+        actions.retain = Some(boolean(&json["retain"]).ok_or(bad("retain"))?);
     }
     let topics = json.get("topic").or(json.get("topics")).and_then(topics).ok_or(bad("topic"))?;
-    Ok(Rule { file: file.clone(), line: number, permission, who: Who::All, what, topics })
+    Ok(Rule { file: file.clone(), line: number, permission, who: ClientMatcher::All, actions, topics })
 }
 
-fn what(action: &str) -> Option<What> {
+fn actions(action: &str) -> Option<ActionMatcher> {
     let (publish, subscribe) = match action {
         "publish" | "pub" => (true, false),
         "subscribe" | "sub" => (false, true),
         "all" => (true, true),
         _ => return None,
     };
-    Some(What { publish, subscribe, qos: [true; 3], retain: None })
+    Some(ActionMatcher { publish, subscribe, qos: [true; 3], retain: None })
 }
 
 fn one_or_many(value: &Value) -> &[Value] {

@@ -1,4 +1,4 @@
-//! Text of a rule file → tokens of Erlang terms.
+//! Splits a rule file into the tokens of Erlang terms.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -17,7 +17,7 @@ pub(super) enum Token {
 }
 
 impl Token {
-    /// The token in an error, bounded and without control characters.
+    /// Describes the token for an error message, truncated and with control characters escaped.
     pub(super) fn describe(&self) -> String {
         let short = |text: &str| text.chars().take(40).collect::<String>();
         match self {
@@ -30,7 +30,7 @@ impl Token {
     }
 }
 
-/// Line and column, from 1.
+/// Line and column, both starting at 1.
 pub(super) type Spot = (u32, u32);
 
 pub(super) struct Lexer<'a> {
@@ -100,7 +100,7 @@ impl<'a> Lexer<'a> {
                 let digits = self.take_while(|next| next.is_ascii_digit());
                 let number = digits
                     .parse()
-                    .map_err(|_| self.unexpected(at, "a huge number", "0, 1 or 2"))?;
+                    .map_err(|_| self.unexpected(at, "a number that is too large", "0, 1 or 2"))?;
                 Token::Int(number)
             }
             'a'..='z' => Token::Atom(
@@ -115,7 +115,7 @@ impl<'a> Lexer<'a> {
         Ok((at, token))
     }
 
-    /// `<<"text">>` and `<<"text"/utf8>>` mean the text.
+    /// Reads an Erlang binary, `<<"text">>` or `<<"text"/utf8>>`, as a plain string.
     fn binary(&mut self, at: Spot) -> Result<Token, AclError> {
         let wrong =
             |lexer: &Self| lexer.unexpected(at, "`<`", "a text in double quotes or <<\"…\">>");
@@ -127,7 +127,7 @@ impl<'a> Lexer<'a> {
         if end == ">>" || end == "/utf8>>" { Ok(Token::Text(text)) } else { Err(wrong(self)) }
     }
 
-    /// A text up to the same quote, with Erlang's escapes.
+    /// Reads a quoted string or atom up to the closing `quote`, and decodes Erlang escapes.
     fn quoted(&mut self, quote: char) -> Result<String, AclError> {
         let start = self.at;
         self.next_char();
@@ -138,7 +138,7 @@ impl<'a> Lexer<'a> {
                 None => {
                     return Err(self.unexpected(
                         start,
-                        "a quote without its end",
+                        "an unterminated quote",
                         format!("a closing {quote}"),
                     ));
                 }
@@ -151,7 +151,7 @@ impl<'a> Lexer<'a> {
 
     fn escape(&mut self, at: Spot) -> Result<char, AclError> {
         let wrong = |lexer: &Self| {
-            lexer.unexpected(at, "a broken escape", "an escape of Erlang such as \\\\ \\\" \\x{e9}")
+            lexer.unexpected(at, "an invalid escape", "an Erlang escape such as \\\\ \\\" \\x{e9}")
         };
         let Some(next) = self.next_char() else { return Err(wrong(self)) };
         Ok(match next {
@@ -159,13 +159,14 @@ impl<'a> Lexer<'a> {
             't' => '\t',
             'r' => '\r',
             's' => ' ',
-            // In Erlang these are DELETE, BACKSPACE and so on; in a rule somebody meant the regular
-            // expression, and a rule that silently matches something else is a hole.
+            // In Erlang, `\d`, `\b` and the like are control characters or plain letters, but the
+            // author most likely meant a regex class. Reject them: a rule that silently matches
+            // something else is a security hole.
             'd' | 'b' | 'v' | 'f' | 'e' | 'w' | 'D' | 'W' | 'S' | 'B' => {
                 return Err(self.unexpected(
                     at,
                     format!("\\{next}"),
-                    format!("\\\\{next} (Erlang texts need two backslashes)"),
+                    format!("\\\\{next} (Erlang strings need two backslashes)"),
                 ));
             }
             'x' => self.hex_escape().ok_or_else(|| wrong(self))?,
@@ -184,7 +185,7 @@ impl<'a> Lexer<'a> {
         })
     }
 
-    /// `\xHH` or `\x{H…}`, behind the `x`.
+    /// Reads the digits of a `\xHH` or `\x{H…}` escape. The `x` is already consumed.
     fn hex_escape(&mut self) -> Option<char> {
         let digits = if self.chars.peek() == Some(&'{') {
             self.next_char();

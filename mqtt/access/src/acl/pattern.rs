@@ -10,7 +10,7 @@ use crate::client::ClientInfo;
 #[derive(Debug, Clone)]
 pub(super) struct TopicPattern {
     pieces: Vec<Piece>,
-    /// `{eq, …}`: compare the texts.
+    /// True for `{eq, …}`: compare for string equality instead of matching wildcards.
     literal: bool,
 }
 
@@ -53,8 +53,9 @@ impl Placeholder {
     }
 }
 
-/// The older way to write placeholders, of EMQX 4 and mosquitto: a level that is `%u` or `%c`.
-fn without_percent(text: &str) -> String {
+/// Converts the placeholders of EMQX 4 and mosquitto, a topic level of `%u` or `%c`, to `${…}`
+/// form.
+fn expand_percent_placeholders(text: &str) -> String {
     let levels = text.split('/').map(|level| match level {
         "%u" => "${username}",
         "%c" => "${clientid}",
@@ -63,7 +64,7 @@ fn without_percent(text: &str) -> String {
     levels.collect::<Vec<_>>().join("/")
 }
 
-/// Why a text is no topic pattern.
+/// Why a string is not a valid topic pattern.
 #[derive(Debug)]
 pub(super) enum BadPattern {
     Filter(BadFilter),
@@ -84,23 +85,23 @@ impl TopicPattern {
 
     pub(super) fn parse(text: &str, literal: bool) -> Result<Self, BadPattern> {
         let mut pieces = Vec::new();
-        let text = if literal { text.to_owned() } else { without_percent(text) };
+        let text = if literal { text.to_owned() } else { expand_percent_placeholders(text) };
         let mut rest = text.as_str();
         while let Some((before, after)) = rest.split_once("${") {
-            let Some((name, behind)) = after.split_once('}') else { break };
+            let Some((name, tail)) = after.split_once('}') else { break };
             let value =
                 Placeholder::parse(name).ok_or_else(|| BadPattern::Placeholder(name.to_owned()))?;
             if !before.is_empty() {
                 pieces.push(Piece::Text(before.to_owned()));
             }
             pieces.push(Piece::Value(value));
-            rest = behind;
+            rest = tail;
         }
         if !rest.is_empty() {
             pieces.push(Piece::Text(rest.to_owned()));
         }
         let pattern = Self { pieces, literal };
-        // With any value in place of the placeholders the text must be a filter.
+        // Validate the pattern as a topic filter, with a dummy value for each placeholder.
         let sample: String = pattern
             .pieces
             .iter()
@@ -113,9 +114,9 @@ impl TopicPattern {
         Ok(pattern)
     }
 
-    /// Whether the first word of the pattern is text without placeholders. Only such a pattern can
-    /// open `$SYS/#` or `$LINK/#`: a user called `$LINK` must not.
-    pub(super) fn spells_its_first_word(&self) -> bool {
+    /// Whether the first topic level is fixed text without placeholders. Only such a pattern may
+    /// allow `$SYS/#` or `$LINK/#`, so that a user named `$LINK` gains no access.
+    pub(super) fn has_fixed_first_level(&self) -> bool {
         match self.pieces.as_slice() {
             [Piece::Text(_)] => true,
             [Piece::Text(text), ..] => text.contains('/'),
@@ -123,7 +124,7 @@ impl TopicPattern {
         }
     }
 
-    /// Whether the pattern, filled with the client's values, speaks about `topic`.
+    /// Whether the pattern matches `topic` after the client's values replace the placeholders.
     pub(super) fn accepts(
         &self,
         client: &ClientInfo,
@@ -137,8 +138,8 @@ impl TopicPattern {
         }
     }
 
-    /// The filter for this client; None when a value is missing or could widen the rule
-    /// (A6).
+    /// Substitutes the client's values for the placeholders. Returns `None` if a value is missing,
+    /// empty, or contains `/`, `+` or `#`, which could widen the rule (A6).
     fn fill(&self, client: &ClientInfo) -> Option<Cow<'_, str>> {
         if let [Piece::Text(text)] = self.pieces.as_slice() {
             return Some(Cow::Borrowed(text));

@@ -1,4 +1,4 @@
-//! A rule and whether it speaks about a request.
+//! A compiled rule, and how it is matched against a request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ pub(super) struct Rule {
     pub(super) file: Arc<str>,
     pub(super) line: u32,
     pub(super) permission: Permission,
-    pub(super) who: Who,
-    pub(super) what: What,
+    pub(super) who: ClientMatcher,
+    pub(super) actions: ActionMatcher,
     pub(super) topics: Topics,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Who {
+pub(super) enum ClientMatcher {
     All,
-    /// A rule for another security profile than ours.
+    /// Matches no client. Used for rules of EMQX's `legacy` security profile.
     Nobody,
     /// A client without a username.
     Anonymous,
@@ -34,15 +34,15 @@ pub(super) enum Who {
     Zone(Text),
     Listener(Text),
     Address(Vec<IpNet>),
-    Every(Vec<Who>),
-    Any(Vec<Who>),
+    Every(Vec<ClientMatcher>),
+    Any(Vec<ClientMatcher>),
 }
 
 /// `"text"` or `{re, "regex"}`.
 #[derive(Debug, Clone)]
 pub(super) enum Text {
     Equal(String),
-    /// Unanchored.
+    /// A regular expression, which may match anywhere in the value (unanchored).
     Like(Regex),
 }
 
@@ -55,7 +55,7 @@ impl Text {
     }
 }
 
-impl Who {
+impl ClientMatcher {
     fn needs_connection(&self) -> bool {
         match self {
             Self::Zone(_) | Self::Listener(_) => true,
@@ -88,16 +88,16 @@ impl Who {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct What {
+pub(super) struct ActionMatcher {
     pub(super) publish: bool,
     pub(super) subscribe: bool,
-    /// By level.
+    /// Whether the rule matches each QoS level, indexed by QoS.
     pub(super) qos: [bool; 3],
-    /// None = either. A subscription has no retain flag, so it is asked of publishes only.
+    /// The required retain flag; `None` matches both. Applies to publishes only.
     pub(super) retain: Option<bool>,
 }
 
-impl What {
+impl ActionMatcher {
     fn is(&self, action: Action) -> bool {
         let with = |qos: u8| self.qos.get(usize::from(qos)).copied().unwrap_or(false);
         match action {
@@ -121,7 +121,7 @@ impl Rule {
             || matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::needs_connection))
     }
 
-    /// Whether the rule decides the request.
+    /// Whether the rule matches this client, action and topic.
     pub(super) fn applies(
         &self,
         client: &ClientInfo,
@@ -129,26 +129,28 @@ impl Rule {
         topic: &str,
         reserved: bool,
     ) -> bool {
-        // Files with a section per user are long, and comparing names is cheaper than matching topics.
-        if matches!(self.who, Who::Username(Text::Equal(_))) && !self.who.is(client) {
+        // Fast path for long files with rules per user: comparing names is cheaper than matching
+        // topics.
+        if matches!(self.who, ClientMatcher::Username(Text::Equal(_))) && !self.who.is(client) {
             return false;
         }
-        // Regular expressions of client ids and names cost most, so they are asked last.
-        self.what.is(action)
-            && self.speaks_of(client, action, topic, reserved)
+        // Check the client last, because regular expressions on client IDs and usernames cost the
+        // most.
+        self.actions.is(action)
+            && self.matches_topic(client, action, topic, reserved)
             && self.who.is(client)
     }
 
-    fn speaks_of(&self, client: &ClientInfo, action: Action, topic: &str, reserved: bool) -> bool {
+    fn matches_topic(&self, client: &ClientInfo, action: Action, topic: &str, reserved: bool) -> bool {
         match (&self.topics, self.permission) {
-            // a reserved topic is opened only by a rule that spells it out.
+            // only a rule that names a reserved topic explicitly can allow it.
             (Topics::All, Permission::Allow) => !reserved,
             (Topics::All, Permission::Deny) => true,
             (Topics::List(patterns), Permission::Deny) => patterns
                 .iter()
                 .any(|pattern| pattern.accepts(client, topic, |filter| matches(topic, filter))),
             (Topics::List(patterns), Permission::Allow) => patterns.iter().any(|pattern| {
-                (!reserved || pattern.spells_its_first_word())
+                (!reserved || pattern.has_fixed_first_level())
                     && pattern.accepts(client, topic, |filter| match action {
                         Action::Publish { .. } => matches(topic, filter),
                         Action::Subscribe { .. } => grants(topic, filter),
@@ -160,9 +162,9 @@ impl Rule {
 
 /// Whether a rule for `filter` may grant the subscription `requested`.
 ///
-/// A-5 compares the requested filter as if it were a name. Taken alone that lets `a/#` pass as a name
-/// below `a/+`, and the client would receive more than the rule says; so we also ask that the rule
-/// cover the request. `#` is asked as `+/#`, which is the same set of names.
+/// A-5 matches the requested filter as if it were a topic name. By itself that would let a rule for
+/// `a/+` grant `a/#`, so the rule's filter must also cover every topic of the request. `#` is
+/// tested as `+/#`, which matches the same topics.
 fn grants(requested: &str, filter: &str) -> bool {
     let widest = if requested == "#" { "+/#" } else { requested };
     matches(requested, filter) && is_subset(widest, filter)

@@ -1,11 +1,12 @@
-//! Tokens → terms, each ended by a full stop.
+//! Parses tokens into Erlang terms. Each top-level term ends with a full stop.
 
 use std::sync::Arc;
 
 use super::error::{AclError, Place};
 use super::lexer::{Lexer, Spot, Token};
 
-/// `{allow, {'and', [{'or', [{username, {re, "…"}}]}]}, …}` needs eight.
+/// Maximum nesting depth. `{allow, {'and', [{'or', [{username, {re, "…"}}]}]}, …}` needs about half
+/// of it.
 const DEPTH_MAX: u32 = 16;
 
 #[derive(Debug, Clone)]
@@ -77,7 +78,7 @@ impl Term {
     }
 }
 
-/// All terms of a file.
+/// Parses all terms of a rule file.
 pub(super) fn parse_terms(file: &Arc<str>, text: &str) -> Result<Vec<Term>, AclError> {
     let mut lexer = Lexer::new(file.clone(), text);
     let mut terms = Vec::new();
@@ -109,7 +110,7 @@ fn parse_term(lexer: &mut Lexer<'_>, at: Spot, token: Token, depth: u32) -> Resu
     Ok(Term { at: lexer.place(at), kind })
 }
 
-/// The items up to `end`, which is taken too.
+/// Parses comma-separated items up to and including the closing bracket `end`.
 fn parse_items(
     lexer: &mut Lexer<'_>,
     start: Spot,
@@ -119,7 +120,7 @@ fn parse_items(
     if depth > DEPTH_MAX {
         return Err(lexer.unexpected(
             start,
-            "too many brackets in each other",
+            "too many nested brackets",
             format!("at most {DEPTH_MAX}"),
         ));
     }

@@ -1,4 +1,4 @@
-//! What rules decide, by rule number of docs/security.md.
+//! Tests of ACL parsing and matching. Suffixes such as `_a5` cite requirements in docs/security.md.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +31,13 @@ fn allows(text: &str, client: &ClientInfo, action: Action, topic: &str) -> bool 
     acl(text).check(client, action, topic).is_allowed()
 }
 
-/// Whether `{allow, WHO, all, all}` speaks about the client.
-fn is(who: &str, client: &ClientInfo) -> bool {
+/// Whether the rule `{allow, WHO, all, all}` matches the client.
+fn matches_client(who: &str, client: &ClientInfo) -> bool {
     allows(&format!("{{allow, {who}, all, all}}."), client, PUBLISH, "t")
 }
 
 #[test]
-fn the_rule_of_the_guide_works_unchanged_and_suffices_for_a_link_a6() {
+fn emqx_guide_rule_allows_all_link_topics_a6() {
     let text = r#"{allow, {clientid, {re, "^clink-us-east"}}, all, ["$LINK/#"]}."#;
     let link = ClientInfo { client_id: "clink-us-east-n1".into(), ..client() };
     assert!(allows(
@@ -59,7 +59,7 @@ fn the_rule_of_the_guide_works_unchanged_and_suffices_for_a_link_a6() {
 }
 
 #[test]
-fn the_minimal_rights_of_a_peer_can_be_written_a6() {
+fn rules_can_limit_a_remote_to_its_own_link_topics_a6() {
     let text = r#"
         {allow, {user, "eu"}, publish, ["$LINK/cluster/route/eu", "$LINK/cluster/msg/eu"]}.
         {allow, {user, "eu"}, subscribe, ["$LINK/cluster/resp/eu/+"]}.
@@ -73,7 +73,7 @@ fn the_minimal_rights_of_a_peer_can_be_written_a6() {
 }
 
 #[test]
-fn reserved_topics_open_only_to_a_rule_that_names_them_a7_a4() {
+fn reserved_topics_need_an_explicit_allow_rule_a7_a4() {
     let paths = ["$LINK/cluster/msg/x", "$LINK", "$SYS/brokers"];
     let filters =
         ["$LINK/#", "$SYS/#", "$SYS/+", "$share/g/$LINK/#", "$queue/$SYS/x", "$exclusive/$SYS/x"];
@@ -104,19 +104,19 @@ fn reserved_topics_open_only_to_a_rule_that_names_them_a7_a4() {
 }
 
 #[test]
-fn a_user_called_like_a_reserved_topic_opens_nothing_a6() {
+fn placeholder_values_cannot_grant_reserved_topics_a6() {
     let text = r#"{allow, all, all, ["${username}/#", "${client_attrs.tenant}/#"]}."#;
-    let mut liar = ClientInfo { username: Some("$LINK".into()), ..client() };
-    liar.client_attrs.insert("tenant".to_owned(), "$SYS".to_owned());
-    assert!(!allows(text, &liar, PUBLISH, "$LINK/cluster/msg/x"));
-    assert!(!allows(text, &liar, SUBSCRIBE, "$SYS/#"));
+    let mut attacker = ClientInfo { username: Some("$LINK".into()), ..client() };
+    attacker.client_attrs.insert("tenant".to_owned(), "$SYS".to_owned());
+    assert!(!allows(text, &attacker, PUBLISH, "$LINK/cluster/msg/x"));
+    assert!(!allows(text, &attacker, SUBSCRIBE, "$SYS/#"));
     let half = r#"{allow, all, all, ["$L${username}/#"]}."#;
-    let liar = ClientInfo { username: Some("INK".into()), ..client() };
-    assert!(!allows(half, &liar, PUBLISH, "$LINK/x"));
+    let attacker = ClientInfo { username: Some("INK".into()), ..client() };
+    assert!(!allows(half, &attacker, PUBLISH, "$LINK/x"));
 }
 
 #[test]
-fn a_superuser_is_asked_nothing() {
+fn superuser_bypasses_all_rules() {
     let root = ClientInfo { is_superuser: true, ..client() };
     let decision = acl("{deny, all}.").check(&root, SUBSCRIBE, "$SYS/#");
     assert_eq!((decision.is_allowed(), decision.cause), (true, Cause::Superuser));
@@ -143,7 +143,7 @@ fn the_first_matching_rule_wins_and_no_match_denies_a5() {
 }
 
 #[test]
-fn each_who_of_the_grammar_is_understood_a5() {
+fn every_kind_of_client_condition_is_evaluated_a5() {
     let yes = [
         "all",
         r#"{username, "ann"}"#,
@@ -171,33 +171,33 @@ fn each_who_of_the_grammar_is_understood_a5() {
         r#"{'or', [{user, "bob"}, {zone, "x"}]}"#,
     ];
     for who in yes {
-        assert!(is(who, &client()), "{who}");
+        assert!(matches_client(who, &client()), "{who}");
     }
     for who in no {
-        assert!(!is(who, &client()), "{who}");
+        assert!(!matches_client(who, &client()), "{who}");
     }
 }
 
 #[test]
-fn an_ipv4_client_on_a_dual_stack_socket_is_an_ipv4_client() {
+fn ipv4_mapped_address_matches_ipv4_rules() {
     let mapped = ClientInfo { peer_ip: "::ffff:10.1.2.3".parse().unwrap(), ..client() };
-    assert!(is(r#"{ipaddr, "10.0.0.0/8"}"#, &mapped));
+    assert!(matches_client(r#"{ipaddr, "10.0.0.0/8"}"#, &mapped));
     let six = ClientInfo { peer_ip: "2001:db8::7".parse().unwrap(), ..client() };
-    assert!(is(r#"{ipaddr, "2001:db8::/32"}"#, &six));
-    assert!(!is(r#"{ipaddr, "0.0.0.0/0"}"#, &six));
+    assert!(matches_client(r#"{ipaddr, "2001:db8::/32"}"#, &six));
+    assert!(!matches_client(r#"{ipaddr, "0.0.0.0/0"}"#, &six));
 }
 
 #[test]
-fn a_missing_value_matches_no_text_a5() {
+fn missing_username_or_certificate_never_matches_a5() {
     let anonymous = ClientInfo { username: None, cert_common_name: None, ..client() };
-    assert!(!is(r#"{username, {re, ""}}"#, &anonymous));
+    assert!(!matches_client(r#"{username, {re, ""}}"#, &anonymous));
     let text = r#"{allow, all, all, ["u/${username}/#", "c/${cert_common_name}"]}."#;
     assert!(!allows(text, &anonymous, PUBLISH, "u//x"));
     assert!(!allows(text, &anonymous, PUBLISH, "c/"));
 }
 
 #[test]
-fn actions_may_ask_for_qos_and_retain_a5() {
+fn actions_can_require_qos_and_retain_flag_a5() {
     let publish = |qos, retain| Action::Publish { qos, retain };
     let subscribe = |qos| Action::Subscribe { qos };
     let table: [(&str, &[Action], &[Action]); 6] = [
@@ -235,7 +235,7 @@ fn actions_may_ask_for_qos_and_retain_a5() {
 }
 
 #[test]
-fn topics_may_be_literal_a5() {
+fn eq_topics_are_compared_literally_a5() {
     for text in [
         r##"{deny, all, subscribe, [{eq, "#"}]}. {allow, all}."##,
         r##"{deny, all, subscribe, ["eq #"]}. {allow, all}."##,
@@ -247,7 +247,7 @@ fn topics_may_be_literal_a5() {
 }
 
 #[test]
-fn placeholders_take_the_clients_values_a5() {
+fn placeholders_expand_to_client_values_a5() {
     let text = r#"{allow, all, all, ["u/${username}/#", "c/${clientid}", "n/${cert_common_name}",
         "t/${client_attrs.tenant}-${zone}/+"]}."#;
     for topic in ["u/ann/x", "c/dev-1", "n/device.example", "t/acme-default/x"] {
@@ -259,7 +259,7 @@ fn placeholders_take_the_clients_values_a5() {
 }
 
 #[test]
-fn a_level_of_percent_u_or_c_is_the_user_or_client_id() {
+fn percent_u_and_c_expand_to_username_and_client_id() {
     let text = r#"{allow, all, pubsub, ["u/%u/#", "%c", "x%u", {eq, "e/%c"}]}."#;
     for topic in ["u/ann/x", "dev-1", "x%u", "e/%c"] {
         assert!(allows(text, &client(), PUBLISH, topic), "{topic}");
@@ -268,16 +268,16 @@ fn a_level_of_percent_u_or_c_is_the_user_or_client_id() {
         assert!(!allows(text, &client(), PUBLISH, topic), "{topic}");
     }
     for id in ["+", "#", "a/b", ""] {
-        let liar = ClientInfo { client_id: id.into(), ..client() };
-        assert!(!allows(text, &liar, SUBSCRIBE, id) && !allows(text, &liar, SUBSCRIBE, "dev-1"));
+        let attacker = ClientInfo { client_id: id.into(), ..client() };
+        assert!(!allows(text, &attacker, SUBSCRIBE, id) && !allows(text, &attacker, SUBSCRIBE, "dev-1"));
     }
 }
 
 #[test]
-fn a_value_with_a_slash_or_wildcard_never_matches_a6() {
+fn placeholder_value_with_slash_or_wildcard_never_matches_a6() {
     let text = r#"{allow, all, all, ["c/${clientid}", {eq, "d/${clientid}"}, "e/${clientid}/#"]}."#;
     for id in ["+", "#", "a/b", "a+", ""] {
-        let liar = ClientInfo { client_id: id.into(), ..client() };
+        let attacker = ClientInfo { client_id: id.into(), ..client() };
         for topic in [
             format!("c/{id}"),
             format!("d/{id}"),
@@ -285,14 +285,14 @@ fn a_value_with_a_slash_or_wildcard_never_matches_a6() {
             "c/x".to_owned(),
             "e/x/y".to_owned(),
         ] {
-            assert!(!allows(text, &liar, SUBSCRIBE, &topic), "{id:?} {topic}");
-            assert!(!allows(text, &liar, PUBLISH, &topic), "{id:?} {topic}");
+            assert!(!allows(text, &attacker, SUBSCRIBE, &topic), "{id:?} {topic}");
+            assert!(!allows(text, &attacker, PUBLISH, &topic), "{id:?} {topic}");
         }
     }
 }
 
 #[test]
-fn a_requested_filter_is_compared_as_if_it_were_a_name_a5() {
+fn subscription_filter_is_matched_like_a_topic_name_a5() {
     let deny = r#"{deny, all, subscribe, ["a/+"]}. {allow, all}."#;
     for filter in ["a/b", "a/+", "a/#"] {
         assert!(!allows(deny, &client(), SUBSCRIBE, filter), "{filter}");
@@ -306,9 +306,9 @@ fn a_requested_filter_is_compared_as_if_it_were_a_name_a5() {
     }
 }
 
-/// Ours, stricter than A-5: as a name `a/#` would pass below `a/+`.
+/// Stricter than A-5, which would match `a/#` against `a/+` as if it were a topic name.
 #[test]
-fn a_rule_does_not_grant_more_than_it_says() {
+fn allow_rule_does_not_grant_a_wider_filter() {
     let text = r#"{allow, all, subscribe, ["a/+", "+/b"]}."#;
     assert!(!allows(text, &client(), SUBSCRIBE, "a/#"));
     assert!(!allows(text, &client(), SUBSCRIBE, "+/#"));
@@ -338,7 +338,7 @@ fn a_malformed_topic_is_denied() {
 }
 
 #[test]
-fn our_security_profile_is_the_hardened_one_a5() {
+fn only_rules_for_the_hardened_profile_apply_a5() {
     assert!(!allows("{allow, {security_profile, legacy}}.", &client(), PUBLISH, "t"));
     assert!(allows("{allow, {security_profile, hardened}}.", &client(), PUBLISH, "t"));
     assert!(!allows(
@@ -350,7 +350,7 @@ fn our_security_profile_is_the_hardened_one_a5() {
 }
 
 #[test]
-fn the_usual_file_with_comments_is_read() {
+fn typical_acl_file_with_comments_is_parsed() {
     let text = "%%-- Comment with {deny, all}.\n{allow, {username, \"dashboard\"}, subscribe, [\"$SYS/#\"]}.\n\
         {allow, {ipaddr, \"127.0.0.1\"}, all, [\"$SYS/#\", \"#\"]}. % local\n\
         {deny, all, subscribe, [\"$SYS/#\", {eq, \"#\"}, {eq, \"+/#\"}]}.\n\n{allow, all}.\n";
@@ -362,8 +362,8 @@ fn the_usual_file_with_comments_is_read() {
     assert_eq!(acl("\u{feff}{allow,all}.").rule_count(), 1);
 }
 
-/// Place of the fault, then a part of what the message must say.
-const FAULTS: &[(&str, (u32, u32), &str)] = &[
+/// Invalid rule files, each with the expected error position and a fragment of the message.
+const INVALID_FILES: &[(&str, (u32, u32), &str)] = &[
     ("{allow, all}", (1, 13), "found the end of the file, expected `.`"),
     ("{allow, all}.\n{allow, all", (2, 12), "expected `,` or `}`"),
     (
@@ -377,9 +377,9 @@ const FAULTS: &[(&str, (u32, u32), &str)] = &[
     ("[].", (1, 1), "expected a rule"),
     ("allow.", (1, 1), "expected a rule"),
     (".", (1, 1), "expected a rule such as"),
-    ("{allow, {usrname, \"x\"}, all, all}.", (1, 9), "expected who"),
+    ("{allow, {usrname, \"x\"}, all, all}.", (1, 9), "expected a client condition"),
     ("{allow, {username, x}, all, all}.", (1, 20), "text in double quotes"),
-    ("{allow, {'or', []}, all, all}.", (1, 16), "at least one who"),
+    ("{allow, {'or', []}, all, all}.", (1, 16), "at least one client condition"),
     ("{allow, {ipaddr, \"10.0.0\"}, all, all}.", (1, 18), "expected an address"),
     ("{allow, {ipaddr, \"10.0.0.0/33\"}, all, all}.", (1, 18), "expected an address"),
     ("{allow, all, read, all}.", (1, 14), "expected an action"),
@@ -402,16 +402,16 @@ const FAULTS: &[(&str, (u32, u32), &str)] = &[
     ("{allow, all}. ]", (1, 15), "found `]`"),
     ("{allow, all}. \u{7}", (1, 15), "'\\u{7}'"),
     ("{allow, all, all, [,]}.", (1, 20), "found `,`"),
-    ("{allow, all, {publish, [{qos, 99999999999999999999}]}, all}.", (1, 31), "huge number"),
+    ("{allow, all, {publish, [{qos, 99999999999999999999}]}, all}.", (1, 31), "too large"),
 ];
 
 #[test]
-fn a_fault_is_told_with_place_found_and_expected_a5() {
-    for (text, (line, column), says) in FAULTS {
+fn parse_errors_report_position_found_and_expected_a5() {
+    for (text, (line, column), fragment) in INVALID_FILES {
         let error = Acl::parse("acl.conf", text).unwrap_err();
         let place = Place { file: "acl.conf".into(), line: *line, column: *column };
         assert_eq!(error.place(), Some(&place), "{text}: {error}");
-        assert!(error.to_string().contains(says), "{text}: {error}");
+        assert!(error.to_string().contains(fragment), "{text}: {error}");
         assert!(error.to_string().starts_with(&format!("acl.conf:{line}:{column}: ")), "{error}");
     }
 }
@@ -426,7 +426,7 @@ fn a_file_without_rules_is_refused_a8() {
 }
 
 #[test]
-fn brackets_in_each_other_end_at_sixteen() {
+fn nesting_deeper_than_16_is_rejected() {
     for open in ["[", "{"] {
         let error = Acl::parse("acl.conf", &open.repeat(100_000)).unwrap_err();
         assert!(error.to_string().contains("at most 16"), "{error}");
@@ -434,7 +434,7 @@ fn brackets_in_each_other_end_at_sixteen() {
 }
 
 #[test]
-fn texts_know_the_escapes_of_erlang() {
+fn strings_support_erlang_escapes() {
     let text = r#"{allow, {user, "\"\\\x41\x{e9}\101\s"}, all, all}."#;
     let named = ClientInfo { username: Some("\"\\AéA ".into()), ..client() };
     assert!(allows(text, &named, PUBLISH, "t"));

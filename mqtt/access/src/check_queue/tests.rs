@@ -1,4 +1,4 @@
-//! The lines by themselves, and ten thousand clients before them with a made-up clock.
+//! Unit tests of the password check queue, and a simulation of 10,000 clients in virtual time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
@@ -29,23 +29,23 @@ fn order(queue: &mut CheckQueue<&'static str>, now: Instant) -> Vec<&'static str
 }
 
 #[test]
-fn whoever_gives_up_and_comes_back_has_its_old_place() {
+fn reconnecting_client_keeps_its_queue_position() {
     let (mut queue, now) = (CheckQueue::new(10), Instant::now());
     let early = wait(&mut queue, now, Asker::Client, "early");
     wait(&mut queue, now + SECOND, Asker::Client, "late");
     assert_eq!(queue.leave(early), Some("early"));
     assert_eq!(queue.leave(early), None);
-    assert_eq!(queue.waiting(), 1, "who has gone costs nothing");
+    assert_eq!(queue.waiting(), 1, "a removed request must not stay in the queue");
     wait(&mut queue, now + 2 * SECOND, Asker::Client, "early");
     assert_eq!(order(&mut queue, now), ["early", "late"]);
-    // It was checked.
+    // After a completed check, the client's old position is forgotten.
     wait(&mut queue, now + 3 * SECOND, Asker::Client, "late");
     wait(&mut queue, now + 4 * SECOND, Asker::Client, "early");
     assert_eq!(order(&mut queue, now), ["late", "early"]);
 }
 
 #[test]
-fn operators_do_not_wait_behind_all_clients_nor_clients_behind_operators() {
+fn operator_and_client_checks_alternate() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
     for _ in 0..8 {
         wait(&mut queue, now, Asker::Client, "client");
@@ -58,9 +58,9 @@ fn operators_do_not_wait_behind_all_clients_nor_clients_behind_operators() {
 }
 
 #[test]
-fn whoever_gave_wrong_passwords_waits_for_the_others_but_not_for_ever() {
+fn client_with_wrong_passwords_is_delayed_but_not_starved() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
-    // It came before anybody knew.
+    // The guesser is queued before its wrong passwords are recorded.
     wait(&mut queue, now, Asker::Client, "guesser");
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     for _ in 0..8 {
@@ -71,7 +71,7 @@ fn whoever_gave_wrong_passwords_waits_for_the_others_but_not_for_ever() {
 }
 
 #[test]
-fn with_no_room_the_one_who_has_waited_least_goes_and_suspects_go_first() {
+fn full_queue_evicts_suspects_then_the_newest_request() {
     let (mut queue, now) = (CheckQueue::new(2), Instant::now());
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     wait(&mut queue, now, Asker::Client, "guesser");
@@ -83,10 +83,10 @@ fn with_no_room_the_one_who_has_waited_least_goes_and_suspects_go_first() {
     assert!(matches!(queue.next(now), Some((_, "first"))));
     wait(&mut queue, now + 9 * SECOND, Asker::Client, "fourth");
     let third = queue.join(now + 9 * SECOND, Asker::Client, who("third", 1), "third");
-    assert!(matches!(third, Joined::InPlaceOf(_, "fourth")), "it has waited for longer");
+    assert!(matches!(third, Joined::InPlaceOf(_, "fourth")), "the returning client has waited longer");
 }
 
-/// What happens next to a client of the simulation, or to a core.
+/// A simulation event: a client connects or times out, or a password check finishes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Connects(usize),
@@ -94,16 +94,16 @@ enum Event {
     Checked(usize),
 }
 
-/// Clients that give up after 8 s and try again a second later, before two cores that need 50 ms for a
-/// check. The first ones have a wrong password, and never wait before they try again.
+/// A simulated login storm. Clients time out after 8 s and retry a second later; two cores take 50
+/// ms per check. The first `wrong` clients have a wrong password and retry immediately.
 struct Storm {
     queue: CheckQueue<usize>,
     events: BinaryHeap<Reverse<(Instant, Event)>>,
     wrong: usize,
-    /// Who still waits for an answer to this try.
+    /// For each client, the ticket of its pending login attempt.
     tries: Vec<Option<Ticket>>,
     verified: HashSet<usize>,
-    inside: HashSet<usize>,
+    admitted: HashSet<usize>,
     checks: usize,
 }
 
@@ -118,7 +118,7 @@ impl Storm {
 
     fn connects(&mut self, now: Instant, client: usize) {
         if self.verified.contains(&client) {
-            self.inside.insert(client);
+            self.admitted.insert(client);
             return;
         }
         let who = self.who(client);
@@ -153,13 +153,14 @@ impl Storm {
             return;
         }
         self.verified.insert(client);
-        // Its answer finds it, or its next try does.
+        // A waiting client is admitted now; one that timed out is admitted at its next attempt.
         if waits {
-            self.inside.insert(client);
+            self.admitted.insert(client);
         }
     }
 
-    /// Gives the time until all are in who have the right password, and the number of checks.
+    /// Returns the time until all clients with a correct password are admitted, and the number of
+    /// checks.
     fn run(clients: usize, wrong: usize, waiting_max: usize) -> (Duration, usize) {
         let (start, all) = (Instant::now(), clients + wrong);
         let mut storm = Self {
@@ -168,7 +169,7 @@ impl Storm {
             wrong,
             tries: vec![None; all],
             verified: HashSet::new(),
-            inside: HashSet::new(),
+            admitted: HashSet::new(),
             checks: 0,
         };
         let mut free = 2;
@@ -181,7 +182,7 @@ impl Storm {
                     storm.checked(now, client);
                 }
             }
-            if storm.inside.len() == clients {
+            if storm.admitted.len() == clients {
                 return (now - start, storm.checks);
             }
             while free > 0
@@ -191,26 +192,26 @@ impl Storm {
                 storm.later(now + Duration::from_millis(50), Event::Checked(client));
             }
         }
-        panic!("{} of {clients} are in", storm.inside.len());
+        panic!("{} of {clients} clients were admitted", storm.admitted.len());
     }
 }
 
 #[test]
-fn ten_thousand_clients_that_give_up_after_8_s_are_all_in_within_6_minutes() {
+fn ten_thousand_clients_with_8_s_timeout_log_in_within_5_minutes() {
     let (took, checks) = Storm::run(10_000, 0, 10_000);
-    // 250 s of work, and a pause of all of them after each 8 s.
+    // 250 s of hashing, plus a pause of all clients after every 8 s.
     assert!(took < 290 * SECOND, "{took:?}");
     assert_eq!(checks, 10_000, "no password is checked twice");
 }
 
 #[test]
-fn so_they_are_when_only_some_of_them_find_room_to_wait() {
+fn all_clients_log_in_even_if_the_queue_is_small() {
     let (took, checks) = Storm::run(1_000, 0, 100);
     assert!(took < 30 * SECOND && checks == 1_000, "{took:?}, {checks} checks");
 }
 
 #[test]
-fn an_address_that_hammers_with_wrong_passwords_does_not_keep_the_others_out() {
+fn wrong_password_flood_barely_delays_other_clients() {
     let (alone, _) = Storm::run(1_000, 0, 500);
     let (together, _) = Storm::run(1_000, 250, 500);
     assert!(together < alone.mul_f64(1.3), "{together:?} instead of {alone:?}");

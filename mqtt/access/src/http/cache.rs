@@ -1,4 +1,5 @@
-//! Responses by request, for a fixed time. At a limit, the oldest entry is evicted.
+//! Caches HTTP responses by request for a fixed time. When the cache is full, the oldest entry is
+//! evicted.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub struct CacheLimits {
     pub bytes_max: usize,
 }
 
-/// Times are durations since any fixed moment.
+/// A cache of HTTP responses. Callers pass the time as a duration since any fixed instant.
 pub struct ResponseCache {
     limits: CacheLimits,
     salt: [u8; 32],
@@ -46,7 +47,7 @@ impl ResponseCache {
         self.responses.get(&self.key(request)).cloned()
     }
 
-    /// Returns the number of entries evicted to make room.
+    /// Caches a response. Returns the number of entries evicted to make space.
     pub fn insert(&mut self, now: Duration, request: &Request, response: Response) -> u64 {
         let key = self.key(request);
         if self.responses.contains_key(&key) {

@@ -1,11 +1,13 @@
-//! Builds a request from its template. Client input is escaped for the place where it lands.
+//! Builds an HTTP request from its template. Client input is escaped as the URL or body format
+//! requires.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Map, Value};
 
 use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 
-/// Servers drop the connection on longer heads, which would look like an outage.
+/// Maximum size of URL and headers. Servers drop the connection above it, which would look like an
+/// outage.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const JSON: &str = "application/json";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
@@ -18,7 +20,7 @@ pub enum Method {
     Post,
 }
 
-/// Not `Debug`: it holds the password.
+/// A rendered HTTP request. Does not implement `Debug`, because it contains the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Request {
     pub method: Method,
@@ -38,7 +40,7 @@ pub enum BadTemplate {
     Nested,
 }
 
-/// A value from the client does not fit where the template puts it.
+/// A value from the client cannot be sent safely in the position of its placeholder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unsendable {
     #[error("the password is not UTF-8; send binary passwords with the content type {FORM}")]
@@ -183,7 +185,7 @@ fn object(fields: &Fields, values: &Values<'_>) -> Result<Value, Unsendable> {
         .collect()
 }
 
-/// A lossy conversion would make different passwords equal.
+/// Converts to UTF-8 strictly, because a lossy conversion would make different passwords equal.
 fn utf8(bytes: Vec<u8>) -> Result<String, Unsendable> {
     String::from_utf8(bytes).map_err(|_| Unsendable::NotUtf8)
 }

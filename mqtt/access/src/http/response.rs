@@ -1,4 +1,5 @@
-//! What a response means. Errors never quote the body, which may echo the password.
+//! Interprets the responses of HTTP auth services. Errors never quote the body, which may echo the
+//! password.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,8 @@ use crate::acl::BadClientAcl;
 use crate::grant::{Accepted, Grant};
 use crate::json_value::{boolean, timestamp_ms};
 
-/// Beyond the year 5000: the service sent milliseconds, and the login would never expire.
+/// Upper bound of `expire_at`, after the year 5000. A larger value means that the service sent
+/// milliseconds instead of seconds, and the login would never expire.
 const EXPIRY_MS_MAX: u64 = 100_000_000_000_000;
 
 #[derive(Clone)]
@@ -46,7 +48,7 @@ pub enum BadResponse {
 }
 
 impl Response {
-    /// The body of a 200 response.
+    /// Parses the body of a 200 response as a JSON object or form. Any other status is an error.
     pub(crate) fn object(&self) -> Result<Value, BadResponse> {
         match self.status {
             200 if media_type(&self.content_type) == FORM => {

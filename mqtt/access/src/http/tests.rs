@@ -51,7 +51,7 @@ fn special_characters_reach_the_service_unchanged_in_every_encoding() {
 }
 
 #[test]
-fn values_that_would_change_the_request_are_not_sent() {
+fn header_injection_dot_segments_and_bad_utf8_are_rejected() {
     let header = [("x-user", "${username}")];
     assert_eq!(render(Method::Post, &header, "a\r\nb: c", b"").err(), Some(Unsendable::Header));
     assert_eq!(render(Method::Get, &[], "../up", b"").err(), Some(Unsendable::DotSegment));
@@ -60,7 +60,7 @@ fn values_that_would_change_the_request_are_not_sent() {
 }
 
 #[test]
-fn only_an_explicit_allow_or_a_204_allows() {
+fn only_an_allow_result_or_status_204_grants_access() {
     for (status, body, expected) in [
         (204, "", Ok(HttpDecision::Allow(()))),
         (200, "\u{feff}{\"result\":\"allow\"}", Ok(HttpDecision::Allow(()))),
@@ -80,14 +80,14 @@ fn only_an_explicit_allow_or_a_204_allows() {
 }
 
 #[test]
-fn quoted_flags_are_read_and_an_expiry_in_milliseconds_is_an_error() {
+fn superuser_flag_is_lenient_and_millisecond_expiry_is_rejected() {
     assert!(!accepted(json!({ "is_superuser": "false" })).unwrap().is_superuser);
     assert!(accepted(json!({ "is_superuser": 1 })).unwrap().is_superuser);
     assert_eq!(accepted(json!({ "expire_at": 1_800_000_000_000_u64 })), Err(BadResponse::Expiry));
 }
 
 #[test]
-fn a_rule_list_falls_through_and_the_older_allow_lists_do_not() {
+fn unmatched_topic_falls_through_rule_list_but_not_legacy_acl() {
     let client = ClientInfo {
         client_id: "c".into(),
         username: None,
@@ -112,7 +112,7 @@ fn a_rule_list_falls_through_and_the_older_allow_lists_do_not() {
 }
 
 #[test]
-fn the_cache_tells_passwords_apart_expires_and_stays_within_its_limits() {
+fn cache_distinguishes_passwords_and_enforces_ttl_and_limits() {
     let (ttl, start) = (Duration::from_secs(60), Duration::ZERO);
     let mut cache =
         ResponseCache::new(CacheLimits { ttl, entries_max: 2, bytes_max: 1_000 }, [0; 32]);

@@ -57,13 +57,13 @@ pub enum BadKey {
 enum Material {
     Secret(Zeroizing<Vec<u8>>),
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// The only algorithm of the curve, and the point.
+    /// An elliptic-curve key: the one algorithm that its curve supports, and the public point.
     Curve(Algorithm, Vec<u8>),
 }
 
 struct Key {
     id: Option<String>,
-    /// The algorithm that its JWK restricts it to.
+    /// The only algorithm allowed for this key, if its JWK has an `alg` field.
     only: Option<Algorithm>,
     material: Material,
 }
@@ -119,13 +119,13 @@ impl KeySet {
     }
 
     fn from_pem(text: &str) -> Option<Self> {
-        // PEM inside a configuration file is often indented.
+        // Trim each line, because PEM text inside a configuration file is often indented.
         let text: String = text.lines().flat_map(|line| [line.trim(), "\n"]).collect();
         let mut keys = Vec::new();
         for pem in Pem::iter_from_buffer(text.as_bytes()) {
             let pem = pem.ok()?;
             let material = match (pem.parse_x509(), SubjectPublicKeyInfo::from_der(&pem.contents)) {
-                // The issuers of a certificate do not sign tokens.
+                // Skip the rest of a certificate chain: the issuers' keys must not verify tokens.
                 (Ok(_), _) if !keys.is_empty() => continue,
                 (Ok(certificate), _) => Material::from_spki(certificate.public_key()),
                 (_, Ok((_, info))) => Material::from_spki(&info),
@@ -159,7 +159,7 @@ impl Key {
         }
         let bytes = |name: &str| base64url(jwk[name].as_str()?);
         let point = |size: usize| {
-            // Coordinates come with leading zeros dropped, or with a sign byte added.
+            // Normalize the coordinate length: issuers may drop leading zeros or add a sign byte.
             let coordinate = |name| {
                 let digits = unsigned(&bytes(name)?);
                 Some([vec![0; size.checked_sub(digits.len())?], digits].concat())
@@ -205,7 +205,8 @@ impl Material {
         Some(Self::Curve(algorithm, key.to_vec()))
     }
 
-    /// `None`: the token's algorithm is not one for this type of key.
+    /// Returns whether the signature is valid, or `None` if the token's algorithm does not suit
+    /// this key type.
     fn verify(&self, token: &Token<'_>) -> Option<bool> {
         let (message, signature) = (token.signed.as_bytes(), token.signature.as_slice());
         let verified = match self {

@@ -16,9 +16,9 @@ fn check(claims: Value, leeway_ms: u64) -> Result<Accepted, BadToken> {
     )
 }
 
-/// The file holds throwaway keys in each format, and tokens that PyJWT signed with them.
+/// `signed.json` holds throwaway keys in each format, and tokens that PyJWT signed with them.
 #[test]
-fn every_algorithm_is_verified_by_its_own_key_in_every_format_and_by_no_other() {
+fn only_the_signing_key_verifies_in_every_algorithm_and_format() {
     let signers: Vec<Value> = serde_json::from_str(include_str!("signed.json")).unwrap();
     let texts = |list: &Value| list.as_array().unwrap().iter().map(plain).collect::<Vec<_>>();
     for owner in &signers {
@@ -51,7 +51,7 @@ fn unsigned_tokens_and_critical_extensions_are_refused() {
 }
 
 #[test]
-fn an_expected_claim_may_be_a_number_or_one_of_a_list_but_not_absent() {
+fn expected_claim_matches_number_or_list_but_must_be_present() {
     for audience in [json!("7"), json!(7), json!(["a", "7"])] {
         assert!(check(json!({ "aud": audience }), 0).is_ok());
     }
@@ -61,7 +61,7 @@ fn an_expected_claim_may_be_a_number_or_one_of_a_list_but_not_absent() {
 }
 
 #[test]
-fn times_count_also_when_quoted_or_fractional() {
+fn exp_and_nbf_are_enforced_even_if_quoted_or_fractional() {
     let expiry =
         |at: Value| check(json!({ "aud": 7, "exp": at }), 0).map(|ok| ok.grant.expires_at_ms());
     assert_eq!(expiry(json!(100.5)), Ok(Some(100_500)));
@@ -73,7 +73,7 @@ fn times_count_also_when_quoted_or_fractional() {
 }
 
 #[test]
-fn an_expiry_in_milliseconds_ends_the_token_at_that_time() {
+fn exp_in_milliseconds_is_detected_and_enforced() {
     let (rules, now_ms) =
         (ClaimRules::new(&[], "acl", 0, Expiry::EndsConnection).unwrap(), 1_800_000_000_000);
     let expiry = |at: u64| {
@@ -87,7 +87,7 @@ fn an_expiry_in_milliseconds_ends_the_token_at_that_time() {
 }
 
 #[test]
-fn client_attributes_are_neither_taken_nor_offered_before_the_login() {
+fn client_attrs_placeholders_are_unavailable_in_authentication() {
     let error = |text, stage| Template::parse(text, stage).err().map(|it| it.to_string());
     let offers = |stage| error("${cert_pem}", stage).unwrap().contains("client_attrs.NAME");
     assert!(offers(Stage::Authorization) && !offers(Stage::Authentication));

@@ -1,5 +1,5 @@
-//! The plain digests of A-8. They are fast, hence weak against a stolen database; kept because
-//! existing databases use them.
+//! Plain password digests. They are fast and therefore weak if the database is stolen, but
+//! existing user databases use them.
 
 use md5::Md5;
 use pbkdf2::pbkdf2_hmac;
@@ -17,7 +17,7 @@ pub enum DigestName {
     Sha512,
 }
 
-/// Where the salt stands in the digested text.
+/// Whether the salt is hashed before or after the password, or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SaltPosition {

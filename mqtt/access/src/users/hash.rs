@@ -1,4 +1,4 @@
-//! A stored password, and whether another one is the same.
+//! Stored password hashes and their verification.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use super::digest::{DigestName, MacName, SaltPosition};
 use super::scratch::Scratch;
 use crate::secret::{hex, same_bytes};
 
-/// The hash of a password with all that is needed to check it.
+/// A password hash, with the algorithm, salt and parameters needed to verify it.
 ///
-/// Its serde form is for the replicated state; Debug shows the algorithm only. Values are made by
-/// [`HashScheme`](super::HashScheme), which checks their cost, or read from our own records.
+/// The serde form is stored in the replicated state; `Debug` shows only the algorithm. Values come
+/// from [`HashScheme`](super::HashScheme), which limits their cost, or from stored records.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
 #[debug("{}:***", self.algorithm())]
@@ -19,17 +19,17 @@ pub struct PasswordHash(pub(super) Form);
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "algorithm", rename_all = "lowercase", deny_unknown_fields)]
 pub(super) enum Form {
-    /// PHC text.
+    /// A hash in the PHC string format.
     Argon2id { phc: String },
     /// Hash in lower-case hexadecimal.
     Digest { name: DigestName, salt_position: SaltPosition, salt: Salt, hash: String },
-    /// Modular crypt text, salt and cost included.
+    /// A hash in the modular crypt format, which includes salt and cost.
     Bcrypt { crypt: String },
     /// Hash in lower-case hexadecimal.
     Pbkdf2 { mac: MacName, iterations: u32, salt: Salt, hash: String },
 }
 
-/// Binary salts come from files only and never reach the replicated state.
+/// A password salt. Binary salts come only from user files and never reach the replicated state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::From)]
 #[serde(untagged)]
 pub(super) enum Salt {
@@ -55,12 +55,12 @@ impl PasswordHash {
         self
     }
 
-    /// Whether `password` is the one. A hash that cannot be read fits no password.
+    /// Whether `password` matches this hash. A malformed hash matches no password.
     ///
     /// Cost: see [`is_quick`](Self::is_quick).
     pub fn verify(&self, password: &[u8], scratch: &mut Scratch) -> bool {
         match &self.0 {
-            Form::Argon2id { phc } => fits_argon2id(phc, password, scratch).unwrap_or(false),
+            Form::Argon2id { phc } => verify_argon2id(phc, password, scratch).unwrap_or(false),
             Form::Digest { name, salt_position, salt, hash } => {
                 let found = hex(&name.digest(*salt_position, salt.as_bytes(), password));
                 same_bytes(found.as_bytes(), hash.as_bytes())
@@ -74,17 +74,17 @@ impl PasswordHash {
         }
     }
 
-    /// Whether a check takes microseconds, not milliseconds by design. Only such ones are for workers.
+    /// Whether verification takes only microseconds, so that it may run on a worker thread.
     pub fn is_quick(&self) -> bool {
         matches!(self.0, Form::Digest { .. })
     }
 
-    /// Another one for each other hash.
+    /// Serializes the hash. Different hashes give different bytes.
     pub(crate) fn text(&self) -> Vec<u8> {
         serde_json::to_vec(&self.0).expect("the hash has string keys only")
     }
 
-    /// What the password was hashed with, in the words of the configuration.
+    /// The name of the hash algorithm, as spelled in the configuration.
     pub fn algorithm(&self) -> &'static str {
         match &self.0 {
             Form::Argon2id { .. } => "argon2id",
@@ -98,7 +98,7 @@ impl PasswordHash {
     }
 }
 
-fn fits_argon2id(phc: &str, password: &[u8], scratch: &mut Scratch) -> Option<bool> {
+fn verify_argon2id(phc: &str, password: &[u8], scratch: &mut Scratch) -> Option<bool> {
     let stored = argon2::PasswordHash::new(phc).ok()?;
     let algorithm = Algorithm::try_from(stored.algorithm.as_str()).ok()?;
     let version = stored.version.map_or(Ok(Version::default()), Version::try_from).ok()?;

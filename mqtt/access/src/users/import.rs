@@ -1,5 +1,5 @@
-//! Users from a CSV or JSON file (A-8). A fault stops the import at its line; nothing of
-//! the file is quoted in errors, since a shifted column would put a password there.
+//! Imports users from a CSV or JSON file (A-8). The first error stops the import. Errors never
+//! quote the file, because a misaligned column could expose a password.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,12 @@ use crate::secret::Secret;
 const COLUMNS: [&str; 7] =
     ["user_id", "password", "password_hash", "salt", "salt_base64", "is_superuser", "namespace"];
 
-/// What the file holds (`bootstrap_type`).
+/// Whether the file contains plain passwords or hashes (`bootstrap_type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportKind {
-    /// `user_id,password,is_superuser`; passwords are hashed with the scheme.
+    /// `user_id,password,is_superuser`; the passwords are hashed with the configured scheme.
     Plain,
-    /// `user_id,password_hash,salt,is_superuser`; hashes are those of the scheme.
+    /// `user_id,password_hash,salt,is_superuser`; the hashes must use the configured scheme.
     Hash,
 }
 
@@ -30,7 +30,7 @@ pub enum ImportError {
     )]
     MissingColumn { column: &'static str },
     #[error(
-        "line {line}: the line has not as many fields as the header, or a quote without its end"
+        "line {line}: the number of fields differs from the header, or a quote is not closed"
     )]
     BadLine { line: u64 },
     #[error(
@@ -41,7 +41,7 @@ pub enum ImportError {
     MissingValue { entry: ImportedUser, field: &'static str },
     #[error("{entry}: is_superuser is neither true nor false")]
     BadFlag { entry: ImportedUser },
-    #[error("{entry}: the user was given before; remove one of the two")]
+    #[error("{entry}: duplicate user; remove one of the two entries")]
     Duplicate { entry: ImportedUser },
     #[error("{entry}: the password cannot be used")]
     BadHash {
@@ -51,7 +51,7 @@ pub enum ImportError {
     },
 }
 
-/// Which user of the file: a line of CSV, or an element of JSON counted from 1.
+/// The position of a user in the file: a CSV line, or a JSON array element counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum ImportedUser {
     #[display("line {_0}")]
@@ -60,14 +60,14 @@ pub enum ImportedUser {
     Element(u64),
 }
 
-/// One user as the file has it.
+/// The raw fields of one user in the file.
 #[derive(Deserialize)]
 struct Row {
     user_id: Option<String>,
     password: Option<Secret>,
     password_hash: Option<Secret>,
     salt: Option<Secret>,
-    /// In place of `salt`, for one that is not text.
+    /// An alternative to `salt` for binary salts.
     salt_base64: Option<Secret>,
     #[serde(default)]
     is_superuser: Flag,
@@ -84,14 +84,14 @@ enum Flag {
     Absent,
 }
 
-/// Reads users from CSV. Columns may be in any order; unknown ones are ignored, and so are lines that
-/// begin with `#`: a user who was commented out is none. A name that begins so stands in quotes, and so
-/// does a value with blanks around it. Semicolons, tabs and `|` may stand in place of the commas.
+/// Reads users from CSV. Columns may be in any order, and unknown ones are ignored. Lines that
+/// start with `#` are comments. A name that starts with `#`, or a value with surrounding spaces,
+/// must be quoted. The delimiter may be a comma, semicolon, tab or `|`.
 ///
 /// `salts` gives a random salt for each password. Cost: one hash per user with [`ImportKind::Plain`].
 ///
 /// # Errors
-/// [`ImportError`] at the first fault.
+/// [`ImportError`] for the first invalid line.
 pub fn import_csv(
     text: &str,
     kind: ImportKind,
@@ -114,21 +114,22 @@ pub fn import_csv(
             return Err(ImportError::MissingColumn { column });
         }
     }
-    // Spreadsheets save rows that were used once as rows of nothing.
-    let is_said = |record: &csv::Result<csv::StringRecord>| {
+    // Skip empty rows, which spreadsheets write for cells that were cleared.
+    let has_content = |record: &csv::Result<csv::StringRecord>| {
         !record.as_ref().is_ok_and(|record| record.iter().all(str::is_empty))
     };
-    let rows = reader.records().filter(is_said).map(|record| {
+    let rows = reader.records().filter(has_content).map(|record| {
         let record = record
             .map_err(|error| ImportError::BadLine { line: line_of(&text, error.position()) })?;
         let line = line_of(&text, record.position());
-        let more = record.iter().skip(headers.len()).any(|value| !value.is_empty());
-        // A quote without its end swallows the lines that follow. Only a note may have several lines.
-        let swallowed = record
+        let has_extra_fields = record.iter().skip(headers.len()).any(|value| !value.is_empty());
+        // Detect an unterminated quote, which absorbs the following lines. Only ignored columns may
+        // span lines.
+        let has_stray_newline = record
             .iter()
             .enumerate()
             .any(|(at, value)| value.contains('\n') && (has_open_quote || used.contains(&at)));
-        if more || swallowed || record.len() < headers.len() {
+        if has_extra_fields || has_stray_newline || record.len() < headers.len() {
             return Err(ImportError::BadLine { line });
         }
         let value = |column: &str| record.get(index(column)?).map(str::to_owned);
@@ -146,31 +147,31 @@ pub fn import_csv(
     collect(rows, kind, scheme, salts)
 }
 
-/// A warning about a column or key that is ignored, and was probably meant to be `is_superuser`.
+/// Returns a warning if an ignored column or key looks like a misspelling of `is_superuser`.
 pub fn user_file_doubt(text: &str) -> Option<String> {
-    let is_meant = |name: &str| {
+    let resembles_superuser = |name: &str| {
         let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
         ["superuser", "issuperuser", "admin", "isadmin"].contains(&&*letters.to_lowercase())
             && !name.trim().trim_matches('"').eq_ignore_ascii_case("is_superuser")
     };
-    let advice = "is ignored, so it makes nobody a superuser; call it is_superuser";
+    let advice = "is ignored and grants no superuser rights; call it is_superuser";
     if let Ok(rows) = serde_json::from_str::<Vec<serde_json::Map<String, serde_json::Value>>>(text)
     {
         let (number, name) = (1..)
             .zip(&rows)
-            .find_map(|(number, row)| Some((number, row.keys().find(|it| is_meant(it))?)))?;
+            .find_map(|(number, row)| Some((number, row.keys().find(|it| resembles_superuser(it))?)))?;
         return Some(format!("{}: the key {name:?} {advice}", ImportedUser::Element(number)));
     }
     let Table { text, delimiter } = Table::of(text, &["user_id"]);
     let (number, header) = (1..)
         .zip(text.lines())
         .find(|(_, line)| !line.is_empty() && !line.starts_with(char::from(COMMENT)))?;
-    let name = header.split(char::from(delimiter)).find(|name| is_meant(name))?;
+    let name = header.split(char::from(delimiter)).find(|name| resembles_superuser(name))?;
     Some(format!("line {number}: the column {name:?} {advice}"))
 }
 
-/// The line of a record. The reader's position is where it began to look, blank lines and comments
-/// included.
+/// Returns the line number of a record. The reader reports where it started scanning, so blank
+/// lines and comments must be skipped.
 fn line_of(text: &str, position: Option<&csv::Position>) -> u64 {
     let Some(position) = position else { return 1 };
     let start = usize::try_from(position.byte()).unwrap_or(usize::MAX);
@@ -240,7 +241,7 @@ fn collect(
                     .filter(|hash| !hash.is_empty())
                     .ok_or_else(|| missing("password_hash"))?;
                 match scheme {
-                    // Nothing to take over: the column holds the password.
+                    // With the `plain` scheme, the hash column contains the password itself.
                     HashScheme::Plain => scheme.hash(&hash, salts(), &mut scratch),
                     _ => adopt(scheme, &hash, row.salt, row.salt_base64),
                 }
@@ -268,7 +269,7 @@ fn adopt(
     Ok(hash.with_binary_salt(BASE64_STANDARD.decode(salt.expose()).map_err(|_| BadHash::Salt)?))
 }
 
-/// Absent and empty mean no.
+/// Parses `is_superuser`. A missing or empty value means false, and an invalid one gives `None`.
 fn flag(flag: &Flag) -> Option<bool> {
     match flag {
         Flag::Absent => Some(false),

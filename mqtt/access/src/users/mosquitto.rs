@@ -70,7 +70,7 @@ mod tests {
         bob:$6$vLfHcAw3YcbNhWTx$bIWoVV9VRs31zrgwbdNG5IwQUjw3dvF6v49A9easZYCINYtksgjXWnNeBK+DCTXh/ak3M+oCf0yjZfR6ZX8anA==\n";
 
     #[test]
-    fn one_file_may_mix_the_hashes_of_mosquitto_1_and_2() {
+    fn file_may_mix_mosquitto_1_and_2_hashes() {
         let users = import_mosquitto(FILE).unwrap();
         let fits = |password: &[u8]| -> Vec<bool> {
             users
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_was_never_hashed_is_reported_by_its_line() {
+    fn unhashed_password_is_rejected_with_its_line_number() {
         let error = import_mosquitto(&format!("{FILE}eve:plain")).unwrap_err();
         assert_eq!(
             error,

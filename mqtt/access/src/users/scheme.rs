@@ -1,4 +1,4 @@
-//! How passwords are hashed, and which foreign hashes are taken over.
+//! Hashes passwords, and validates hashes imported from other systems.
 
 use argon2::password_hash::phc::{Output, ParamsString, Salt};
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -11,20 +11,21 @@ use crate::secret::{Secret, hex};
 /// The password hashing of one authenticator (`password_hash_algorithm` in A-8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HashScheme {
-    /// 19 MiB, two passes, one lane: some 20 ms of one core. What we recommend.
+    /// The recommended scheme: 19 MiB, two passes and a parallelism of 1, or about 20 ms on one
+    /// core.
     Argon2id,
     /// Hexadecimal digest of salt and password.
     Digest {
         name: DigestName,
         salt_position: SaltPosition,
     },
-    /// The file or configuration holds the password itself. We never store it: it is kept as
-    /// salted SHA-256, which accepts the same passwords.
+    /// The file or configuration contains the plain password. It is converted to salted SHA-256, so
+    /// that the password itself is never stored.
     Plain,
     Bcrypt {
         salt_rounds: u32,
     },
-    /// `dk_length` in bytes; absent = the length of the digest.
+    /// PBKDF2. `dk_length` is the key length in bytes, and defaults to the length of the digest.
     Pbkdf2 {
         mac: MacName,
         iterations: u32,
@@ -32,15 +33,15 @@ pub enum HashScheme {
     },
 }
 
-/// Why a hash or the parameters of a scheme were refused. It never holds the hash.
+/// Why a hash or the parameters of a scheme were rejected. Never contains the hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadHash {
     #[error(
-        "the hash has not the form of the configured algorithm ({expected}); check password_hash_algorithm"
+        "the hash does not have the format of the configured algorithm ({expected}); check password_hash_algorithm"
     )]
     Form { expected: &'static str },
     #[error(
-        "checking the hash would cost too much ({limit}); hash the password again with a lower cost"
+        "the hash is too expensive to verify ({limit}); hash the password again with a lower cost"
     )]
     TooCostly { limit: &'static str },
     #[error("the parameters of the password hashing are out of range ({limit})")]
@@ -58,8 +59,8 @@ const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
 const PBKDF2_BYTES_MAX: usize = 1024;
 
 impl HashScheme {
-    /// Hashes a new password. `salt` must be random; where the scheme takes a text, its 32 hexadecimal
-    /// digits are the salt.
+    /// Hashes a new password. `salt` must be random. Schemes with a text salt use its 32
+    /// hexadecimal digits.
     ///
     /// Cost: see [`PasswordHash::verify`].
     ///
@@ -100,10 +101,10 @@ impl HashScheme {
         Ok(PasswordHash(form))
     }
 
-    /// A hash that nobody has, and that takes as long to check as one of somebody: so the answer does
-    /// not tell who is known.
+    /// Returns a dummy hash that matches no password but takes as long to verify as a real one, so
+    /// that response times do not reveal which users exist.
     pub fn decoy(&self) -> PasswordHash {
-        let nothing = |bytes| "00".repeat(bytes);
+        let zeros = |bytes| "00".repeat(bytes);
         PasswordHash(match *self {
             Self::Argon2id => {
                 let (salt, hash) = ("A".repeat(22), "A".repeat(43));
@@ -115,23 +116,23 @@ impl HashScheme {
             }
             Self::Pbkdf2 { mac, iterations, dk_length } => {
                 let bytes = pbkdf2_bytes(mac, iterations, dk_length).unwrap_or(mac.bytes());
-                Form::Pbkdf2 { mac, iterations, salt: nothing(16).into(), hash: nothing(bytes) }
+                Form::Pbkdf2 { mac, iterations, salt: zeros(16).into(), hash: zeros(bytes) }
             }
             Self::Plain | Self::Digest { .. } => {
                 let (name, salt_position) = match *self {
                     Self::Digest { name, salt_position } => (name, salt_position),
                     _ => (DigestName::Sha256, SaltPosition::Prefix),
                 };
-                let hash = nothing(name.bytes());
-                Form::Digest { name, salt_position, salt: nothing(16).into(), hash }
+                let hash = zeros(name.bytes());
+                Form::Digest { name, salt_position, salt: zeros(16).into(), hash }
             }
         })
     }
 
-    /// Takes over a hash made elsewhere; `salt` is empty where the hash includes it.
+    /// Imports a hash made by another system. `salt` is empty if the hash format includes the salt.
     ///
     /// # Errors
-    /// [`BadHash`] when the form is not that of the scheme, or a check would cost too much.
+    /// [`BadHash`] if the hash does not have this scheme's format, or is too expensive to verify.
     pub fn adopt(&self, hash: &str, salt: &str) -> Result<PasswordHash, BadHash> {
         let form = match *self {
             Self::Argon2id => adopt_argon2id(hash)?,
@@ -142,7 +143,7 @@ impl HashScheme {
                 })?;
                 Form::Digest { name, salt_position, salt: salt.to_owned().into(), hash }
             }
-            // There is no foreign hash to take over: the text is the password itself.
+            // With this scheme, `hash` is the plain password, so hash it here.
             Self::Plain => digest_form(
                 DigestName::Sha256,
                 SaltPosition::Prefix,
@@ -182,7 +183,8 @@ fn digest_form(
     Form::Digest { name, salt_position, salt: salt.into(), hash }
 }
 
-/// A-8 compares caseless; we keep lower case.
+/// Validates hexadecimal text and converts it to lower case, because A-8 compares hashes
+/// case-insensitively.
 fn hex_text(text: &str) -> Option<String> {
     let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_hex.then(|| text.to_ascii_lowercase())
@@ -203,7 +205,7 @@ fn argon2id(password: &[u8], salt: &[u8; 16], scratch: &mut Scratch) -> Result<S
     let limit = BadHash::Parameters { limit: "the password must be shorter than 4 GiB" };
     let params = Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, 1, None)
         .expect("the constants are in argon2's range");
-    let told = ParamsString::try_from(&params).expect("the constants can be written down");
+    let encoded_params = ParamsString::try_from(&params).expect("the constant parameters can be encoded");
     let blocks = scratch.blocks(params.block_count());
     let mut hash = [0; Params::DEFAULT_OUTPUT_LEN];
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
@@ -212,9 +214,9 @@ fn argon2id(password: &[u8], salt: &[u8; 16], scratch: &mut Scratch) -> Result<S
     let hash = argon2::PasswordHash {
         algorithm: Algorithm::Argon2id.ident(),
         version: Some(Version::V0x13.into()),
-        params: told,
-        salt: Some(Salt::new(salt).expect("16 bytes are a salt")),
-        hash: Some(Output::new(&hash).expect("32 bytes are a hash")),
+        params: encoded_params,
+        salt: Some(Salt::new(salt).expect("16 bytes is a valid salt length")),
+        hash: Some(Output::new(&hash).expect("32 bytes is a valid hash length")),
     };
     Ok(hash.to_string())
 }
@@ -226,7 +228,7 @@ fn adopt_argon2id(hash: &str) -> Result<Form, BadHash> {
     if parsed.algorithm.as_str() != "argon2id" || parsed.salt.is_none() || parsed.hash.is_none() {
         return Err(WRONG);
     }
-    // A hash is checked for every attempt to connect.
+    // Limit the cost, because the hash is verified on every connection attempt.
     if params.m_cost() > 256 * 1024 || params.t_cost() > 16 || params.p_cost() > 16 {
         return Err(BadHash::TooCostly { limit: "argon2id with at most m=262144, t=16, p=16" });
     }

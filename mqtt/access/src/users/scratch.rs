@@ -1,21 +1,22 @@
-//! Memory that argon2 writes, to be used again.
+//! Reusable working memory for argon2.
 
 use argon2::Block;
 
-/// The allocator of the C library maps a piece that is at least this long by itself, and gives it back
-/// when it is freed. Shorter ones stay with the process once a few were freed. What is not written takes
-/// no memory.
+/// Minimum allocation, in blocks. The C allocator gives an allocation this large its own mapping,
+/// and returns it to the OS when it is freed; smaller ones tend to stay with the process. Untouched
+/// pages use no memory.
 const OWN_MAPPING: usize = (32 << 20) / Block::SIZE + 1;
 
-/// What a thread that checks passwords keeps from one check to the next: 19 MiB once it has met argon2.
+/// A per-thread buffer that is reused across password checks. Uses 19 MiB after the first argon2
+/// hash.
 #[derive(Default)]
 pub struct Scratch(Vec<Block>);
 
 impl Scratch {
-    /// Their content is of no account.
+    /// Returns `count` blocks with unspecified content.
     pub(super) fn blocks(&mut self, count: usize) -> &mut [Block] {
         if self.0.capacity() < count {
-            // The former ones first, or both would be there for a moment.
+            // Free the old buffer first, so that both are never allocated at once.
             self.0 = Vec::new();
             self.0 = Vec::with_capacity(count.max(OWN_MAPPING));
         }

@@ -1,14 +1,15 @@
-//! CSV as people type it and spreadsheets save it: blanks around values, semicolons or tabs, empty rows.
+//! Normalizes hand-written and spreadsheet CSV: spaces around values, and semicolons or tabs as
+//! delimiters.
 //!
-//! Blanks around a value do not count, unless it stands in quotes.
+//! Spaces around a value are ignored unless they are inside quotes.
 
-/// How a line begins that says nothing.
+/// The character that starts a comment line.
 pub(super) const COMMENT: u8 = b'#';
 
-/// What may stand between the values; the header tells which one does.
+/// The supported delimiters. The one in use is detected from the header.
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 
-/// A text that the library reads as it is meant. It has the lines of the original.
+/// Normalized CSV text for the `csv` crate, with the same line numbers as the original.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) text: String,
@@ -16,13 +17,14 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// `columns` must be in the header; where no delimiter finds them, it is a comma.
+    /// Normalizes `text`, using the delimiter that finds all `columns` in the header, or else a
+    /// comma.
     pub(super) fn of(text: &str, columns: &[&str]) -> Self {
         let text = text.trim_start_matches('\u{feff}');
-        // Excel reads such a first line, and some write it for Excel.
+        // Turn Excel's `sep=` line into a comment.
         let text = if text.starts_with("sep=") { format!("#{text}") } else { text.to_owned() };
-        let is_said = |line: &&str| !line.is_empty() && !line.starts_with(char::from(COMMENT));
-        let header = text.split(['\n', '\r']).map(str::trim).find(is_said).unwrap_or_default();
+        let has_content = |line: &&str| !line.is_empty() && !line.starts_with(char::from(COMMENT));
+        let header = text.split(['\n', '\r']).map(str::trim).find(has_content).unwrap_or_default();
         let finds_all = |delimiter: &char| {
             let names: Vec<&str> = header.split(*delimiter).map(bare).collect();
             columns.iter().all(|column| {
@@ -36,7 +38,7 @@ impl Table {
     }
 }
 
-/// The other name that a column may have.
+/// Returns the alternative name of a column, or the same name if it has none.
 pub(super) fn alias(column: &str) -> &str {
     if column == "user_id" { "username" } else { column }
 }
@@ -45,7 +47,7 @@ fn bare(name: &str) -> &str {
     name.trim().trim_matches('"').trim()
 }
 
-/// Leaves out the blanks around values.
+/// Removes whitespace around values.
 fn tidy(text: &str, delimiter: char) -> String {
     let is_blank = |c: char| c.is_whitespace() && c != delimiter && !matches!(c, '\n' | '\r');
     let mut out = String::with_capacity(text.len());
@@ -54,21 +56,21 @@ fn tidy(text: &str, delimiter: char) -> String {
         rest = rest.trim_start_matches(is_blank);
         if let Some(quoted) = rest.strip_prefix('"') {
             let end = end_of_quotes(quoted);
-            let (value, behind) = rest.split_at(end + 1);
+            let (value, tail) = rest.split_at(end + 1);
             out.push_str(value);
-            rest = behind;
+            rest = tail;
         }
         let end = rest.find([delimiter, '\n', '\r']).unwrap_or(rest.len());
-        let (value, behind) = rest.split_at(end);
+        let (value, tail) = rest.split_at(end);
         out.push_str(value.trim_end_matches(is_blank));
-        let mut behind = behind.chars();
-        out.extend(behind.next());
-        rest = behind.as_str();
+        let mut tail = tail.chars();
+        out.extend(tail.next());
+        rest = tail.as_str();
     }
     out
 }
 
-/// Where a value in quotes ends, behind its last quote; two quotes are one of the value.
+/// Returns the offset after the closing quote of a quoted value. `""` is an escaped quote.
 fn end_of_quotes(text: &str) -> usize {
     let mut quotes = text.match_indices('"').map(|(at, _)| at).peekable();
     while let Some(at) = quotes.next() {
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_count_in_quotes_only_and_lines_stay() {
+    fn unquoted_spaces_are_trimmed_and_line_breaks_kept() {
         for (text, tidied) in [
             ("a , b\n c,d \n", "a,b\nc,d\n"),
             ("a, \" b \" ,c", "a,\" b \",c"),
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_tells_what_stands_between_values() {
+    fn delimiter_is_detected_from_the_header() {
         for (text, delimiter) in [
             ("# x;y\nid,pw", b','),
             ("\"id\";\"PW\"", b';'),

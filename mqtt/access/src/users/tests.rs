@@ -1,4 +1,5 @@
-//! The database, its hashes and its imports, by rule number of docs/security.md.
+//! Tests of the user database, hashes and imports. Suffixes such as `_a8` cite requirements in
+//! docs/security.md.
 
 use super::*;
 
@@ -20,7 +21,7 @@ fn pbkdf2() -> HashScheme {
 }
 
 fn fits(hash: &PasswordHash) -> bool {
-    // One for all, as threads use it.
+    // Reuse one scratch buffer for all checks, as the password threads do.
     let mut scratch = Scratch::default();
     let mut fits = |password: &str| hash.verify(password.as_bytes(), &mut scratch);
     fits("secret") && !fits("Secret") && !fits("")
@@ -31,7 +32,7 @@ fn hashed(scheme: HashScheme) -> PasswordHash {
 }
 
 #[test]
-fn hashes_made_by_others_are_verified_a8() {
+fn hashes_from_other_implementations_verify_a8() {
     use DigestName::*;
     let table = [
         (digest(Md5, SaltPosition::Prefix), "5211df07cd46b5585096e3714f622238"),
@@ -60,7 +61,7 @@ fn hashes_made_by_others_are_verified_a8() {
 }
 
 #[test]
-fn each_scheme_verifies_what_it_hashed_a8() {
+fn each_scheme_verifies_its_own_hashes_a8() {
     let macs = [MacName::Sha, MacName::Sha224, MacName::Sha384, MacName::Sha512];
     let mut schemes: Vec<_> = macs
         .map(|mac| HashScheme::Pbkdf2 { mac, iterations: 2, dk_length: None })
@@ -87,14 +88,14 @@ fn each_scheme_verifies_what_it_hashed_a8() {
 }
 
 #[test]
-fn a_suffixed_salt_stands_behind_the_password_a8() {
+fn suffix_salt_is_appended_to_the_password_a8() {
     let hash = hashed(digest(DigestName::Sha256, SaltPosition::Suffix));
     let user = User { user_id: "u".into(), password: hash, is_superuser: false, namespace: None };
     assert!(user.to_record().contains("8639893c5bc760bf"), "{}", user.to_record());
 }
 
 #[test]
-fn new_passwords_are_argon2id_with_modest_cost() {
+fn argon2id_hashes_use_19_mib_and_two_passes() {
     let hash = hashed(HashScheme::Argon2id);
     assert_eq!(hash.algorithm(), "argon2id");
     let user = User { user_id: "u".into(), password: hash, is_superuser: false, namespace: None };
@@ -102,7 +103,7 @@ fn new_passwords_are_argon2id_with_modest_cost() {
 }
 
 #[test]
-fn hashes_of_another_form_or_too_costly_are_refused() {
+fn malformed_or_too_expensive_hashes_are_rejected() {
     let refused = [
         (sha256(), "abc"),
         (sha256(), "5ebe2294ecd0e0f08eab7690d2a6ee69"),
@@ -139,14 +140,14 @@ fn hashes_of_another_form_or_too_costly_are_refused() {
 }
 
 #[test]
-fn nobody_has_a_decoy_and_it_is_of_the_same_kind() {
+fn decoy_hash_uses_the_same_algorithm_and_never_matches() {
     let schemes = [HashScheme::Argon2id, HashScheme::Bcrypt { salt_rounds: 5 }, pbkdf2(), sha256()];
     for scheme in schemes {
         let (decoy, hash) = (scheme.decoy(), hashed(scheme));
         assert!(!decoy.verify(b"secret", &mut Scratch::default()));
         assert_eq!((decoy.algorithm(), decoy.is_quick()), (hash.algorithm(), hash.is_quick()));
     }
-    // A form that could not be read would be refused without any work.
+    // The decoy must be well-formed: a malformed hash would be rejected without the hashing delay.
     for scheme in [HashScheme::Argon2id, HashScheme::Bcrypt { salt_rounds: 5 }, pbkdf2()] {
         let text = String::from_utf8(scheme.decoy().text()).unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -195,7 +196,7 @@ fn json(text: &str, kind: ImportKind) -> Result<Vec<User>, ImportError> {
 const HASH: &str = "0bcca54fe4bc681d31dd1922d1cf4e8e3d4548a4bcca8fd33d47cbec06fd41e0";
 
 #[test]
-fn csv_and_json_of_both_kinds_are_imported_a8() {
+fn csv_and_json_import_plain_and_hashed_passwords_a8() {
     let files = [
         (
             csv as fn(&str, ImportKind) -> _,
@@ -236,7 +237,7 @@ fn csv_and_json_of_both_kinds_are_imported_a8() {
 }
 
 #[test]
-fn csv_is_read_as_people_type_it_and_spreadsheets_save_it() {
+fn hand_written_and_spreadsheet_csv_variants_are_accepted() {
     for text in [
         "user_id, password, is_superuser\nann, secret, true\n",
         "user_id ,password ,is_superuser\n ann ,secret ,true \n",
@@ -258,7 +259,7 @@ fn csv_is_read_as_people_type_it_and_spreadsheets_save_it() {
 }
 
 #[test]
-fn a_user_who_is_commented_out_is_none_and_lines_are_counted_all_the_same() {
+fn comment_lines_are_skipped_but_count_in_line_numbers() {
     let text = "# site 7\nuser_id,password\n#root,secret\nann,secret\n\"#7\",secret\n";
     let users = csv(text, ImportKind::Plain).unwrap();
     let names: Vec<_> = users.iter().map(|user| user.user_id.as_str()).collect();
@@ -269,7 +270,7 @@ fn a_user_who_is_commented_out_is_none_and_lines_are_counted_all_the_same() {
 }
 
 #[test]
-fn the_password_itself_is_never_stored_a9() {
+fn plain_password_is_never_stored_a9() {
     for kind in [ImportKind::Plain, ImportKind::Hash] {
         let text = "user_id,password,password_hash\nann,secret,secret\n";
         let users = import_csv(text, kind, &HashScheme::Plain, || SALT).unwrap();
@@ -281,7 +282,7 @@ fn the_password_itself_is_never_stored_a9() {
 }
 
 #[test]
-fn a_fault_of_an_import_is_told_by_its_line_without_content_a8() {
+fn import_errors_report_the_line_but_no_content_a8() {
     let line = ImportedUser::Line;
     let table = [
         (csv("", ImportKind::Plain), ImportError::MissingColumn { column: "user_id" }),
@@ -329,13 +330,13 @@ fn a_fault_of_an_import_is_told_by_its_line_without_content_a8() {
         assert!(!format!("{error} {error:?}").contains("hush"), "{error}");
     }
     let open = csv("user_id,password\na,\"b\nc,d\n", ImportKind::Plain).unwrap_err();
-    assert_eq!(open, ImportError::BadLine { line: 2 }, "a quote without its end");
+    assert_eq!(open, ImportError::BadLine { line: 2 }, "an unterminated quote");
     let error = csv("user_id,password_hash\na,hush\n", ImportKind::Hash).unwrap_err();
     assert!(matches!(error, ImportError::BadHash { entry: ImportedUser::Line(2), .. }), "{error}");
 }
 
 #[test]
-fn a_record_of_another_version_is_refused_without_quoting_it_a9() {
+fn unknown_record_version_is_rejected_without_leaking_content_a9() {
     let error = User::from_record(r#"{"v":"2","user_id":"hush"}"#).unwrap_err();
     assert!(!format!("{error} {error:?}").contains("hush"));
 }

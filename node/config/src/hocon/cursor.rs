@@ -1,6 +1,6 @@
-//! A place in a text.
+//! A text cursor that tracks line and column.
 
-/// Line and column, from 1; the column counts characters.
+/// A line and column, both starting at 1. Columns count characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) line: u32,
@@ -15,14 +15,14 @@ impl Place {
     }
 }
 
-/// What is wrong with a text, and where.
+/// A syntax error and its position.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SyntaxError {
     pub(crate) place: Place,
     pub(crate) message: String,
 }
 
-/// Walks through a text and knows its place.
+/// Consumes a text while tracking the current position.
 pub(super) struct Cursor<'a> {
     rest: &'a str,
     place: Place,
@@ -49,12 +49,12 @@ impl<'a> Cursor<'a> {
         self.place.error(message)
     }
 
-    /// Whether a comment begins here.
+    /// Whether a comment starts at the cursor.
     pub(super) fn at_comment(&self) -> bool {
         self.rest.starts_with('#') || self.rest.starts_with("//")
     }
 
-    /// Takes `expected`, if that comes next.
+    /// Consumes `expected` if it comes next, and returns whether it did.
     pub(super) fn take(&mut self, expected: &str) -> bool {
         let comes = self.rest.starts_with(expected);
         if comes {
@@ -63,13 +63,13 @@ impl<'a> Cursor<'a> {
         comes
     }
 
-    /// Takes characters as long as they are `wanted`.
+    /// Consumes and returns characters while they satisfy `wanted`.
     pub(super) fn take_while(&mut self, wanted: impl Fn(char) -> bool) -> &'a str {
         let end = self.rest.find(|c| !wanted(c)).unwrap_or(self.rest.len());
         self.advance(end)
     }
 
-    /// Takes `bytes`, which end at a character.
+    /// Consumes and returns the next `bytes` bytes, which must end on a character boundary.
     pub(super) fn advance(&mut self, bytes: usize) -> &'a str {
         let (passed, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
         for c in passed.chars() {
@@ -84,12 +84,12 @@ impl<'a> Cursor<'a> {
         passed
     }
 
-    /// Takes blanks, without line ends.
+    /// Consumes and returns whitespace, except line breaks.
     pub(super) fn blanks(&mut self) -> &'a str {
         self.take_while(|c| c != '\n' && is_blank(c))
     }
 
-    /// Passes blanks, line ends and comments; whether a line ended.
+    /// Skips whitespace, line breaks and comments. Returns whether a line break was skipped.
     pub(super) fn skip_lines(&mut self) -> bool {
         let line = self.place.line;
         loop {
@@ -102,8 +102,8 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// White space of HOCON: all of Unicode's, separators of records, and the byte-order marks that joined
-/// files have inside.
+/// Whether `c` is HOCON whitespace: Unicode whitespace, the ASCII separators 0x1C to 0x1F, or a
+/// byte-order mark, which concatenated files may contain anywhere.
 pub(super) fn is_blank(c: char) -> bool {
     c.is_whitespace() || matches!(c, '\u{1C}'..='\u{1F}' | '\u{FEFF}')
 }

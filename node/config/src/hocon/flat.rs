@@ -1,10 +1,11 @@
-//! Files of EMQX 4.x: one `key = value` a line, in which a value ends with its line and needs no quotes.
+//! Parses EMQX 4.x files: one `key = value` per line, where the value runs to the line end and
+//! needs no quotes.
 
 use super::cursor::Place;
-use super::parse::{DEPTH_MAX, Entry, Part, Section, Value, What};
+use super::parse::{DEPTH_MAX, Entry, Part, Section, Value, PartKind};
 
-/// Keys that only such files have; some of them always do.
-const SIGNS: [&str; 9] = [
+/// Key prefixes that identify an EMQX 4.x file. Every such file has at least one of them.
+const EMQX4_PREFIXES: [&str; 9] = [
     "listener.",
     "zone.",
     "acl_nomatch",
@@ -16,13 +17,13 @@ const SIGNS: [&str; 9] = [
     "exproto.",
 ];
 
-/// The entries of a file of EMQX 4.x; `None` for any other text.
+/// Parses an EMQX 4.x file. Returns `None` if the text is not in that format.
 pub(super) fn parse(text: &str) -> Option<Section> {
     let lines = (1..).zip(text.lines()).filter(|(_, line)| {
         let line = line.trim();
         !line.is_empty() && !line.starts_with('#')
     });
-    let mut signs = false;
+    let mut is_emqx4 = false;
     let mut entries = vec![];
     for (number, line) in lines {
         let (key, value) = line.split_once('=')?;
@@ -32,15 +33,15 @@ pub(super) fn parse(text: &str) -> Option<Section> {
         {
             return None;
         }
-        signs |= SIGNS.iter().any(|sign| key.starts_with(sign));
+        is_emqx4 |= EMQX4_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
         let place = Place { line: number, column: 1 };
-        let what = What::Bare { text: value.trim_matches('"').to_owned(), cut: false };
-        let value = Value { place, parts: vec![Part { gap: String::new(), what }] };
+        let kind = PartKind::Bare { text: value.trim_matches('"').to_owned(), cut: false };
+        let value = Value { place, parts: vec![Part { gap: String::new(), kind }] };
         let path: Vec<_> = key.split('.').take(DEPTH_MAX + 1).map(str::to_owned).collect();
         if path.len() > DEPTH_MAX {
             return None;
         }
         entries.push(Entry::Field { path, place, value, adds: false });
     }
-    signs.then_some(entries)
+    is_emqx4.then_some(entries)
 }

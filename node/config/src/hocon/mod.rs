@@ -1,5 +1,5 @@
-//! HOCON texts to values with places: [`parse`] reads one text, [`tree`] puts files together, [`resolve`]
-//! replaces substitutions. The rules are those of the HOCON specification, and what EMQX adds to them.
+//! Reads HOCON into values with source positions: [`parse`] parses one file, [`tree`] merges files,
+//! and [`resolve`] expands substitutions. Follows the HOCON specification, plus EMQX's extensions.
 
 mod cursor;
 mod flat;
@@ -17,11 +17,11 @@ use crate::error::{ConfigError, Warning};
 use crate::origin::{KeyPath, Node, Origin};
 use crate::variables::Variables;
 
-/// A configuration file with values and places.
+/// A parsed configuration file, with the source position of each value.
 pub(crate) struct Document {
     pub(crate) value: Node,
     pub(crate) variables: Variables,
-    /// Mistakes in spite of which the rest could be read.
+    /// Recoverable errors, after which parsing continued.
     pub(crate) errors: Vec<ConfigError>,
     pub(crate) warnings: Vec<Warning>,
 }
@@ -33,11 +33,11 @@ impl Default for Document {
     }
 }
 
-/// Reads `text`, the content of `file`, and whatever it includes; `${NAME}` that no key answers is
-/// looked up in `env`.
+/// Parses `text`, the content of `file`, and the files that it includes. A `${NAME}` that matches
+/// no key is looked up in `env`.
 ///
 /// # Errors
-/// What is wrong with the text or an included one, and where; there is no document then.
+/// An unrecoverable error in any of the files, together with the recoverable errors before it.
 pub(crate) fn load_document(
     file: &Path,
     text: &str,

@@ -1,20 +1,20 @@
-//! A HOCON text as it is written: keys, values and includes with their places. What they mean together
-//! is for [`super::tree`].
+//! Parses one HOCON file into keys, values and includes with their positions. [`super::tree`]
+//! merges them.
 //!
-//! Beyond the specification, `@` may stand in bare text, as in EMQX: `node.name = emqx@10.0.0.1`.
+//! As an extension from EMQX, unquoted text may contain `@`: `node.name = emqx@10.0.0.1`.
 
 use super::cursor::{Cursor, Place, SyntaxError, is_blank};
 use super::quoted::quoted;
 
-/// Brackets and key segments that may enclose a value.
+/// Maximum nesting depth, counting brackets and key segments.
 pub(super) const DEPTH_MAX: usize = 48;
-/// Mistakes after which a text is read no further.
-const MENDED_MAX: usize = 1_000;
+/// Parsing stops after this many recoverable errors.
+const RECOVERED_ERRORS_MAX: usize = 1_000;
 
-const LEFT_OUT: &str = "`...` stands for left-out text; remove it or write what belongs there";
+const ELLIPSIS_ERROR: &str = "`...` is a placeholder from an example; remove it or replace it with real content";
 const NO_VALUE: &str = "this key has no value";
 
-/// What stands between two braces, in order.
+/// The entries of an object, in source order.
 pub(super) type Section = Vec<Entry>;
 
 pub(super) enum Entry {
@@ -22,23 +22,23 @@ pub(super) enum Entry {
     Include { name: String, required: bool, place: Place },
 }
 
-/// Parts that are joined to one value; at least one.
+/// A value, made of one or more concatenated parts.
 pub(super) struct Value {
     pub(super) place: Place,
     pub(super) parts: Vec<Part>,
 }
 
 pub(super) struct Part {
-    /// Blanks before it, which count between texts.
+    /// The whitespace before this part, which is preserved in string concatenation.
     pub(super) gap: String,
-    pub(super) what: What,
+    pub(super) kind: PartKind,
 }
 
-pub(super) enum What {
-    /// Text without quotes: perhaps a number, `true`, `false` or `null`.
+pub(super) enum PartKind {
+    /// Unquoted text, which may also be a number, `true`, `false` or `null`.
     Bare {
         text: String,
-        /// Whether a comment begins right behind it.
+        /// Whether a comment follows without a space, and so may have truncated the value.
         cut: bool,
     },
     Quoted(String),
@@ -55,30 +55,30 @@ pub(super) struct Reference {
     pub(super) place: Place,
 }
 
-/// A text that was read to its end.
+/// The result of parsing a file to its end.
 pub(super) struct Parsed {
     pub(super) section: Section,
-    /// Mistakes inside single values, in spite of which the rest could be read.
-    pub(super) mended: Vec<SyntaxError>,
+    /// Recoverable errors inside single values.
+    pub(super) recovered: Vec<SyntaxError>,
 }
 
 struct Parser<'a> {
     cursor: Cursor<'a>,
-    mended: Vec<SyntaxError>,
+    recovered: Vec<SyntaxError>,
     depth: usize,
 }
 
-/// Reads a text, with or without braces around it.
+/// Parses a file. The outermost braces are optional.
 ///
 /// # Errors
-/// The place from which on the text makes no sense.
+/// The first unrecoverable syntax error.
 pub(super) fn parse(text: &str) -> Result<Parsed, SyntaxError> {
-    let mut parser = Parser { cursor: Cursor::new(text), mended: vec![], depth: 0 };
+    let mut parser = Parser { cursor: Cursor::new(text), recovered: vec![], depth: 0 };
     let cursor = &mut parser.cursor;
     cursor.skip_lines();
     let open = cursor.place();
     if cursor.peek() == Some('[') {
-        return Err(open.error("a configuration consists of keys with values, not of a list"));
+        return Err(open.error("a configuration must consist of keys and values, not a list"));
     }
     let braced = cursor.take("{");
     let section = parser.section(braced.then_some(open))?;
@@ -86,11 +86,12 @@ pub(super) fn parse(text: &str) -> Result<Parsed, SyntaxError> {
     if parser.cursor.peek().is_some() {
         return Err(parser.cursor.error("text after the brace that closes the file"));
     }
-    Ok(Parsed { section, mended: parser.mended })
+    Ok(Parsed { section, recovered: parser.recovered })
 }
 
 impl<'a> Parser<'a> {
-    /// Entries up to the brace that closes the one at `open`, or to the end of the text.
+    /// Parses entries up to the brace that closes the one at `open`, or to the end of the file if
+    /// `open` is `None`.
     fn section(&mut self, open: Option<Place>) -> Result<Section, SyntaxError> {
         let mut entries = vec![];
         loop {
@@ -107,20 +108,20 @@ impl<'a> Parser<'a> {
                 (Some(_), _) => entries.push(self.entry()?),
             }
             self.comma();
-            if self.mended.len() > MENDED_MAX {
-                return Err(self.mended.swap_remove(0));
+            if self.recovered.len() > RECOVERED_ERRORS_MAX {
+                return Err(self.recovered.swap_remove(0));
             }
         }
     }
 
     fn unmatched(&self, found: char, opened: char, open: Option<Place>) -> SyntaxError {
         self.cursor.error(match open {
-            None => format!("this `{found}` closes nothing"),
-            Some(open) => format!("this `{found}` meets the `{opened}` of line {}", open.line),
+            None => format!("this `{found}` has no opening bracket"),
+            Some(open) => format!("this `{found}` does not match the `{opened}` on line {}", open.line),
         })
     }
 
-    /// A value ends with its line, with a comma or with both.
+    /// Skips the separator after a value: a line break, a comma or both.
     fn comma(&mut self) {
         self.cursor.skip_lines();
         self.cursor.take(",");
@@ -129,7 +130,7 @@ impl<'a> Parser<'a> {
     fn entry(&mut self) -> Result<Entry, SyntaxError> {
         let place = self.cursor.place();
         if self.cursor.rest().starts_with("...") {
-            return Err(place.error(LEFT_OUT));
+            return Err(place.error(ELLIPSIS_ERROR));
         }
         let rest = self.cursor.rest();
         if rest.strip_prefix("include").is_some_and(|rest| !rest.starts_with(is_bare)) {
@@ -144,7 +145,7 @@ impl<'a> Parser<'a> {
                 Some(c) if self.cursor.place().line == place.line && !is_end(c) => {
                     return Err(self
                         .cursor
-                        .error(format!("a key with `{c}` must stand in quotes")));
+                        .error(format!("a key with `{c}` must be in double quotes")));
                 }
                 _ => {
                     let text = format!("`{}` is followed by neither `=` nor `{{`", shown(&path));
@@ -162,7 +163,8 @@ impl<'a> Parser<'a> {
         let value = self.value()?;
         self.depth -= path.len();
         if let Some(c @ ('=' | ':')) = self.cursor.peek() {
-            // What was taken for the value is the key of a later line.
+            // If the supposed value is on a later line, it is really the next key, and this key has
+            // no value.
             return Err(if begins > line {
                 place.error(NO_VALUE)
             } else {
@@ -181,7 +183,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `include "x"`, `include required(file("x"))` and the like.
+    /// Parses an include, such as `include "x"` or `include required(file("x"))`.
     fn include(&mut self) -> Result<Entry, SyntaxError> {
         let place = self.cursor.place();
         self.cursor.advance("include".len());
@@ -189,7 +191,7 @@ impl<'a> Parser<'a> {
         let name = loop {
             self.cursor.skip_lines();
             if self.cursor.peek() == Some('"') {
-                break quoted(&mut self.cursor, &mut self.mended)?;
+                break quoted(&mut self.cursor, &mut self.recovered)?;
             }
             let word = self.cursor.take_while(|c| c.is_ascii_alphabetic());
             if !matches!(word, "required" | "file" | "url" | "classpath") || !self.cursor.take("(")
@@ -212,7 +214,8 @@ impl<'a> Parser<'a> {
         Ok(Entry::Include { name, required: open.contains(&"required"), place })
     }
 
-    /// Segments of a key or of a substitution. Blanks inside belong to them, those around do not.
+    /// Parses the dotted path of a key or substitution. Whitespace is kept inside a segment and
+    /// trimmed around it.
     fn path(&mut self) -> Result<Vec<String>, SyntaxError> {
         let start = self.cursor.place();
         let mut path = vec![];
@@ -223,7 +226,7 @@ impl<'a> Parser<'a> {
             match self.cursor.peek() {
                 Some('"') => {
                     segment.push_str(if segment.is_empty() { "" } else { gap });
-                    segment.push_str(&quoted(&mut self.cursor, &mut self.mended)?);
+                    segment.push_str(&quoted(&mut self.cursor, &mut self.recovered)?);
                     is_quoted = true;
                     continue;
                 }
@@ -253,7 +256,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Text without quotes up to a blank, a comment or a character that may not stand in it.
+    /// Consumes unquoted text up to whitespace, a comment or a forbidden character.
     fn bare(&mut self, more: impl Fn(char) -> bool) -> &'a str {
         let rest = self.cursor.rest();
         let end = rest
@@ -267,73 +270,74 @@ impl<'a> Parser<'a> {
         self.cursor.advance(end)
     }
 
-    /// Everything up to the end of the line, a comma or a closing bracket.
+    /// Parses a value up to the end of the line, a comma or a closing bracket.
     fn value(&mut self) -> Result<Value, SyntaxError> {
         let place = self.cursor.place();
         let mut parts: Vec<Part> = vec![];
-        let told = self.mended.len();
+        let errors_before = self.recovered.len();
         loop {
             let gap = self.cursor.blanks();
             let Some(c) = self.cursor.peek() else { break };
             if is_end(c) || c == '\n' || self.cursor.at_comment() || matches!(c, '=' | ':') {
-                // `a:b` is a text that lacks its quotes; `a : b` more likely a key.
+                // Treat `a:b` as a string with missing quotes, but `a : b` as the next key.
                 if c != ':' || !gap.is_empty() || !self.ends_in_text(&parts) {
                     break;
                 }
             }
-            let what = match c {
-                '"' => What::Quoted(quoted(&mut self.cursor, &mut self.mended)?),
-                '$' if self.cursor.rest().starts_with("${") => What::Reference(self.reference()?),
-                '[' => What::List(self.list()?),
+            let kind = match c {
+                '"' => PartKind::Quoted(quoted(&mut self.cursor, &mut self.recovered)?),
+                '$' if self.cursor.rest().starts_with("${") => PartKind::Reference(self.reference()?),
+                '[' => PartKind::List(self.list()?),
                 '{' => {
                     let open = self.cursor.place();
                     self.cursor.advance(1);
                     self.deeper(1)?;
                     let section = self.section(Some(open))?;
                     self.depth -= 1;
-                    What::Section(section)
+                    PartKind::Section(section)
                 }
                 _ => {
-                    self.text(gap, &mut parts, told)?;
+                    self.text(gap, &mut parts, errors_before)?;
                     continue;
                 }
             };
-            parts.push(Part { gap: gap.to_owned(), what });
+            parts.push(Part { gap: gap.to_owned(), kind });
         }
         Ok(Value { place, parts })
     }
 
     fn ends_in_text(&self, parts: &[Part]) -> bool {
         let next = self.cursor.rest().chars().nth(1);
-        matches!(parts.last(), Some(Part { what: What::Bare { .. }, .. }))
+        matches!(parts.last(), Some(Part { kind: PartKind::Bare { .. }, .. }))
             && next.is_some_and(|c| !is_blank(c) && !is_end(c))
     }
 
-    /// A piece of text without quotes; it goes on the one before it. `told` is the number of mistakes
-    /// before this value, of which one is enough.
-    fn text(&mut self, gap: &str, parts: &mut Vec<Part>, told: usize) -> Result<(), SyntaxError> {
+    /// Parses a piece of unquoted text, and appends it to the preceding unquoted part, if any.
+    /// `errors_before` is the error count before this value, used to report at most one error per
+    /// value.
+    fn text(&mut self, gap: &str, parts: &mut Vec<Part>, errors_before: usize) -> Result<(), SyntaxError> {
         let place = self.cursor.place();
         if self.cursor.rest().starts_with("...") {
-            return Err(place.error(LEFT_OUT));
+            return Err(place.error(ELLIPSIS_ERROR));
         }
         let mut piece = self.bare(|_| true).to_owned();
-        if is_power(&piece) && self.cursor.take("+") {
+        if is_exponent_prefix(&piece) && self.cursor.take("+") {
             piece.push('+');
         }
         if piece.is_empty() {
             piece = self.cursor.advance(self.cursor.peek().map_or(0, char::len_utf8)).to_owned();
-            if self.mended.len() == told {
-                self.mended.push(place.error(format!("text with `{piece}` must stand in quotes")));
+            if self.recovered.len() == errors_before {
+                self.recovered.push(place.error(format!("text with `{piece}` must be in double quotes")));
             }
         }
         let ends_in_comment = self.cursor.at_comment();
-        if let Some(Part { what: What::Bare { text, cut }, .. }) = parts.last_mut() {
+        if let Some(Part { kind: PartKind::Bare { text, cut }, .. }) = parts.last_mut() {
             text.push_str(gap);
             text.push_str(&piece);
             *cut = ends_in_comment;
         } else {
-            let what = What::Bare { text: piece, cut: ends_in_comment };
-            parts.push(Part { gap: gap.to_owned(), what });
+            let kind = PartKind::Bare { text: piece, cut: ends_in_comment };
+            parts.push(Part { gap: gap.to_owned(), kind });
         }
         Ok(())
     }
@@ -350,7 +354,7 @@ impl<'a> Parser<'a> {
                 Some(']') => break,
                 Some('}') => return Err(self.unmatched('}', '[', Some(open))),
                 Some(',') => return Err(self.cursor.error("a comma with nothing before it")),
-                Some(':') => return Err(self.cursor.error("text with `:` must stand in quotes")),
+                Some(':') => return Err(self.cursor.error("text with `:` must be in double quotes")),
                 Some('=') => return Err(self.cursor.error("`=` in a list, which has no keys")),
                 Some(_) => items.push(self.value()?),
             }
@@ -373,7 +377,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Whether a character may stand in text without quotes.
+/// Whether a character is allowed in unquoted text.
 fn is_bare(c: char) -> bool {
     !is_blank(c)
         && !matches!(
@@ -383,17 +387,17 @@ fn is_bare(c: char) -> bool {
         && !matches!(c, '*' | '&' | '\\')
 }
 
-/// Whether this is the first half of a number such as `1e+6`.
-fn is_power(text: &str) -> bool {
+/// Whether `text` is the part of a number such as `1e+6` before the `+`.
+fn is_exponent_prefix(text: &str) -> bool {
     text.strip_suffix(['e', 'E']).is_some_and(|digits| digits.parse::<f64>().is_ok())
 }
 
-/// Whether a character ends the value before it.
+/// Whether a character terminates a value.
 fn is_end(c: char) -> bool {
     matches!(c, ',' | '}' | ']')
 }
 
-/// The beginning of a key, for messages.
+/// Formats a key for error messages, truncated to 60 characters.
 fn shown(path: &[String]) -> String {
     path.join(".").chars().take(60).collect()
 }

@@ -1,20 +1,20 @@
-//! Texts in quotes.
+//! Parses quoted strings.
 
 use super::cursor::{Cursor, SyntaxError};
 
-const THREE: &str = "\"\"\"";
+const TRIPLE_QUOTE: &str = "\"\"\"";
 
-/// Reads the text in one or three quotes that begins here. A wrong escape goes to `mended`, and
-/// reading goes on.
+/// Parses the quoted or triple-quoted string at the cursor. An invalid escape is added to
+/// `recovered`, and parsing continues.
 ///
 /// # Errors
 /// The closing quote is missing.
 pub(super) fn quoted(
     cursor: &mut Cursor<'_>,
-    mended: &mut Vec<SyntaxError>,
+    recovered: &mut Vec<SyntaxError>,
 ) -> Result<String, SyntaxError> {
-    if cursor.rest().starts_with(THREE) {
-        return in_three(cursor);
+    if cursor.rest().starts_with(TRIPLE_QUOTE) {
+        return triple_quoted(cursor);
     }
     let start = cursor.place();
     cursor.advance(1);
@@ -30,13 +30,13 @@ pub(super) fn quoted(
         }
         match escape(cursor) {
             Some(c) => text.push(c),
-            None => mended
+            None => recovered
                 .push(at.error("a backslash must be followed by one of \" \\ / b f n r t uXXXX")),
         }
     }
 }
 
-/// What follows a backslash (JSON).
+/// Parses the JSON escape sequence after a backslash.
 fn escape(cursor: &mut Cursor<'_>) -> Option<char> {
     let c = match cursor.peek()? {
         c @ ('"' | '\\' | '/') => c,
@@ -52,7 +52,7 @@ fn escape(cursor: &mut Cursor<'_>) -> Option<char> {
     Some(c)
 }
 
-/// `uXXXX`, or two of them for a character beyond the first 65,536.
+/// Parses `uXXXX`, or a surrogate pair of two such escapes.
 fn unicode(cursor: &mut Cursor<'_>) -> Option<char> {
     let unit = |text: &str| u16::from_str_radix(text.strip_prefix('u')?.get(..4)?, 16).ok();
     let rest = cursor.rest();
@@ -68,23 +68,24 @@ fn unicode(cursor: &mut Cursor<'_>) -> Option<char> {
     Some(c)
 }
 
-/// Text in three quotes stands as it is; further quotes at its end belong to it.
-fn in_three(cursor: &mut Cursor<'_>) -> Result<String, SyntaxError> {
+/// Parses a triple-quoted string, which has no escapes. Extra quotes at its end are part of the
+/// string.
+fn triple_quoted(cursor: &mut Cursor<'_>) -> Result<String, SyntaxError> {
     let start = cursor.place();
-    cursor.advance(THREE.len());
+    cursor.advance(TRIPLE_QUOTE.len());
     let rest = cursor.rest();
-    let Some(end) = rest.find(THREE) else {
+    let Some(end) = rest.find(TRIPLE_QUOTE) else {
         return Err(start.error("the text that begins here has no closing `\"\"\"`"));
     };
-    let tail = rest.get(end + THREE.len()..).unwrap_or_default();
+    let tail = rest.get(end + TRIPLE_QUOTE.len()..).unwrap_or_default();
     let more = tail.len() - tail.trim_start_matches('"').len();
     let text = cursor.advance(end + more);
-    cursor.advance(THREE.len());
+    cursor.advance(TRIPLE_QUOTE.len());
     Ok(text.strip_prefix("~\n").map_or_else(|| text.to_owned(), unindented))
 }
 
-/// Text behind `"""~`, as EMQX writes it: without the indentation that all lines share, and without
-/// the `~` before the closing quotes.
+/// Processes EMQX's `"""~` strings: removes the common indentation and the `~` before the closing
+/// quotes.
 fn unindented(text: &str) -> String {
     let text = text.strip_suffix('~').unwrap_or(text);
     let indent = |line: &str| line.len() - line.trim_start_matches(' ').len();
@@ -101,13 +102,13 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> (String, String, usize) {
-        let (mut cursor, mut mended) = (Cursor::new(text), vec![]);
-        let read = quoted(&mut cursor, &mut mended).unwrap();
-        (read, cursor.rest().to_owned(), mended.len())
+        let (mut cursor, mut recovered) = (Cursor::new(text), vec![]);
+        let read = quoted(&mut cursor, &mut recovered).unwrap();
+        (read, cursor.rest().to_owned(), recovered.len())
     }
 
     #[test]
-    fn quotes_hold_json_and_three_of_them_anything() {
+    fn quoted_strings_use_json_escapes_and_triple_quoted_are_raw() {
         for (text, expected, rest) in [
             (r#""a\"b\\c\/ \u00e9\ud83d\ude00\n" x"#, "a\"b\\c/ é😀\n", " x"),
             (r#""" x"#, "", " x"),

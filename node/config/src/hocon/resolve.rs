@@ -1,8 +1,8 @@
-//! What holds for each key, once substitutions are replaced.
+//! Computes the final value of each key by expanding substitutions.
 //!
-//! A substitution gives the latest value of its key. Only where that leads back to the assignment that
-//! it stands in, it gives the one before: `path = ${path}":/opt"`. One that is optional and finds nothing
-//! leaves the key as it was.
+//! A substitution yields the last value assigned to its key. A self-reference, as in `path =
+//! ${path}":/opt"`, yields the previous value instead. An undefined optional substitution leaves
+//! the key unchanged.
 
 use indexmap::IndexMap;
 use serde_json::Value;
@@ -15,33 +15,33 @@ use crate::overlay::merge;
 const NO_SECTION: &str =
     "a section can be joined only with another section; is a value missing before it?";
 
-/// Substitutions and brackets inside each other.
+/// Maximum combined nesting depth of substitutions and brackets.
 const DEPTH_MAX: usize = 128;
-/// Bytes that may be copied, with a price for each value and each substitution. Forty lines of
-/// `b = ${a}${a}`, `c = ${b}${b}`, … would make a terabyte.
+/// Budget for expansion: the bytes copied, plus a fixed cost per value and substitution. Without
+/// it, forty lines of `b = ${a}${a}`, `c = ${b}${b}`, … would expand to a terabyte.
 const COST_MAX: usize = 64 << 20;
 const COST_OF_REFERENCE: usize = 512;
 
-/// Small, as these calls go deep.
+/// The error is boxed to keep stack frames small, because resolution recurses deeply.
 type Resolved<T = Option<Node>> = Result<T, Box<ConfigError>>;
 
 struct Resolver<'a> {
     root: &'a Slot,
     env: &'a [(String, String)],
-    /// Assignments whose value is being found: their key and their number.
+    /// The assignments that are being resolved, each as its slot and layer index.
     active: Vec<(&'a Slot, usize)>,
-    /// Whether an assignment was left out because it is among those.
-    circle: bool,
+    /// Whether a lookup skipped an assignment in `active`, which indicates a circular reference.
+    has_cycle: bool,
     depth: usize,
     cost: usize,
 }
 
-/// The values below `root`; `${NAME}` that no key answers is looked up in `env`.
+/// Resolves all values under `root`. A `${NAME}` that matches no key is looked up in `env`.
 ///
 /// # Errors
-/// A substitution that leads nowhere, or values that cannot be joined.
+/// A substitution is undefined, circular or too large, or values cannot be concatenated.
 pub(super) fn resolve(root: &Slot, env: &[(String, String)]) -> Result<Node, ConfigError> {
-    let mut resolver = Resolver { root, env, active: vec![], circle: false, depth: 0, cost: 0 };
+    let mut resolver = Resolver { root, env, active: vec![], has_cycle: false, depth: 0, cost: 0 };
     let node = resolver.value(root, &[]).map_err(|error| *error)?;
     Ok(node.unwrap_or_else(|| Node::empty_map(Origin::Default)))
 }
@@ -55,21 +55,22 @@ impl<'a> Resolver<'a> {
     fn spend(&mut self, cost: usize, origin: &Origin) -> Resolved<()> {
         self.cost += cost + 1;
         match self.cost > COST_MAX || self.depth > DEPTH_MAX {
-            true => Err(fail(origin, "its substitutions multiply beyond all measure")),
+            true => Err(fail(origin, "substitutions expand too much or are nested too deeply")),
             false => Ok(()),
         }
     }
 
-    /// The value at `path` below `slot`: its latest assignments, as far as they do not hide each other.
+    /// Resolves `path` under `slot`, merging its assignments from the newest until one overrides
+    /// the rest.
     fn value(&mut self, slot: &'a Slot, path: &[String]) -> Resolved {
         self.depth += 1;
         self.spend(0, &slot.origin)?;
         let active = self.active.iter().rev().find(|(active, _)| std::ptr::eq(*active, slot));
         let visible = active.map_or(slot.layers.len(), |(_, number)| *number);
-        self.circle |= active.is_some();
+        self.has_cycle |= active.is_some();
         let mut value: Option<Node> = None;
         for (number, layer) in slot.layers.iter().enumerate().take(visible).rev() {
-            let (below, hides) = match layer {
+            let (below, overrides) = match layer {
                 Layer::Section(fields) => (self.section(slot, fields, path)?, false),
                 Layer::Joined(joined) => {
                     self.active.push((slot, number));
@@ -91,7 +92,7 @@ impl<'a> Resolver<'a> {
                 }
                 (above, below) => above.or(below),
             };
-            if hides || value.as_ref().is_some_and(|value| !is_map(value)) {
+            if overrides || value.as_ref().is_some_and(|value| !is_map(value)) {
                 break;
             }
         }
@@ -118,7 +119,8 @@ impl<'a> Resolver<'a> {
         Ok(Some(Node { origin: slot.origin.clone(), value: NodeValue::Map(values) }))
     }
 
-    /// The value at `path` below this one, and whether it hides those that were assigned before.
+    /// Resolves `path` within one assignment. Also returns whether the assignment overrides all
+    /// earlier ones.
     fn joined(
         &mut self,
         joined: &'a Joined,
@@ -127,7 +129,8 @@ impl<'a> Resolver<'a> {
     ) -> Resolved<(Option<Node>, bool)> {
         let whole = match joined.parts.as_slice() {
             [(_, Piece::Reference(target))] if !path.is_empty() => {
-                // Only what is asked for: the rest may refer to this very key.
+                // Resolve only the requested path, because the rest of the target may refer back to
+                // this key.
                 return Ok((self.reference(target, path)?, false));
             }
             [(_, piece)] => self.piece(piece, joined, slot)?,
@@ -138,8 +141,8 @@ impl<'a> Resolver<'a> {
         if joined.is_section && !is_map(&whole) {
             return Err(fail(&joined.origin, NO_SECTION));
         }
-        let hides = !is_map(&whole);
-        Ok((if path.is_empty() { Some(whole) } else { whole.get(path).cloned() }, hides))
+        let overrides = !is_map(&whole);
+        Ok((if path.is_empty() { Some(whole) } else { whole.get(path).cloned() }, overrides))
     }
 
     fn piece(&mut self, piece: &'a Piece, joined: &Joined, slot: &'a Slot) -> Resolved {
@@ -165,8 +168,8 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// Several parts: lists to a list, sections to a section, all else to a text. Those that are not
-    /// there count as empty.
+    /// Concatenates parts: lists into a list, sections into a section, and anything else into a
+    /// string. Undefined parts count as empty.
     fn join(&mut self, parts: &'a [(String, Piece)], joined: &Joined, slot: &'a Slot) -> Resolved {
         let mut values = vec![];
         for (gap, piece) in parts {
@@ -204,7 +207,8 @@ impl<'a> Resolver<'a> {
             for ((gap, value), (_, piece)) in values.iter().zip(parts) {
                 text.push_str(if text.is_empty() && value.is_none() { "" } else { gap });
                 match (piece, value) {
-                    // As it was written: `0x10${a}`, `1.10${a}`.
+                    // Use the original spelling of unquoted numbers, as in `0x10${a}` or
+                    // `1.10${a}`.
                     (Piece::Bare(bare), _) => text.push_str(bare),
                     (_, Some(Node { value: NodeValue::Scalar(value), .. })) => {
                         text.push_str(&crate::error::text(value));
@@ -220,11 +224,11 @@ impl<'a> Resolver<'a> {
 
     fn reference(&mut self, target: &'a Target, below: &[String]) -> Resolved {
         self.spend(COST_OF_REFERENCE, &target.origin)?;
-        let circle = std::mem::take(&mut self.circle);
+        let has_cycle = std::mem::take(&mut self.has_cycle);
         for path in &target.paths {
             let path: Vec<String> = path.segments().iter().chain(below).cloned().collect();
             if let Some(value) = self.value(self.root, &path)? {
-                self.circle |= circle;
+                self.has_cycle |= has_cycle;
                 return Ok(Some(value));
             }
         }
@@ -237,16 +241,16 @@ impl<'a> Resolver<'a> {
         if target.optional || !below.is_empty() {
             return Ok(None);
         }
-        Err(fail(&target.origin, unknown(&key, self.circle)))
+        Err(fail(&target.origin, unknown(&key, self.has_cycle)))
     }
 }
 
-fn unknown(key: &KeyPath, circle: bool) -> String {
-    if circle {
-        return format!("`${{{key}}}` leads back to itself");
+fn unknown(key: &KeyPath, has_cycle: bool) -> String {
+    if has_cycle {
+        return format!("`${{{key}}}` is a circular reference");
     }
     format!(
-        "`${{{key}}}` is neither a key of this file nor an environment variable; `${{?{key}}}` may be absent"
+        "`${{{key}}}` is neither a key of this file nor an environment variable; write `${{?{key}}}` if it is optional"
     )
 }
 
@@ -254,9 +258,9 @@ fn is_map(node: &Node) -> bool {
     matches!(node.value, NodeValue::Map(_))
 }
 
-/// Text without quotes as a value. A number is one only if it would be written the same way again:
-/// `007`, `1.10`, `12e3` and numbers of 23 digits are passwords and names more often, and who needs a
-/// number reads these texts, too.
+/// Converts unquoted text to a value. It becomes a number only if formatting that number gives the
+/// same text: `007`, `1.10`, `12e3` and 23-digit numbers are more often passwords or names. Numeric
+/// settings also accept strings.
 fn bare(text: &str) -> Value {
     match text {
         "true" => true.into(),

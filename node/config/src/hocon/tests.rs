@@ -1,4 +1,4 @@
-//! The rules of HOCON, each with examples of what is read, as JSON.
+//! Tests of the HOCON rules. Each example pairs an input with its value as JSON, or with its error.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::load_document;
 
-/// The value of `main.conf` in a folder with these files, or `LINE:COLUMN: what is wrong`.
+/// Loads `main.conf` from these files. Returns its value as JSON, or `LINE:COLUMN: message` on an
+/// error.
 fn read_all(files: &[(&str, &str)], env: &[(&str, &str)]) -> String {
     let env: Vec<_> = env.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
     let read = |path: &Path| {
@@ -29,7 +30,7 @@ fn read(text: &str) -> String {
     read_all(&[("main.conf", text)], &[("HOST", "h1"), ("EMPTY", "")])
 }
 
-/// Each text with its value, in which `'` stands for `"`.
+/// Asserts that each input yields the expected output, in which `'` stands for `"`.
 fn all(table: &[(&str, &str)]) {
     let wrong: Vec<_> = table
         .iter()
@@ -40,7 +41,7 @@ fn all(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn optional_substitutions_that_find_nothing_leave_the_key_as_it_was() {
+fn undefined_optional_substitution_keeps_the_previous_value() {
     all(&[
         ("a = 1\na = ${?X}", "{'a':1}"),
         ("a = 1\na = ${?HOST}", "{'a':'h1'}"),
@@ -73,13 +74,13 @@ fn substitutions_give_the_latest_value_and_keep_its_type() {
         ("a = ${\"x.y\"}\n\"x.y\" = 1", "{'a':1,'x.y':1}"),
         (
             "a = ${X}",
-            "1:5: `${X}` is neither a key of this file nor an environment variable; `${?X}` may be absent",
+            "1:5: `${X}` is neither a key of this file nor an environment variable; write `${?X}` if it is optional",
         ),
     ]);
 }
 
 #[test]
-fn a_substitution_of_its_own_key_gives_what_was_there_before() {
+fn self_reference_yields_the_previous_value() {
     all(&[
         ("a = x\na = ${a}\":y\"", "{'a':'x:y'}"),
         ("a = [1]\na = ${a} [2]", "{'a':[1,2]}"),
@@ -87,8 +88,8 @@ fn a_substitution_of_its_own_key_gives_what_was_there_before() {
         ("a { b = 1 }\na = ${a} { c = 2 }", "{'a':{'b':1,'c':2}}"),
         ("a { b = 1 }\na { b = ${a.b}2 }", "{'a':{'b':'12'}}"),
         ("f { a { c = 1 } }\nf = ${f.a}\nf { a = 2 }", "{'f':{'a':2,'c':1}}"),
-        ("a = ${a}", "1:5: `${a}` leads back to itself"),
-        ("a = ${b}\nb = ${c}\nc = ${a}", "3:5: `${a}` leads back to itself"),
+        ("a = ${a}", "1:5: `${a}` is a circular reference"),
+        ("a = ${b}\nb = ${c}\nc = ${a}", "3:5: `${a}` is a circular reference"),
         ("a += 1\na += 2", "{'a':[1,2]}"),
         ("a = [1]\na += { b = 2 }", "{'a':[1,{'b':2}]}"),
         ("a { b = [1] }\na.b += ${HOST}", "{'a':{'b':[1,'h1']}}"),
@@ -99,7 +100,7 @@ fn a_substitution_of_its_own_key_gives_what_was_there_before() {
 }
 
 #[test]
-fn sections_merge_and_everything_else_replaces() {
+fn repeated_sections_merge_and_other_values_override() {
     all(&[
         ("a { b = 1 }\na { c = 2 }", "{'a':{'b':1,'c':2}}"),
         ("a.b = 1, a.c = 2, a.b = 3", "{'a':{'b':3,'c':2}}"),
@@ -123,7 +124,7 @@ fn sections_merge_and_everything_else_replaces() {
 }
 
 #[test]
-fn texts_without_quotes_stay_as_they_are_written() {
+fn unquoted_text_keeps_its_original_spelling() {
     all(&[
         ("a = 8, b = -1, c = 1.5, d = true, e = null", "{'a':8,'b':-1,'c':1.5,'d':true,'e':null}"),
         ("a = 007", "{'a':'007'}"),
@@ -139,14 +140,14 @@ fn texts_without_quotes_stay_as_they_are_written() {
         ("a = true story", "{'a':'true story'}"),
         ("a = /srv/x-y_z", "{'a':'/srv/x-y_z'}"),
         ("a = emqx@127.0.0.1", "{'a':'emqx@127.0.0.1'}"),
-        ("a = 0.0.0.0:1883", "1:12: text with `:` must stand in quotes"),
-        ("a = pass!word", "1:9: text with `!` must stand in quotes"),
-        ("a = C:\\x", "1:6: text with `:` must stand in quotes"),
+        ("a = 0.0.0.0:1883", "1:12: text with `:` must be in double quotes"),
+        ("a = pass!word", "1:9: text with `!` must be in double quotes"),
+        ("a = C:\\x", "1:6: text with `:` must be in double quotes"),
     ]);
 }
 
 #[test]
-fn quotes_hold_everything() {
+fn quoted_strings_may_contain_special_characters() {
     all(&[
         ("a = \"b # { \\\" \\u00e9\"", "{'a':'b # { \\' é'}"),
         ("a = \"\"\"b\\d\n\"c\"\"\"\"", "{'a':'b\\\\d\\n\\'c\\''}"),
@@ -156,7 +157,7 @@ fn quotes_hold_everything() {
 }
 
 #[test]
-fn keys_have_dots_quotes_and_blanks() {
+fn keys_may_contain_dots_quotes_and_spaces() {
     all(&[
         ("a.b.\"c.d\" = 1", "{'a':{'b':{'c.d':1}}}"),
         ("a b . c = 1", "{'a b':{'c':1}}"),
@@ -172,13 +173,13 @@ fn keys_have_dots_quotes_and_blanks() {
         ),
         ("a..b = 1", "1:1: a part of this key between dots is empty"),
         (".a = 1", "1:1: a part of this key between dots is empty"),
-        ("a! = 1", "1:2: a key with `!` must stand in quotes"),
+        ("a! = 1", "1:2: a key with `!` must be in double quotes"),
         ("= 1", "1:1: expected a key, found `=`"),
     ]);
 }
 
 #[test]
-fn lines_commas_comments_and_braces_stand_where_people_put_them() {
+fn line_breaks_commas_comments_and_braces_are_parsed_leniently() {
     all(&[
         ("", "{}"),
         ("# a\n// b\n", "{}"),
@@ -194,12 +195,12 @@ fn lines_commas_comments_and_braces_stand_where_people_put_them() {
         ("a =\nb = 2", "1:1: this key has no value"),
         ("a {\n b  =  \n}", "2:2: this key has no value"),
         ("a = 1 b = 2", "1:9: `=` follows a value; is a line end or a comma missing?"),
-        ("[1]", "1:1: a configuration consists of keys with values, not of a list"),
+        ("[1]", "1:1: a configuration must consist of keys and values, not a list"),
     ]);
 }
 
 #[test]
-fn includes_count_from_the_including_file() {
+fn include_paths_are_relative_to_the_including_file() {
     let files = [
         (
             "main.conf",
@@ -217,14 +218,14 @@ fn includes_count_from_the_including_file() {
 }
 
 #[test]
-fn what_is_by_the_rules_and_hardly_ever_meant_is_said() {
+fn valid_but_suspicious_syntax_causes_a_warning() {
     let none = |_: &Path| Err(io::ErrorKind::NotFound.into());
     for (text, expected) in [
-        ("a = ab#cd", "m:1:5: `a`: a comment begins right behind this value"),
-        ("a.b = [c//d]", "m:1:8: `a.b.1`: a comment begins right behind this value"),
+        ("a = ab#cd", "m:1:5: `a`: a comment starts directly after this value"),
+        ("a.b = [c//d]", "m:1:8: `a.b.1`: a comment starts directly after this value"),
         ("a = 'b'", "m:1:5: `a`: these quotes are part of the value"),
         ("a = “b”", "m:1:5: `a`: these quotes are part of the value"),
-        ("a = \"x-${NAME}\"", "m:1:5: `a`: `${…}` inside quotes stands as it is"),
+        ("a = \"x-${NAME}\"", "m:1:5: `a`: `${…}` is not expanded inside quotes"),
     ] {
         let text = format!("{text}\n]").replace("\n]", if text.contains('[') { "\n]" } else { "" });
         let document = load_document(Path::new("m"), &text, &[], &none).map_err(|_| ()).unwrap();
@@ -233,7 +234,7 @@ fn what_is_by_the_rules_and_hardly_ever_meant_is_said() {
 }
 
 #[test]
-fn long_texts_are_read_in_one_go_and_copies_end() {
+fn large_files_load_and_substitution_expansion_is_bounded() {
     let lines = 100_000;
     let text: String = (0..lines).map(|line| format!("k{line}=[{line}]\n")).collect();
     assert!(read(&text).ends_with("\"k99999\":[99999]}"));
@@ -241,13 +242,13 @@ fn long_texts_are_read_in_one_go_and_copies_end() {
     assert!(read(&added).ends_with(",4999]}"));
     let twice: String =
         (1..40).map(|k| format!("k{k} = ${{k{}}}${{k{}}}\n", k - 1, k - 1)).collect();
-    assert!(read(&format!("k0 = abcdefgh\n{twice}")).ends_with("multiply beyond all measure"));
+    assert!(read(&format!("k0 = abcdefgh\n{twice}")).ends_with("are nested too deeply"));
     let chain: String = (1..5_000).map(|k| format!("k{k} = ${{k{}}}\n", k + 1)).collect();
-    assert!(read(&chain).ends_with("multiply beyond all measure"));
+    assert!(read(&chain).ends_with("are nested too deeply"));
 }
 
 #[test]
-fn nothing_nests_without_end() {
+fn include_and_key_nesting_depth_is_limited() {
     let deep = |end: &str| format!("{}{end}{}", "a {".repeat(20), "}".repeat(20));
     let files: Vec<_> =
         (0..15).map(|n| (format!("{n}"), deep(&format!("include \"{}\"", n + 1)))).collect();
@@ -280,7 +281,7 @@ fn json() -> impl proptest::strategy::Strategy<Value = Value> {
 
 proptest::proptest! {
     #[test]
-    fn json_is_read_as_what_it_is(value in json()) {
+    fn any_json_value_parses_unchanged(value in json()) {
         let text = serde_json::json!({ "value": value });
         for text in [text.to_string(), format!("{text:#}")] {
             let none = |_: &Path| Err(io::ErrorKind::NotFound.into());

@@ -1,4 +1,4 @@
-//! What is assigned to which key, over all files, before anything refers to anything.
+//! Collects the assignments to each key across all files, before substitutions are resolved.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,37 +8,37 @@ use indexmap::IndexMap;
 
 use super::cursor::{Place, SyntaxError};
 use super::flat;
-use super::parse::{self, Entry, Parsed, Part, Reference, Section, Value, What};
+use super::parse::{self, Entry, Parsed, Part, Reference, Section, Value, PartKind};
 use crate::error::{ConfigError, Problem, Warning};
 use crate::origin::{KeyPath, Origin};
 use crate::variables::Variables;
 
-/// Most bytes of a configuration, with all that it includes.
+/// Maximum size of a configuration, including all included files.
 const BYTES_MAX: usize = 4 << 20;
-/// Files below files.
+/// Maximum nesting depth of includes.
 const INCLUDE_DEPTH_MAX: usize = 16;
-/// Files in all.
+/// Maximum number of files, including the main one.
 const FILES_MAX: usize = 256;
-/// Links replace variables in the paths of their certificates themselves.
+/// The key of the links, which expand `${…}` in quoted certificate paths themselves.
 const LINKS: &str = "cluster.links";
 
 /// The assignments to one key, or to one element of a list.
 #[derive(Default)]
 pub(super) struct Slot {
-    /// The last one.
+    /// The position of the last assignment.
     pub(super) origin: Origin,
-    /// Oldest first. Sections that follow each other are one.
+    /// The assignments, oldest first. Consecutive sections are merged into one layer.
     pub(super) layers: Vec<Layer>,
 }
 
 impl Slot {
-    /// Whether a value in it is known only when others are.
-    fn refers(&self) -> bool {
+    /// Whether the slot contains a substitution or `+=`, and so depends on other values.
+    fn has_references(&self) -> bool {
         self.layers.iter().any(|layer| match layer {
-            Layer::Section(fields) => fields.values().any(Self::refers),
+            Layer::Section(fields) => fields.values().any(Self::has_references),
             Layer::Joined(joined) => joined.parts.iter().any(|(_, piece)| match piece {
                 Piece::Reference(_) | Piece::Earlier => true,
-                Piece::List(items) => items.iter().any(Self::refers),
+                Piece::List(items) => items.iter().any(Self::has_references),
                 Piece::Bare(_) | Piece::Quoted(_) => false,
             }),
         })
@@ -50,34 +50,35 @@ pub(super) enum Layer {
     Joined(Joined),
 }
 
-/// A value that is known when what it refers to is.
+/// An unresolved value: a concatenation of parts, which may include substitutions.
 pub(super) struct Joined {
     pub(super) origin: Origin,
-    /// Each with the blanks before it, which count between texts.
+    /// Each part with its preceding whitespace, which is preserved in string concatenation.
     pub(super) parts: Vec<(String, Piece)>,
-    /// Joined with a section, so it must be one itself.
+    /// Whether the value is concatenated with a section, and so must resolve to a section too.
     pub(super) is_section: bool,
 }
 
 pub(super) enum Piece {
-    /// Text without quotes.
+    /// Unquoted text.
     Bare(String),
     Quoted(String),
     Reference(Target),
-    /// What this key had before (`+=`).
+    /// The previous value of this key, used for `+=`.
     Earlier,
     List(Vec<Slot>),
 }
 
-/// What a substitution refers to.
+/// The key that a substitution refers to.
 pub(super) struct Target {
-    /// In an included file the key counts from the place of the include, then from the root.
+    /// The paths to try. In an included file, the key is looked up relative to the include first,
+    /// then from the root.
     pub(super) paths: Vec<KeyPath>,
     pub(super) optional: bool,
     pub(super) origin: Origin,
 }
 
-/// All assignments of a file and of those that it includes.
+/// The errors, warnings and substitution targets collected from a file and its includes.
 #[derive(Default)]
 pub(super) struct Tree {
     pub(super) errors: Vec<ConfigError>,
@@ -85,10 +86,10 @@ pub(super) struct Tree {
     pub(super) variables: Variables,
 }
 
-/// Where a section of a text ends up.
+/// The file and key path of the section that is being processed.
 struct Scope<'a> {
     file: &'a Arc<Path>,
-    /// The place of the include of this file.
+    /// The key path at which this file was included.
     include: &'a KeyPath,
     at: KeyPath,
 }
@@ -113,7 +114,7 @@ fn syntax(file: &Arc<Path>, error: SyntaxError) -> ConfigError {
     ConfigError { origin: origin(file, error.place), problem }
 }
 
-/// Puts files together.
+/// Merges a file and its includes into a tree of assignments.
 pub(super) struct Builder<'a> {
     read: &'a dyn Fn(&Path) -> io::Result<String>,
     pub(super) tree: Tree,
@@ -128,10 +129,10 @@ impl<'a> Builder<'a> {
         Self { read, tree: Tree::default(), open: vec![], files: 0, bytes: 0 }
     }
 
-    /// Lays the content of a file over `into`, which stands at the key `at`.
+    /// Parses a file and merges it into `into`, the slot of the key `at`.
     ///
     /// # Errors
-    /// What cannot be read further. Smaller mistakes go to the errors of the tree.
+    /// An unrecoverable error. Recoverable errors are collected in `tree.errors` instead.
     pub(super) fn file(
         &mut self,
         path: &Path,
@@ -144,19 +145,19 @@ impl<'a> Builder<'a> {
         self.files += 1;
         if self.bytes > BYTES_MAX || self.files > FILES_MAX {
             let most = format!("more than {FILES_MAX} files or {} MB", BYTES_MAX >> 20);
-            return Err(syntax(&file, Place::START.error(format!("with its includes {most}"))));
+            return Err(syntax(&file, Place::START.error(format!("the configuration and its includes have {most}"))));
         }
         let parsed = match flat::parse(text) {
-            Some(section) => Parsed { section, mended: vec![] },
+            Some(section) => Parsed { section, recovered: vec![] },
             None => parse::parse(text).map_err(|error| syntax(&file, error))?,
         };
-        self.tree.errors.extend(parsed.mended.into_iter().map(|error| syntax(&file, error)));
+        self.tree.errors.extend(parsed.recovered.into_iter().map(|error| syntax(&file, error)));
         self.open.push(path.to_owned());
         let scope = Scope { file: &file, include: at, at: at.clone() };
         if text.trim().is_empty() {
             let key = if self.open.len() == 1 { "--config" } else { "include" };
             let (key, origin) = (KeyPath::of(key), origin(&file, Place::START));
-            let message = "the file is empty, so the defaults hold".to_owned();
+            let message = "the file is empty, so the defaults apply".to_owned();
             self.tree.warnings.push(Warning::Advice { key, message, origin });
         }
         self.section(parsed.section, &scope, into)?;
@@ -189,7 +190,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Lays one more value over `slot`. Its place is that of the key, or of the element of a list.
+    /// Adds an assignment to `slot`. Its position is that of the key or list element.
     fn assign(
         &mut self,
         value: Value,
@@ -197,7 +198,7 @@ impl<'a> Builder<'a> {
         scope: &Scope<'_>,
         slot: &mut Slot,
     ) -> Result<(), ConfigError> {
-        let is_section = value.parts.iter().any(|part| matches!(part.what, What::Section(_)));
+        let is_section = value.parts.iter().any(|part| matches!(part.kind, PartKind::Section(_)));
         let origin = slot.origin.clone();
         let place = scope.origin(value.place);
         let mut joined = Joined { origin: origin.clone(), parts: vec![], is_section };
@@ -207,28 +208,29 @@ impl<'a> Builder<'a> {
             add(slot, item);
             return Ok(());
         }
-        for Part { gap, what } in value.parts {
-            let piece = match what {
-                What::Section(section) => {
+        for Part { gap, kind } in value.parts {
+            let piece = match kind {
+                PartKind::Section(section) => {
                     self.section(section, scope, slot)?;
                     continue;
                 }
-                What::Bare { text, cut } => {
+                PartKind::Bare { text, cut } => {
                     self.advise(&text, cut, scope, &place);
                     Piece::Bare(text)
                 }
-                What::Quoted(text) => {
+                PartKind::Quoted(text) => {
                     if has_variable(&text) && !scope.at.starts_with(&KeyPath::of(LINKS)) {
-                        let text = "`${…}` inside quotes stands as it is; write it outside of them";
+                        let text = "`${…}` is not expanded inside quotes; move it outside them";
                         self.advice(text, scope, &place);
                     }
                     Piece::Quoted(text)
                 }
-                What::Reference(reference) => Piece::Reference(self.target(reference, scope)),
-                What::List(items) => Piece::List(self.list(items, scope)?),
+                PartKind::Reference(reference) => Piece::Reference(self.target(reference, scope)),
+                PartKind::List(items) => Piece::List(self.list(items, scope)?),
             };
             if is_section {
-                // Sections that are joined lie over each other as if each were assigned.
+                // Each part of a section concatenation becomes a layer, as if it were assigned
+                // separately.
                 let (origin, parts) = (origin.clone(), vec![(gap, piece)]);
                 slot.layers.push(Layer::Joined(Joined { origin, parts, is_section }));
             } else {
@@ -260,14 +262,14 @@ impl<'a> Builder<'a> {
         Target { paths, optional: reference.optional, origin }
     }
 
-    /// Says what is right by the rules and hardly ever meant.
+    /// Warns about unquoted text that is valid but probably a mistake.
     fn advise(&mut self, text: &str, cut: bool, scope: &Scope<'_>, origin: &Origin) {
         let inside =
             |open, close| text.len() > 1 && text.starts_with(open) && text.ends_with(close);
         let message = if cut {
-            "a comment begins right behind this value; if it belongs to the value, put that in \"quotes\""
+            "a comment starts directly after this value; if it is part of the value, put the value in \"quotes\""
         } else if inside('\'', '\'') || inside('“', '”') || inside('‘', '’') {
-            "these quotes are part of the value; only \"straight double\" ones are none"
+            "these quotes are part of the value; only \"straight double quotes\" delimit a string"
         } else {
             return;
         };
@@ -295,7 +297,7 @@ impl<'a> Builder<'a> {
         if self.open.len() > INCLUDE_DEPTH_MAX || scope.at.segments().len() > parse::DEPTH_MAX {
             return Err(fail(format!("includes deeper than {INCLUDE_DEPTH_MAX} levels")));
         }
-        // Without an extension, files of all kinds that are read belong to the name.
+        // A name without an extension also matches the `.json` and `.conf` files of that name.
         let mut candidates = vec![path.clone()];
         if path.extension().is_none() {
             candidates.extend([path.with_extension("json"), path.with_extension("conf")]);
@@ -330,14 +332,14 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// `+=`: a list with one more element than the key had before.
+/// Implements `+=`: appends `item` to the key's previous list.
 fn add(slot: &mut Slot, item: Slot) {
     let origin = slot.origin.clone();
     if let Some(Layer::Joined(joined)) = slot.layers.last_mut()
         && let Some((_, Piece::List(items))) = joined.parts.last_mut()
-        && !item.refers()
+        && !item.has_references()
     {
-        // At once, as there may be thousands.
+        // Append in place instead of adding a layer, because there may be thousands of `+=` lines.
         joined.origin = origin;
         items.push(item);
         return;
@@ -346,7 +348,8 @@ fn add(slot: &mut Slot, item: Slot) {
     slot.layers.push(Layer::Joined(Joined { origin, parts: parts.into(), is_section: false }));
 }
 
-/// Whether the text names an environment variable as HOCON does outside of quotes. EMQX knows one inside.
+/// Whether quoted text contains what looks like an environment variable, such as `${NAME}`.
+/// `${EMQX_…}` does not count, because `${EMQX_ETC_DIR}` is valid inside quotes.
 fn has_variable(text: &str) -> bool {
     text.split("${").skip(1).filter_map(|rest| rest.split_once('}')).any(|(name, _)| {
         let name = name.trim_start_matches('?');
@@ -356,7 +359,7 @@ fn has_variable(text: &str) -> bool {
     })
 }
 
-/// The fields of the section on top, which is made if there is none.
+/// Returns the fields of the slot's newest layer, after adding a section layer if that is not one.
 fn fields(slot: &mut Slot) -> &mut IndexMap<String, Slot> {
     if !matches!(slot.layers.last(), Some(Layer::Section(_))) {
         slot.layers.push(Layer::Section(IndexMap::new()));

@@ -1,5 +1,5 @@
-//! What becomes of the keys of EMQX: some have another name here, some mean nothing, and some belong to
-//! functions that SpanMQ does not have.
+//! Handles EMQX keys that SpanMQ does not have: renamed keys, keys without effect, and keys of
+//! unsupported features.
 
 mod keys;
 
@@ -11,25 +11,25 @@ use crate::error::{ConfigError, Problem, Warning, text};
 use crate::origin::{KeyPath, Node, NodeValue};
 use keys::KEYS;
 
-/// What a key of EMQX is here.
+/// How SpanMQ treats an EMQX key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Treatment {
-    /// It may stay, and is ignored for this reason.
+    /// The key is accepted and ignored, for the given reason.
     Ignored(&'static str),
-    /// Its function does not exist; only when it is off may it stay.
+    /// The feature is unsupported. The key is an error unless its value turns the feature off.
     Absent(&'static str),
-    /// Only this value has the same effect here as in EMQX.
+    /// Only the listed values behave as in EMQX. Any other is an error, with the given reason.
     Only(&'static [&'static str], &'static str),
-    /// It goes by another name.
+    /// The key has the given name in SpanMQ.
     Moved(&'static str),
 }
 
-/// What is said of functions that are off.
-const NOT_MISSED: &str = "SpanMQ does not have this, and with this value it is not missed";
+/// The warning for an unsupported key whose value is harmless.
+const NOT_NEEDED: &str = "SpanMQ does not have this feature, and this value does not need it";
 
 impl Treatment {
-    /// Whether a function that does not exist is not asked for either.
-    fn is_met(self, node: &Node) -> bool {
+    /// Whether the value of an unsupported key is harmless, because SpanMQ behaves that way anyway.
+    fn is_harmless(self, node: &Node) -> bool {
         match self {
             Self::Absent(_) => is_off(node),
             Self::Only(values, _) => values.contains(&written(node).as_str()),
@@ -38,47 +38,48 @@ impl Treatment {
     }
 }
 
-/// The fate of a key, by the longest entry that covers it; `None` for every other key.
-pub(crate) fn fate(path: &KeyPath) -> Option<Treatment> {
+/// Returns the treatment from the longest entry in `KEYS` that covers `path`, or `None` if there is
+/// none.
+pub(crate) fn treatment(path: &KeyPath) -> Option<Treatment> {
     let covers = |pattern: &&(&str, Treatment)| {
         let segments = path.segments();
         matches(pattern.0, segments) && pattern.0.split('.').count() <= segments.len()
     };
-    // Of two of the same length, the first: names stand before `*`.
+    // Among entries of equal length the first wins, because explicit names are listed before `*`.
     KEYS.iter()
         .filter(covers)
         .rev()
         .max_by_key(|(pattern, _)| pattern.split('.').count())
-        .map(|(_, fate)| *fate)
+        .map(|(_, treatment)| *treatment)
 }
 
-/// What becomes of each key of EMQX that is none here, in the order of the documentation: keys with the
-/// same answer, and the answer.
+/// Returns the EMQX keys that SpanMQ does not have, grouped by explanation, for the configuration
+/// reference.
 #[must_use]
 pub fn keys_of_emqx() -> Vec<(Vec<&'static str>, String)> {
     let mut rows: Vec<(Vec<&str>, String)> = vec![];
-    for (key, fate) in KEYS {
-        let answer = match fate {
+    for (key, treatment) in KEYS {
+        let explanation = match treatment {
             Treatment::Ignored(reason) => format!("ignored: {reason}"),
             Treatment::Absent(reason) | Treatment::Only(_, reason) => {
-                format!("refused when in use: {reason}")
+                format!("rejected if enabled: {reason}")
             }
-            Treatment::Moved(ours) => format!("called `{ours}`"),
+            Treatment::Moved(ours) => format!("renamed to `{ours}`"),
         };
-        match rows.iter_mut().find(|(_, known)| *known == answer) {
+        match rows.iter_mut().find(|(_, known)| *known == explanation) {
             Some((keys, _)) => keys.push(*key),
-            None => rows.push((vec![*key], answer)),
+            None => rows.push((vec![*key], explanation)),
         }
     }
     rows
 }
 
-/// Whether the pattern and the segments are the same as far as both go.
+/// Whether the pattern matches the segments, up to the length of the shorter one.
 fn matches(pattern: &str, segments: &[String]) -> bool {
     pattern.split('.').zip(segments).all(|(wanted, found)| wanted == "*" || wanted == found)
 }
 
-/// Whether keys below `path` have fates of their own.
+/// Whether `KEYS` has separate entries for keys below `path`.
 fn has_parts(path: &KeyPath) -> bool {
     let (segments, length) = (path.segments(), path.segments().len());
     KEYS.iter().any(|(pattern, _)| {
@@ -88,7 +89,8 @@ fn has_parts(path: &KeyPath) -> bool {
     })
 }
 
-/// Says of a key that is none of ours what it is in EMQX. False when EMQX has none of that name either.
+/// Reports an unknown key as an EMQX key, with a warning or an error. Returns false if it is not an
+/// EMQX key either.
 pub(crate) fn explain(
     path: &KeyPath,
     node: &Node,
@@ -98,21 +100,21 @@ pub(crate) fn explain(
     if let NodeValue::Map(fields) = &node.value
         && has_parts(path)
     {
-        // All of them, though one may be unknown.
+        // Report every field, even if one of them is unknown.
         let known = fields
             .iter()
             .filter(|(key, node)| explain(&path.child(key.as_str()), node, errors, warnings));
         return known.count() == fields.len();
     }
     let (keys, origin) = (vec![path.clone()], node.origin.clone());
-    let problem = match fate(path) {
+    let problem = match treatment(path) {
         None => return false,
         Some(Treatment::Ignored(reason)) => {
             warnings.push(Warning::Ignored { keys, reason, origin });
             return true;
         }
-        Some(fate) if fate.is_met(node) => {
-            warnings.push(Warning::Ignored { keys, reason: NOT_MISSED, origin });
+        Some(treatment) if treatment.is_harmless(node) => {
+            warnings.push(Warning::Ignored { keys, reason: NOT_NEEDED, origin });
             return true;
         }
         Some(Treatment::Absent(reason) | Treatment::Only(_, reason)) => {
@@ -124,7 +126,7 @@ pub(crate) fn explain(
     true
 }
 
-/// Puts keys with the same explanation into one, where the first of them stands.
+/// Merges messages with the same explanation into one, at the position of the first.
 pub(crate) fn group(errors: &mut Vec<ConfigError>, warnings: &mut Vec<Warning>) {
     gather(errors, |error| match &mut error.problem {
         Problem::Absent { keys, reason } => Some((keys, reason)),
@@ -140,25 +142,26 @@ fn gather<T>(
     all: &mut Vec<T>,
     parts: impl Fn(&mut T) -> Option<(&mut Vec<KeyPath>, &'static str)>,
 ) {
-    let mut told: Vec<T> = vec![];
+    let mut merged: Vec<T> = vec![];
     let mut first: HashMap<&str, usize> = HashMap::new();
     for mut one in std::mem::take(all) {
         if let Some((keys, reason)) = parts(&mut one) {
-            let place = *first.entry(reason).or_insert(told.len());
-            if let Some((earlier, _)) = told.get_mut(place).and_then(&parts) {
+            let place = *first.entry(reason).or_insert(merged.len());
+            if let Some((earlier, _)) = merged.get_mut(place).and_then(&parts) {
                 earlier.append(keys);
                 continue;
             }
         }
-        told.push(one);
+        merged.push(one);
     }
-    *all = told;
+    *all = merged;
 }
 
-/// What EMQX writes in the place of a listener that was removed in its web UI.
+/// The value that EMQX writes for a listener that was removed in its web UI.
 const REMOVED: &str = "marked_for_deletion";
 
-/// Switches off listeners that were removed in EMQX; without a word in the file, some would be open.
+/// Disables listeners that were removed in EMQX. Dropping their entries instead would enable a
+/// default listener.
 pub(crate) fn close_removed(tree: &mut Node) {
     let listeners = tree.get_mut(KeyPath::of("listeners").segments());
     let Some(Node { value: NodeValue::Map(kinds), .. }) = listeners else { return };
@@ -171,11 +174,11 @@ pub(crate) fn close_removed(tree: &mut Node) {
     }
 }
 
-/// Fields and their values.
+/// Field names, each with its supported values.
 type Fields = &'static [(&'static str, &'static [&'static str])];
 
-/// Lists whose elements EMQX has of many kinds, the fields that tell the kind, with those that exist
-/// here, and what to say of the others.
+/// The lists whose entries have many types in EMQX. Each has the fields that select the type with
+/// their supported values, and the advice for unsupported types.
 const KINDS: [(&str, Fields, &str); 2] = [
     (
         "authentication",
@@ -189,8 +192,8 @@ const KINDS: [(&str, Fields, &str); 2] = [
     ),
 ];
 
-/// Explains elements of a kind that does not exist here, and switches them off, so that not each of
-/// their fields is an error of its own.
+/// Reports entries of an unsupported type and disables them, to avoid a separate error for each of
+/// their fields.
 pub(crate) fn explain_kinds(
     tree: &mut Node,
     errors: &mut Vec<ConfigError>,
@@ -212,7 +215,7 @@ pub(crate) fn explain_kinds(
             let Some((name, _)) = kinds.iter().find(|kind| is_other(kind)) else { continue };
             let is_known = |kind: String| !kind.is_empty() && KNOWN_KINDS.contains(&kind.as_str());
             if !field(name).is_some_and(is_known) {
-                // A slip of the pen is told as any wrong value.
+                // Probably a typo, which is reported later like any other invalid value.
                 continue;
             }
             let key = list.child((index + 1).to_string()).child(*name);
@@ -258,7 +261,7 @@ fn written(node: &Node) -> String {
     }
 }
 
-/// Whether a value switches nothing on.
+/// Whether a value leaves its feature turned off.
 fn is_off(node: &Node) -> bool {
     match &node.value {
         NodeValue::Scalar(Value::String(text)) => {

@@ -1,4 +1,4 @@
-//! Who may connect and what they may do.
+//! Authentication, authorization and ban settings.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use crate::declare::{choice, settings};
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(600);
 
 choice! {
-    /// How a client proves itself.
+    /// How a client authenticates.
     pub enum Mechanism {
         PasswordBased = "password_based",
         Jwt = "jwt",
@@ -23,7 +23,7 @@ choice! {
 }
 
 choice! {
-    /// Where users are kept.
+    /// Where passwords are checked.
     pub enum AuthBackend {
         BuiltInDatabase = "built_in_database",
         Http = "http",
@@ -31,7 +31,7 @@ choice! {
 }
 
 choice! {
-    /// Which field of CONNECT names the user.
+    /// The CONNECT field that identifies the user.
     pub enum UserIdType {
         Username = "username",
         Clientid = "clientid",
@@ -39,7 +39,7 @@ choice! {
 }
 
 choice! {
-    /// What the bootstrap file holds.
+    /// The format of the user file.
     pub enum BootstrapType {
         Plain = "plain",
         Hash = "hash",
@@ -48,7 +48,7 @@ choice! {
 }
 
 choice! {
-    /// How passwords are stored.
+    /// The password hash algorithm.
     pub enum HashName {
         Argon2id = "argon2id",
         Pbkdf2 = "pbkdf2",
@@ -62,7 +62,7 @@ choice! {
 }
 
 choice! {
-    /// Where the salt goes.
+    /// Whether the salt is hashed before or after the password, or not at all.
     pub enum SaltPosition {
         Prefix = "prefix",
         Suffix = "suffix",
@@ -83,88 +83,99 @@ choice! {
 }
 
 settings! {
-    /// One place where MQTT clients are looked up.
+    /// One entry of the authentication chain for MQTT clients.
     pub struct Authenticator {
-        /// Off = skipped.
+        /// Set to false to skip this entry.
         "enable" => enable: bool = true,
-        /// password_based or jwt.
+        /// Whether clients log in with a password or with a JSON Web Token.
         "mechanism" => mechanism: Mechanism = Mechanism::PasswordBased,
-        /// Where passwords are checked.
+        /// Where passwords are checked: against the built-in users, or by your HTTP service.
         "backend" => backend: AuthBackend = AuthBackend::BuiltInDatabase,
-        /// The field of CONNECT that names the user, who owns the session.
+        /// The CONNECT field that identifies the user, who owns the session. Use `clientid` if
+        /// users are stored by client ID, or if usernames change between connections.
         "user_id_type" => user_id_type: UserIdType = UserIdType::Username,
-        /// How passwords are stored.
+        /// With `bootstrap_type = hash`: how the passwords in `bootstrap_file` were hashed.
         "password_hash_algorithm" => password_hash_algorithm: HashAlgorithm =
             HashAlgorithm::default(),
-        /// CSV or JSON file with users to add at the first start.
+        /// CSV or JSON file with users, read at each start and reload.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
-        /// plain or hash; mosquitto = a `password_file` of mosquitto.
+        /// Whether `bootstrap_file` has plain passwords (`plain`) or hashes (`hash`), or is a
+        /// mosquitto `password_file` (`mosquitto`).
         "bootstrap_type" => bootstrap_type: BootstrapType = BootstrapType::Plain,
-        /// HTTP: address of the service; path and query may contain placeholders.
+        /// HTTP: URL of the service. Its path and query may contain placeholders.
         "url" => url: Option<String> = None,
-        /// HTTP: post sends `body` as JSON or as a form, get as a query.
+        /// HTTP: `post` sends `body` as JSON or as a form, and `get` sends it as the query.
         "method" => method: HttpMethod = HttpMethod::Post,
-        /// HTTP: fields of the request, with placeholders.
+        /// HTTP: fields of the request. They may contain placeholders such as `${username}`.
         "body" => body: Option<RequestBody> = None,
-        /// HTTP, JWKS: request headers.
+        /// HTTP, JWKS: request headers, for example to authenticate the node to the service.
         "headers" => headers: BTreeMap<String, Secret> = BTreeMap::new(),
-        /// HTTP: connections per node, each with one request at a time.
+        /// HTTP: connections per node, each with one request at a time. Raise it if a slow service
+        /// limits the login rate.
         "pool_size" => pool_size: u32 = 8 => 1..=4_096,
         /// HTTP, JWKS: time limit for opening a connection.
         "connect_timeout" => connect_timeout: Duration = Duration::from_secs(5) => TIMEOUTS,
         /// HTTP, JWKS: time limit for a request, including opening a connection.
         "request_timeout" => request_timeout: Duration = Duration::from_secs(5) => TIMEOUTS,
-        /// HTTP, JWKS: TLS.
+        /// HTTP, JWKS: TLS settings for an `https` URL.
         "ssl" => ssl: ClientTls = ClientTls::default(),
-        /// JWT: the field of CONNECT that holds the token.
+        /// JWT: the CONNECT field that contains the token.
         "from" => from: TokenField = TokenField::Password,
-        /// JWT: hmac-based uses `secret`, public-key uses `public_key`.
+        /// JWT: `hmac-based` verifies tokens with `secret`, and `public-key` with `public_key`.
         "algorithm" => algorithm: JwtAlgorithm = JwtAlgorithm::HmacBased,
         /// JWT: the HMAC secret, or `file://PATH`.
         "secret" => secret: Option<Secret> = None,
-        /// JWT: whether `secret` is base64.
+        /// JWT: set to true if `secret` is base64-encoded.
         "secret_base64_encoded" => secret_base64_encoded: bool = false,
         /// JWT: PEM text, or the path of a file with public keys, a certificate or a JWKS.
         "public_key" => public_key: Option<String> = None,
-        /// JWT: fetch the keys from `endpoint`.
+        /// JWT: fetch the keys from `endpoint`. Use it if your identity provider rotates its keys.
         "use_jwks" => use_jwks: bool = false,
-        /// JWKS: its URL.
+        /// JWKS: URL of the key set.
         "endpoint" => endpoint: Option<String> = None,
-        /// JWKS: seconds between fetches. A token with an unknown key also causes one.
+        /// JWKS: seconds between fetches. A token with an unknown key also triggers a fetch. Lower
+        /// it so that removed keys stop working sooner.
         "refresh_interval" => refresh_interval_s: u32 = 300 => 1..=u32::MAX,
-        /// JWT: required claims, as `{ CLAIM = VALUE }`; values may contain placeholders.
+        /// JWT: required claims, as `{ CLAIM = VALUE }`; values may contain placeholders. Use it to
+        /// tie a token to the username or client ID whenever access rules rely on those.
         "verify_claims" => verify_claims: Option<ExpectedClaims> = None,
         /// JWT: the claim that holds the client's ACL.
         "acl_claim_name" => acl_claim_name: String = "acl".into(),
-        /// JWT: disconnect a client when its token expires.
+        /// JWT: disconnect a client when its token expires. Turn it off if the token should be
+        /// checked only at login.
         "disconnect_after_expire" => disconnect_after_expire: bool = true,
-        /// JWT: a client that stays connected with an expired token can no longer publish or subscribe, as in EMQX.
+        /// JWT: with `disconnect_after_expire = false`, deny publishes and subscriptions once the
+        /// token has expired. Turn it on to match EMQX.
         "deny_after_expire" => deny_after_expire: bool = false,
-        /// JWT: tolerated clock skew for `exp` and `nbf`.
+        /// JWT: tolerated clock skew for `exp` and `nbf`. Raise it if new tokens are refused
+        /// because the issuer's clock differs.
         "leeway" => leeway: Duration = Duration::ZERO => Duration::ZERO..=Duration::from_secs(3_600),
     }
 }
 
 settings! {
-    /// How passwords are stored.
+    /// How the passwords of a user file are hashed.
     pub struct HashAlgorithm {
-        /// argon2id, pbkdf2, bcrypt, sha512, sha256, sha, md5 or plain.
+        /// The hash algorithm. With `bootstrap_type = hash`, set it and its parameters to those
+        /// that produced the hashes.
         "name" => name: HashName = HashName::Sha256,
-        /// prefix, suffix or disable; for sha…, md5 and plain.
+        /// For sha512, sha256, sha and md5: whether the salt comes before or after the password, or
+        /// is not used.
         "salt_position" => salt_position: SaltPosition = SaltPosition::Prefix,
-        /// Cost of bcrypt.
+        /// For bcrypt: the cost factor.
         "salt_rounds" => salt_rounds: u32 = 10 => 5..=10,
-        /// Digest of pbkdf2.
+        /// For pbkdf2: the digest.
         "mac_fun" => mac_fun: MacFun = MacFun::Sha256,
-        /// Rounds of pbkdf2.
+        /// For pbkdf2: the number of iterations.
         "iterations" => iterations: u32 = 4_096 => 1..=10_000_000,
-        /// Bytes that pbkdf2 derives; absent = length of the digest.
+        /// For pbkdf2: the length of the derived key in bytes. Defaults to the length of the
+        /// digest.
         "dk_length" => dk_length_bytes: Option<u32> = None,
     }
 }
 
 choice! {
-    /// The answer when no rule matches.
+    /// The decision when no rule matches.
     pub enum NoMatch {
         Deny = "deny",
         Allow = "allow",
@@ -172,7 +183,7 @@ choice! {
 }
 
 choice! {
-    /// What a client notices of a refused QoS 0 publish.
+    /// The response to a denied publish.
     pub enum DenyAction {
         Ignore = "ignore",
         Disconnect = "disconnect",
@@ -180,7 +191,7 @@ choice! {
 }
 
 choice! {
-    /// Kind of a rule source.
+    /// The type of a rule source.
     pub enum AclSourceType {
         File = "file",
         Http = "http",
@@ -188,19 +199,26 @@ choice! {
 }
 
 settings! {
-    /// What MQTT clients may do.
+    /// Access rules for the publishes and subscriptions of MQTT clients.
     pub struct AuthorizationConfig {
-        /// Rule files and HTTP services, asked in this order.
+        /// Rule files and HTTP services, tried in this order.
         "sources" => sources: Vec<AclSource> = vec![],
-        /// The answer when no rule matches.
+        /// The decision when no rule matches. Use `allow` if your rules list only what is
+        /// forbidden; it never allows `$SYS/#` or `$LINK/#`.
         "no_match" => no_match: NoMatch = NoMatch::Deny,
-        /// ignore = silence, disconnect = DISCONNECT 0x87.
+        /// The response to a denied publish: `ignore` drops the message, with reason code 0x87 for
+        /// QoS 1 and 2, and `disconnect` closes the connection with 0x87. Use `disconnect` to make
+        /// denials visible to QoS 0 and MQTT 3.1.1 clients.
         "deny_action" => deny_action: DenyAction = DenyAction::Ignore,
-        /// A client whose will is denied: refuse it, or drop the will and let it connect, as mosquitto and EMQX do.
+        /// The response to a CONNECT whose will is denied: `refuse` rejects the client, and `drop`
+        /// admits it without the will. Use `drop` to match mosquitto and EMQX.
         "denied_will" => denied_will: DeniedWill = DeniedWill::Refuse,
-        /// Whether rules and services see topics with the `mountpoint` of the listener.
+        /// Whether rules and services see topics with the listener's `mountpoint` prefix. Turn it
+        /// on if your rules are written for the full topics.
         "include_mountpoint" => include_mountpoint: bool = false,
-        /// As in mosquitto: accept any subscription, and apply the subscribe rules to each message.
+        /// Accept any subscription, and apply the subscribe rules to each delivered message
+        /// instead. Turn it on for rules from mosquitto, or if deny rules must narrow wildcard
+        /// subscriptions. It costs a rule check per delivery.
         "check_on_delivery" => check_on_delivery: bool = false,
         /// Cache of HTTP decisions per connection.
         "cache" => cache: ConnectionCache = ConnectionCache::default(),
@@ -212,27 +230,28 @@ settings! {
 settings! {
     /// A source of rules.
     pub struct AclSource {
-        /// file or http.
+        /// Whether the rules come from a file or from an HTTP service.
         "type" => kind: AclSourceType = AclSourceType::File,
-        /// Off = skipped.
+        /// Set to false to skip this source.
         "enable" => enable: bool = true,
-        /// The rule file.
+        /// File: path of the rule file, in the format of EMQX's `acl.conf`.
         "path" => path: Option<PathBuf> = None,
-        /// HTTP: address of the service; path and query may contain placeholders.
+        /// HTTP: URL of the service. Its path and query may contain placeholders.
         "url" => url: Option<String> = None,
-        /// HTTP: post sends `body` as JSON or as a form, get as a query.
+        /// HTTP: `post` sends `body` as JSON or as a form, and `get` sends it as the query.
         "method" => method: HttpMethod = HttpMethod::Post,
-        /// HTTP: fields of the request, with placeholders.
+        /// HTTP: fields of the request. They may contain placeholders such as `${topic}`.
         "body" => body: Option<RequestBody> = None,
-        /// HTTP: request headers.
+        /// HTTP: request headers, for example to authenticate the node to the service.
         "headers" => headers: BTreeMap<String, Secret> = BTreeMap::new(),
-        /// HTTP: connections per node, each with one request at a time.
+        /// HTTP: connections per node, each with one request at a time. Raise it if a slow service
+        /// delays publishes and subscriptions.
         "pool_size" => pool_size: u32 = 8 => 1..=4_096,
         /// HTTP: time limit for opening a connection.
         "connect_timeout" => connect_timeout: Duration = Duration::from_secs(5) => TIMEOUTS,
         /// HTTP: time limit for a request, including opening a connection.
         "request_timeout" => request_timeout: Duration = Duration::from_secs(5) => TIMEOUTS,
-        /// HTTP: TLS.
+        /// HTTP: TLS settings for an `https` URL.
         "ssl" => ssl: ClientTls = ClientTls::default(),
     }
 }
@@ -240,38 +259,42 @@ settings! {
 settings! {
     /// Keys of the management API.
     pub struct ApiKeyConfig {
-        /// File with `key:secret[:role]` lines, read at each start and reload.
+        /// File with `key:secret[:role]` lines, read at each start and reload. Use it to provision
+        /// API keys for scripts and monitoring.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
     }
 }
 
 settings! {
-    /// Clients that may not connect.
+    /// Bans, which keep clients from connecting.
     pub struct BannedConfig {
-        /// CSV with the columns `as`, `who`, `by`, `reason`, `at` and `until`. Its bans are added at the first
-        /// start after each change of the file.
+        /// CSV file with the columns `as`, `who`, `by`, `reason`, `at` and `until`. Its bans are
+        /// added at the first start after each change of the file. Use it to import an existing ban
+        /// list.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
     }
 }
 
 settings! {
-    /// Bans clients that connect too often. Each node counts for itself, and the ban holds on all.
+    /// Bans clients that connect too often. Each node counts connects separately, and a ban applies
+    /// to all nodes.
     pub struct FlappingDetect {
-        /// Whether connects are counted.
+        /// Turn it on to temporarily ban clients that are stuck in a reconnect loop.
         "enable" => enable: bool = false,
-        /// How long the connects of a client ID add up.
+        /// The period in which the logins of a client ID are counted.
         "window_time" => window_time: Duration = Duration::from_secs(60)
             => Duration::from_millis(100)..=Duration::from_secs(365 * 86_400),
-        /// Successful logins within that time that lead to a ban.
+        /// Number of successful logins within `window_time` that triggers a ban. Raise it if
+        /// healthy devices on unstable networks get banned.
         "max_count" => max_count: u32 = 15 => 1..=u32::MAX,
-        /// How long the ban holds.
+        /// Duration of the ban.
         "ban_time" => ban_time: Duration = Duration::from_secs(300)
             => Duration::ZERO..=Duration::from_secs(3_650 * 86_400),
     }
 }
 
 choice! {
-    /// What becomes of a CONNECT whose will is denied.
+    /// The response to a CONNECT whose will is denied.
     pub enum DeniedWill {
         Refuse = "refuse",
         Drop = "drop",

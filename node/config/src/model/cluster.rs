@@ -11,31 +11,32 @@ use crate::types::{BindAddr, ClusterName, HostPort};
 use spanmq_link_protocol::config::Secret;
 
 choice! {
-    /// When a SUBACK goes out.
+    /// When a SUBACK is sent.
     pub enum SubscribeVisibility {
-        /// When every member with a lease knows the subscription.
+        /// Once every member with a lease knows the subscription.
         Cluster = "cluster",
-        /// When the client's own node knows it.
+        /// Once the client's own node knows the subscription.
         Local = "local",
     }
 }
 
 choice! {
-    /// What a node without quorum does with QoS 1/2.
+    /// How a node without a quorum handles QoS 1 and 2 publishes.
     pub enum MinorityMode {
-        /// Acknowledges when all targets of the last known view are held.
+        /// Routes them by the last known subscriptions, and acknowledges once all destinations hold
+        /// them.
         Available = "available",
-        /// Acknowledges nothing.
+        /// Refuses them.
         Strict = "strict",
     }
 }
 
 choice! {
-    /// What the truth about links is.
+    /// The source of truth for the list of links.
     pub enum LinksSource {
-        /// The replicated list; the file only seeds it.
+        /// The replicated state. The file only provides the initial list.
         Runtime = "runtime",
-        /// The file; REST writes answer 409.
+        /// The configuration file. Changes over REST are refused with 409.
         File = "file",
     }
 }
@@ -43,35 +44,46 @@ choice! {
 settings! {
     /// The cluster this node belongs to.
     pub struct ClusterConfig {
-        /// The name that linked clusters know this one by.
+        /// The name by which linked clusters identify this one. Choose a unique name before the
+        /// first start: it cannot be changed later, and linked clusters need different names.
         "name" => name: ClusterName = Scalar::blank(),
-        /// Where other members connect to. Port 0 = any free one.
+        /// Address on which the node listens for other members. Port 0 picks a free port.
         "listen" => listen: BindAddr = bind([0, 0, 0, 0], 5370),
-        /// The address given to other members; absent = host of `node.name`, port of `cluster.listen`.
+        /// Address at which other members reach this node. Defaults to the host of `node.name` and
+        /// the port of `cluster.listen`. Set it behind NAT or a port mapping.
         "advertise" => advertise: Option<HostPort> = None,
-        /// Make a new cluster, of which this node is the first member.
+        /// Create a new cluster with this node as its first member. Set it on one node only.
         "init" => init: bool = false,
         /// Join an existing cluster.
         "join" => join: JoinConfig = JoinConfig::default(),
-        /// File that maps addresses of members to those actually dialled (tests, NAT).
+        /// File that maps members to the addresses to dial instead of their advertised ones. Use it
+        /// behind NAT, or to regain a quorum after the members' IP addresses have changed.
         "dial_map" => dial_map: Option<PathBuf> = None,
-        /// Own certificates for the cluster port, instead of the cluster CA's.
+        /// Your own certificates for the cluster port, instead of those from the built-in cluster
+        /// CA.
         "ssl" => ssl: Option<ClusterTlsConfig> = None,
-        /// When a SUBACK goes out: cluster or local.
+        /// Whether a SUBACK waits until all members know the subscription (`cluster`), or only the
+        /// client's node (`local`). Use `local` for faster SUBACKs if subscribers may miss messages
+        /// published on other nodes just afterwards.
         "subscribe_visibility" => subscribe_visibility: SubscribeVisibility = SubscribeVisibility::Cluster,
-        /// What a node without quorum does with QoS 1/2: available or strict.
+        /// How a node without a quorum handles QoS 1 and 2 publishes: `available` routes them by
+        /// the last known subscriptions, and `strict` refuses them (0x83). Use `strict` if an
+        /// acknowledged message must never miss a new subscriber.
         "minority" => minority: MinorityMode = MinorityMode::Available,
-        /// How long a member may be out of reach before its clients count as disconnected: then their
-        /// wills are published, and the time of their sessions begins.
+        /// How long a member may be unreachable before its clients count as disconnected. Their
+        /// wills are then published, and their session expiry starts. Lower it for earlier wills,
+        /// or raise it to ride out longer outages.
         "lost_after" => lost_after: Duration = Duration::from_secs(60)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
-        /// Most members that vote; further ones are learners.
+        /// Maximum number of Raft voters; further members are learners. Five voters tolerate two
+        /// failures. Raise it if a larger cluster must tolerate more.
         "voters_max" => voters_max: u32 = 5 => 1..=9,
-        /// The truth about links: runtime (the replicated list; the file seeds it once), or file: each
-        /// start makes the list that of this node's file, so all members need the same one, and
-        /// changes over REST are refused (409).
+        /// The source of truth for links. With `runtime`, `cluster.links` applies only at the first
+        /// start. With `file`, every start replaces the links with those in this node's file, so
+        /// all members need the same list, and changes over REST are refused (409). Use `file` to
+        /// keep links in version control.
         "links_source" => links_source: LinksSource = LinksSource::Runtime,
-        /// Links to other clusters.
+        /// Links to other clusters; see `cluster.links_source` for when this list applies.
         "links" => links: LinkSeeds = LinkSeeds::default(),
     }
 }
@@ -79,60 +91,77 @@ settings! {
 settings! {
     /// How to join an existing cluster.
     pub struct JoinConfig {
-        /// Addresses of members, `HOST:PORT`. Empty = do not join.
+        /// Addresses of existing members, as `HOST:PORT`. If empty, the node does not join a
+        /// cluster.
         "seeds" => seeds: Vec<HostPort> = vec![],
-        /// The token that `spanmq cluster token` prints, or the secret of `spanmq cluster secret`.
+        /// The token from `spanmq cluster token`, or the secret from `spanmq cluster secret`;
+        /// literal or `file://PATH`.
         "token" => token: Option<Secret> = None,
-        /// How long to try before the start fails.
+        /// How long to keep trying to join before the start fails. Raise it if the other nodes may
+        /// start much later.
         "timeout" => timeout: Duration = Duration::from_secs(60),
     }
 }
 
 settings! {
-    /// Own certificates for the cluster port.
+    /// Your own certificates for the cluster port.
     pub struct ClusterTlsConfig {
-        /// CA that all members' certificates come from.
+        /// The CA that issued the certificates of all members. Set all three files to use your own
+        /// CA instead of the built-in one; the cluster then needs no join token or secret.
         "cacertfile" => cacertfile: Option<PathBuf> = None,
         /// This node's certificate.
         "certfile" => certfile: Option<PathBuf> = None,
-        /// Its key.
+        /// The private key of `certfile`.
         "keyfile" => keyfile: Option<PathBuf> = None,
     }
 }
 
 settings! {
-    /// Timing of the control group. Equal on all members.
+    /// Timing of Raft, which replicates the cluster's state. Use the same values on all members.
     pub struct RaftConfig {
-        /// Pause between two heartbeats of the leader.
+        /// Interval between the leader's heartbeats. It must exceed the round-trip time between
+        /// members, so raise it for distant nodes.
         "heartbeat_interval" => heartbeat_interval: Duration = Duration::from_millis(100)
             => Duration::from_millis(10)..=Duration::from_secs(10),
-        /// Silence after which a member stands for election; up to twice that at random.
+        /// How long a member waits without hearing from the leader before it starts an election,
+        /// randomized up to twice this value. Must be at least three heartbeat intervals. Raise it
+        /// if a slow network or disk causes needless elections.
         "election_timeout" => election_timeout: Duration = Duration::from_millis(600)
             => Duration::from_millis(30)..=Duration::from_secs(60),
-        /// Log entries after which a snapshot is taken.
+        /// Number of log entries between snapshots. Raise it to snapshot a large state less often,
+        /// at the cost of a longer log.
         "snapshot_after" => snapshot_after_entries: u64 = 20_000 => 1..=u64::MAX,
     }
 }
 
 settings! {
-    /// Behaviour common to all links.
+    /// Settings shared by all links.
     pub struct LinksConfig {
-        /// How long the routes of a silent remote are kept; 0s = EMQX's way.
+        /// How long the routes of an unreachable remote cluster are kept, so that messages for it
+        /// are still buffered. Raise it to cover longer outages. With 0s they expire after
+        /// `actor_ttl`, as in EMQX.
         "route_hold" => route_hold: Duration = Duration::from_secs(86_400),
-        /// Pause between full route syncs with remotes that need them, and between comparisons of
-        /// retained messages (`retained = sync`); 0s = off.
+        /// Interval between full route syncs with remotes that need them, and between comparisons
+        /// of retained messages (`retained = sync`); 0s turns both off. Raise it to save traffic on
+        /// metered lines.
         "resync_interval" => resync_interval: Duration = Duration::from_secs(600),
-        /// A hub raises an alarm for a site that has not been connected for this long; 0s = never.
+        /// How long a site may be disconnected before its hub raises an alarm. Raise it, or use 0s
+        /// for no alarm, if your sites are often offline.
         "site_absent_after" => site_absent_after: Duration = Duration::from_secs(600),
-        /// Silence after which a remote's actor counts as gone.
+        /// How long a remote node's route replication actor may be silent before it loses its
+        /// routes. Actors send a heartbeat every 10 s. Raise it if a poor line delays heartbeats.
         "actor_ttl" => actor_ttl: Duration = Duration::from_secs(30)
             => Duration::from_millis(100)..=Duration::from_secs(86_400),
-        /// Pause between two looks of the leader for dead actors.
+        /// Interval at which the leader checks for expired remote actors. It rarely needs changing
+        /// outside tests.
         "gc_interval" => gc_interval: Duration = Duration::from_secs(1)
             => Duration::from_millis(50)..=Duration::from_secs(86_400),
-        /// Most routes learnt from one remote.
+        /// Maximum number of routes (subscribed filters) accepted from one remote. Raise it if a
+        /// large remote's routes are refused with 0x97. Use the same value on all members.
         "routes_max" => routes_max: u32 = 2_000_000 => 1..=u32::MAX,
-        /// Most actors of one remote.
+        /// Maximum number of route replication actors of one remote, which has one per node. Values
+        /// above 256 have no effect. Lower it to restrict a remote that you trust less. Use the
+        /// same value on all members.
         "actors_max" => actors_max: u32 = 256 => 1..=u32::MAX,
     }
 }

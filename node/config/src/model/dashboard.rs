@@ -13,63 +13,73 @@ use super::ServerTls;
 settings! {
     /// Management API and web UI.
     pub struct DashboardConfig {
-        /// Where they listen.
+        /// The listeners of the API and web UI.
         "listeners" => listeners: DashboardListeners = DashboardListeners::default(),
-        /// Life of a login since its last use.
+        /// Idle time after which a login expires. Every login also ends after 24 hours. Lower it
+        /// for shared workstations.
         "token_expired_time" => token_expired_time: Duration = Duration::from_secs(3_600),
-        /// Name of the first user.
+        /// Name of the first administrator, who is created if the cluster has no web UI users.
         "default_username" => default_username: String = "admin".into(),
-        /// Password of the first user, literal or `file://PATH`; absent = a random one, printed once.
+        /// Password of the first administrator, literal or `file://PATH`. If unset, a random one is
+        /// printed once. Set it for automated installations.
         "default_password" => default_password: Option<Secret> = None,
-        /// Largest request body.
+        /// Maximum size of a request body. Raise it before you restore a backup with larger
+        /// retained messages.
         "max_body_size" => max_body_size: ByteSize = ByteSize(1 << 20),
-        /// Login by OpenID Connect, beside passwords; the same on every node.
+        /// Login with OpenID Connect, in addition to passwords. Use the same settings on every
+        /// node.
         "oidc" => oidc: Option<OidcSettings> = None,
     }
 }
 
 settings! {
-    /// Login by OpenID Connect.
+    /// Login with OpenID Connect.
     pub struct OidcSettings {
-        /// Issuer URL of the provider; HTTPS unless it is on this machine. Required.
+        /// Issuer URL of the provider. Must use HTTPS unless the provider is on this machine.
+        /// Required.
         "issuer" => issuer: String = String::new(),
-        /// Client ID at the provider. Required.
+        /// The client ID registered with the provider. Required.
         "client_id" => client_id: String = String::new(),
-        /// Client secret, literal or `file://PATH`; absent for a public client.
+        /// Client secret, literal or `file://PATH`. Leave it unset for a public client.
         "client_secret" => client_secret: Option<Secret> = None,
-        /// Scopes requested beside `openid`.
+        /// Scopes to request in addition to `openid`. Add one if your provider needs it to include
+        /// `role_claim`.
         "scopes" => scopes: Vec<String> = vec!["profile".into()],
-        /// The claim that names the user in the audit; `sub` is used when it is missing.
+        /// The claim that identifies the user in the audit log. If a token lacks it, `sub` is used.
         "username_claim" => username_claim: String = "preferred_username".into(),
-        /// The claim that decides the role; dots lead into nested claims.
+        /// The claim that determines the user's role. Use dots for nested claims. Change it if your
+        /// provider does not put groups or roles in `groups`.
         "role_claim" => role_claim: String = "groups".into(),
-        /// Values of that claim that make a user an administrator.
+        /// Values of `role_claim` that make a user an administrator.
         "administrators" => administrators: Vec<String> = Vec::new(),
-        /// Values of that claim that make a user a viewer. Users with neither are refused.
+        /// Values of `role_claim` that make a user a viewer. Users who match neither list are
+        /// refused.
         "viewers" => viewers: Vec<String> = Vec::new(),
         /// Name of the provider on the login button.
         "label" => label: Option<String> = None,
-        /// Authorities trusted for the provider's certificate; absent = those of the system.
+        /// CAs trusted for the provider's certificate; defaults to the system's. Set it if the
+        /// provider uses a private CA.
         "cacertfile" => cacertfile: Option<PathBuf> = None,
     }
 }
 
 settings! {
-    /// Where API and web UI listen.
+    /// The listeners of the API and web UI.
     pub struct DashboardListeners {
         /// Plain HTTP.
         "http" => http: HttpListener = HttpListener::default(),
-        /// HTTPS; opened when its `bind` is set.
+        /// HTTPS, enabled when its `bind` is set.
         "https" => https: Option<HttpsListener> = None,
     }
 }
 
 settings! {
-    /// Plain HTTP; on loopback, unless `insecure` is set.
+    /// Plain HTTP, restricted to loopback unless `insecure` is set.
     pub struct HttpListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener, for example to serve only HTTPS.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on loopback, 0 = closed.
+        /// Address to listen on. A port alone listens on loopback, and 0 disables the listener.
+        /// A non-loopback address needs `insecure`.
         "bind" => bind: BindAddr = bind([127, 0, 0, 1], 18_083),
     }
 }
@@ -77,11 +87,12 @@ settings! {
 settings! {
     /// HTTPS.
     pub struct HttpsListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on all addresses. Absent or 0 = closed.
+        /// Address to listen on. A port alone listens on all addresses; if unset or 0, the listener
+        /// is disabled. Set it to reach the API and web UI from other machines.
         "bind" => bind: Option<BindAddr> = None,
-        /// Certificates and TLS rules.
+        /// Certificates and TLS settings.
         "ssl_options" => ssl_options: ServerTls = ServerTls::default(),
     }
 }

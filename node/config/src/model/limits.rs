@@ -6,7 +6,7 @@ use crate::declare::{choice, settings};
 use crate::types::{ByteSize, OrInfinity};
 
 choice! {
-    /// What gives way when the queue of a session is full.
+    /// Which messages are dropped when a session's queue is full.
     pub enum SessionOverflow {
         DropOldest = "drop_oldest",
         DropNewest = "drop_newest",
@@ -14,48 +14,67 @@ choice! {
 }
 
 settings! {
-    /// Limits that protect the node. Those that EMQX has are under `mqtt` and `retainer`.
+    /// Limits that protect the node. Limits that EMQX also has are under `mqtt` and `retainer`.
     pub struct LimitsConfig {
-        /// Connections over all listeners; infinity = descriptor limit − 256.
+        /// Maximum connections across all listeners. `infinity` means the file descriptor limit
+        /// minus 256. Set it to cap the load on one node.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// Connections that have not yet been authenticated. With HTTP or JWT logins, further ones wait in the backlog, and are
-        /// refused once the limit has been reached for 5 s.
+        /// Maximum connections that are not authenticated yet. With HTTP or JWT logins, further
+        /// ones wait in the listen backlog, and are refused once the limit has been reached for 5
+        /// s. Raise it if clients are refused when many reconnect at once.
         "pending_connections" => pending_connections: u32 = 4_096 => 1..=u32::MAX,
-        /// Connections from one address.
+        /// Maximum connections from one IP address. Consider it for a public listener, but note
+        /// that many devices can share an address.
         "connections_per_address" => connections_per_address: OrInfinity<u32> = OrInfinity::Infinity,
-        /// Connections accepted per second over all listeners; further ones wait in the backlog.
+        /// Maximum connections accepted per second across all listeners; further ones wait in the
+        /// listen backlog. Set it to smooth reconnect storms.
         "accept_rate" => accept_per_second: OrInfinity<u32> = OrInfinity::Infinity
             => OrInfinity::Finite(1)..=OrInfinity::Infinity,
-        /// Silence after which a client with keep-alive 0 is closed.
+        /// Idle time after which a client with keep-alive 0 is disconnected. Lower it to clean up
+        /// dead connections sooner.
         "idle_connection" => idle_connection: Duration = Duration::from_secs(86_400),
-        /// Longest topic or filter, in bytes.
+        /// Maximum length of a topic or filter, in bytes. Lower it to restrict untrusted clients.
         "topic_bytes" => topic_bytes: u32 = 65_535 => 1..=65_535,
-        /// Filters in one SUBSCRIBE.
+        /// Maximum filters in one SUBSCRIBE; a packet with more is refused whole (0x97). Raise it
+        /// for clients that subscribe to more filters at once.
         "filters_per_subscribe" => filters_per_subscribe: u32 = 1_000 => 1..=65_535,
-        /// Unsent bytes in memory per session.
+        /// Maximum bytes queued in memory per session; see also `mqtt.max_mqueue_len`. Raise it if
+        /// subscribers lose large messages during bursts.
         "session_memory_bytes" => session_memory: ByteSize = ByteSize(8 << 20),
-        /// Unsent messages in the store per persistent session.
+        /// Maximum messages queued on disk per persistent session, in addition to those in memory.
+        /// Raise it for clients that stay offline for long.
         "session_stored_messages" => session_stored_messages: u32 = 100_000,
-        /// Unsent bytes in the store per persistent session.
+        /// Maximum bytes queued on disk per persistent session. Raise it together with
+        /// `session_stored_messages`.
         "session_stored_bytes" => session_stored: ByteSize = ByteSize(64 << 20),
-        /// What gives way when these, or the messages for an unreachable member, are full: drop_oldest
-        /// (the full session loses what waits longest, and publishers go on) or drop_newest (all who
-        /// publish something for it are refused with 0x97, and with MQTT 3.1.1 closed).
+        /// What happens when a session's queue, or the queue for an unreachable member, is full.
+        /// `drop_oldest` drops the session's oldest messages and does not affect publishers.
+        /// `drop_newest` refuses new messages with 0x97, and disconnects MQTT 3.1.1 publishers. Use
+        /// it only if publishers must learn of the overflow: one abandoned session can block them
+        /// all.
         "session_overflow" => session_overflow: SessionOverflow = SessionOverflow::DropOldest,
-        /// Largest will payload.
+        /// Maximum size of a will payload; a CONNECT with a larger one is refused (0x97). Raise it
+        /// if your clients need larger wills.
         "will_bytes" => will: ByteSize = ByteSize(64 << 10),
-        /// Longest session expiry that clients may ask for.
+        /// Maximum session expiry; longer requests are shortened. Raise it for devices that stay
+        /// offline longer, or lower it to remove abandoned sessions sooner.
         "session_expiry" => session_expiry: Duration = Duration::from_secs(7 * 86_400),
-        /// Longest message expiry; longer ones are cut to this.
+        /// Maximum message expiry; longer ones are shortened. Raise it if queued messages must
+        /// survive longer outages.
         "message_expiry" => message_expiry: Duration = Duration::from_secs(7 * 86_400),
-        /// Unsent bytes per connection; then QoS 0 is dropped, then the client.
+        /// Maximum unsent output per connection. Writing pauses at a quarter of it, and further
+        /// messages stay in the session's queue. Lower it to save memory with many slow clients.
         "output_buffer_bytes" => output_buffer: ByteSize = ByteSize(1 << 20),
-        /// Memory for the node; infinity = that of the machine or container.
+        /// Memory available to the node. `infinity` means the limit of its container, or else the
+        /// machine's memory. Set it if the node shares a machine or runs with systemd's
+        /// `MemoryMax=`.
         "memory_bytes" => memory: OrInfinity<ByteSize> = OrInfinity::Infinity,
-        /// Percent of that memory above which new work is refused.
+        /// Percentage of `memory_bytes` above which the node refuses new connections and publishes.
+        /// Lower it if the node runs out of memory before this protection acts.
         "memory_high_percent" => memory_high_percent: u8 = 75 => 1..=100,
-        /// Bytes of messages waiting for an unreachable member, in memory and, for QoS 1/2, on disk;
-        /// then its sessions with the most of them lose the oldest (session_overflow).
+        /// Maximum bytes queued for an unreachable member, in memory and, for QoS 1 and 2, on disk.
+        /// Beyond it, `session_overflow` applies, starting with the sessions that have the largest
+        /// backlog. Raise it if sessions without copies must survive longer node outages.
         "peer_spool_bytes" => peer_spool: ByteSize = ByteSize(64 << 20)
             => ByteSize(1 << 20)..=ByteSize(64 << 30),
     }

@@ -1,4 +1,4 @@
-//! The links of the file, as JSON for `spanmq_link_protocol::config`.
+//! The links in the configuration file, kept as JSON for `spanmq_link_protocol::config`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use crate::setting::{Effective, Reader, Setting};
 
 const TLS_FILES: [&str; 3] = ["cacertfile", "certfile", "keyfile"];
 
-/// The links of the file, in order. They seed the replicated list.
+/// The links in the configuration file, in order. They initialize the replicated list of links.
 #[derive(Clone, PartialEq, Default, derive_more::Debug)]
 #[debug("{seeds:?}")]
 pub struct LinkSeeds {
     seeds: Vec<LinkSeed>,
 }
 
-/// One link of the file. `Debug` hides its secrets.
+/// One link in the configuration file. `Debug` hides its secrets.
 #[derive(Clone, PartialEq, derive_more::Debug)]
 #[debug("{}", redact(value))]
 pub struct LinkSeed {
@@ -33,7 +33,7 @@ impl LinkSeeds {
         self.seeds.iter()
     }
 
-    /// The checked links. A loaded configuration has one for every seed.
+    /// Returns the validated links. After a successful load, every seed has one.
     pub fn configs(&self) -> impl Iterator<Item = &LinkConfig> {
         self.seeds.iter().filter_map(|seed| seed.config.as_ref())
     }
@@ -44,18 +44,19 @@ impl LinkSeeds {
 }
 
 impl LinkSeed {
-    /// The link as JSON, secrets included: not for logs. Relative certificate paths already count
-    /// from the configuration file's folder.
+    /// Returns the link as JSON. It includes secrets, so do not log it. Relative certificate paths
+    /// are already resolved against the configuration file's folder.
     pub fn value(&self) -> &Value {
         &self.value
     }
 
-    /// Where the link begins.
+    /// The position at which the link's definition starts.
     pub fn origin(&self) -> &Origin {
         &self.node.origin
     }
 
-    /// Where a field of the link was set, or the nearest of its parents. `key` is a full path.
+    /// Returns where a field of the link was set, falling back to its nearest parent. `key` is a
+    /// full path.
     pub fn origin_of(&self, key: &KeyPath) -> &Origin {
         let mut inner = key.segments().get(self.at.segments().len()..).unwrap_or_default();
         loop {
@@ -75,7 +76,7 @@ impl LinkSeed {
         self.config = Some(config);
     }
 
-    /// Lets relative certificate paths count from `base`.
+    /// Resolves relative certificate paths against `base`.
     pub(crate) fn rebase(&mut self, base: &Path) {
         let Some(ssl) = self.value.get_mut("ssl").and_then(Value::as_object_mut) else { return };
         for field in TLS_FILES {
@@ -87,7 +88,8 @@ impl LinkSeed {
         }
     }
 
-    /// The certificate files that must exist: only of a link that is on, with TLS on (C-10).
+    /// Returns the certificate files that must exist: none unless both the link and its TLS are
+    /// enabled (C-10).
     pub(crate) fn tls_files(&self) -> Vec<(&'static str, PathBuf)> {
         let Some(link) = self.config.as_ref().filter(|link| link.enable && link.ssl.enable) else {
             return vec![];
@@ -102,8 +104,8 @@ impl LinkSeed {
     }
 }
 
-/// A certificate field holds a path, PEM text, or a path with environment references that the
-/// link resolves itself.
+/// Whether a certificate field is a plain path, rather than PEM text or a path with environment
+/// variables, which the link expands itself.
 fn is_path(text: &str) -> bool {
     !text.is_empty() && !text.contains("-----BEGIN") && !text.contains("${")
 }

@@ -10,7 +10,7 @@ use crate::types::{BindAddr, ByteSize, OrInfinity, Rate};
 use spanmq_link_protocol::config::Secret;
 
 choice! {
-    /// Whether the other side must show a certificate.
+    /// Whether the certificate of the other side is verified.
     pub enum TlsVerify {
         VerifyPeer = "verify_peer",
         VerifyNone = "verify_none",
@@ -43,31 +43,37 @@ settings! {
 settings! {
     /// A plain TCP listener.
     pub struct TcpListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on all addresses.
+        /// Address to listen on. A port alone listens on all addresses.
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 1883),
-        /// Most connections at once.
+        /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        /// A prefix for all topics of this listener's clients, such as `${username}/` or
+        /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
+        /// backlog. Set it to smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
-        /// Further connections when that rate is spent.
+        /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
-        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        /// Publish rate of each client, such as `100/s`. Above it, the node pauses reading from the
+        /// client and drops nothing. Set it to contain noisy clients.
         "messages_rate" => messages_rate: Rate = Rate::UNSET,
-        /// Further messages when that rate is spent.
+        /// Extra messages allowed once `messages_rate` is used up, such as `5000/1h`. Set it for
+        /// clients that occasionally send a backlog.
         "messages_burst" => messages_burst: Rate = Rate::UNSET,
-        /// Bytes of messages that each client may publish.
+        /// Like `messages_rate`, but in bytes, such as `1MB/s`. Use it if message sizes vary.
         "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
-        /// Further bytes when that rate is spent.
+        /// Extra bytes allowed once `bytes_rate` is used up, such as `100MB/1h`.
         "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
-        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        /// Apply the message and byte rates to cluster links and sites too. Turn it on to keep a
+        /// remote from flooding this cluster.
         "limit_links" => limit_links: bool = false,
-        /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
+        /// Expect a PROXY protocol header (v1 or v2). Turn it on behind a load balancer that sends
+        /// one, so that rules and bans see the client's real address.
         "proxy_protocol" => proxy_protocol: bool = false,
-        /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
+        /// Time limit for the PROXY header. `mqtt.idle_timeout` also applies.
         "proxy_protocol_timeout" => proxy_protocol_timeout: Duration = Duration::from_secs(3),
         /// Socket options.
         "tcp_options" => tcp_options: TcpOptions = TcpOptions::default(),
@@ -77,35 +83,41 @@ settings! {
 settings! {
     /// A TLS listener.
     pub struct SslListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on all addresses.
+        /// Address to listen on. A port alone listens on all addresses.
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8883),
-        /// Most connections at once.
+        /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        /// A prefix for all topics of this listener's clients, such as `${username}/` or
+        /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
+        /// backlog. Set it to smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
-        /// Further connections when that rate is spent.
+        /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
-        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        /// Publish rate of each client, such as `100/s`. Above it, the node pauses reading from the
+        /// client and drops nothing. Set it to contain noisy clients.
         "messages_rate" => messages_rate: Rate = Rate::UNSET,
-        /// Further messages when that rate is spent.
+        /// Extra messages allowed once `messages_rate` is used up, such as `5000/1h`. Set it for
+        /// clients that occasionally send a backlog.
         "messages_burst" => messages_burst: Rate = Rate::UNSET,
-        /// Bytes of messages that each client may publish.
+        /// Like `messages_rate`, but in bytes, such as `1MB/s`. Use it if message sizes vary.
         "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
-        /// Further bytes when that rate is spent.
+        /// Extra bytes allowed once `bytes_rate` is used up, such as `100MB/1h`.
         "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
-        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        /// Apply the message and byte rates to cluster links and sites too. Turn it on to keep a
+        /// remote from flooding this cluster.
         "limit_links" => limit_links: bool = false,
-        /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
+        /// Expect a PROXY protocol header (v1 or v2). Turn it on behind a load balancer that sends
+        /// one, so that rules and bans see the client's real address.
         "proxy_protocol" => proxy_protocol: bool = false,
-        /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
+        /// Time limit for the PROXY header. `mqtt.idle_timeout` also applies.
         "proxy_protocol_timeout" => proxy_protocol_timeout: Duration = Duration::from_secs(3),
         /// Socket options.
         "tcp_options" => tcp_options: TcpOptions = TcpOptions::default(),
-        /// Certificates and TLS rules.
+        /// Certificates and TLS settings.
         "ssl_options" => ssl_options: ServerTls = ServerTls::default(),
     }
 }
@@ -113,35 +125,41 @@ settings! {
 settings! {
     /// A WebSocket listener.
     pub struct WsListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on all addresses.
+        /// Address to listen on. A port alone listens on all addresses.
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8083),
-        /// Most connections at once.
+        /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        /// A prefix for all topics of this listener's clients, such as `${username}/` or
+        /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
+        /// backlog. Set it to smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
-        /// Further connections when that rate is spent.
+        /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
-        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        /// Publish rate of each client, such as `100/s`. Above it, the node pauses reading from the
+        /// client and drops nothing. Set it to contain noisy clients.
         "messages_rate" => messages_rate: Rate = Rate::UNSET,
-        /// Further messages when that rate is spent.
+        /// Extra messages allowed once `messages_rate` is used up, such as `5000/1h`. Set it for
+        /// clients that occasionally send a backlog.
         "messages_burst" => messages_burst: Rate = Rate::UNSET,
-        /// Bytes of messages that each client may publish.
+        /// Like `messages_rate`, but in bytes, such as `1MB/s`. Use it if message sizes vary.
         "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
-        /// Further bytes when that rate is spent.
+        /// Extra bytes allowed once `bytes_rate` is used up, such as `100MB/1h`.
         "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
-        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        /// Apply the message and byte rates to cluster links and sites too. Turn it on to keep a
+        /// remote from flooding this cluster.
         "limit_links" => limit_links: bool = false,
-        /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
+        /// Expect a PROXY protocol header (v1 or v2). Turn it on behind a load balancer that sends
+        /// one, so that rules and bans see the client's real address.
         "proxy_protocol" => proxy_protocol: bool = false,
-        /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
+        /// Time limit for the PROXY header. `mqtt.idle_timeout` also applies.
         "proxy_protocol_timeout" => proxy_protocol_timeout: Duration = Duration::from_secs(3),
         /// Socket options.
         "tcp_options" => tcp_options: TcpOptions = TcpOptions::default(),
-        /// WebSocket rules.
+        /// WebSocket settings.
         "websocket" => websocket: WebsocketOptions = WebsocketOptions::default(),
     }
 }
@@ -149,37 +167,43 @@ settings! {
 settings! {
     /// A WebSocket listener over TLS.
     pub struct WssListener {
-        /// Off = not opened.
+        /// Set to false to disable this listener.
         "enable" => enable: bool = true,
-        /// Address to listen on; a bare port listens on all addresses.
+        /// Address to listen on. A port alone listens on all addresses.
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8084),
-        /// Most connections at once.
+        /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        /// A prefix for all topics of this listener's clients, such as `${username}/` or
+        /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
+        /// backlog. Set it to smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
-        /// Further connections when that rate is spent.
+        /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
-        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        /// Publish rate of each client, such as `100/s`. Above it, the node pauses reading from the
+        /// client and drops nothing. Set it to contain noisy clients.
         "messages_rate" => messages_rate: Rate = Rate::UNSET,
-        /// Further messages when that rate is spent.
+        /// Extra messages allowed once `messages_rate` is used up, such as `5000/1h`. Set it for
+        /// clients that occasionally send a backlog.
         "messages_burst" => messages_burst: Rate = Rate::UNSET,
-        /// Bytes of messages that each client may publish.
+        /// Like `messages_rate`, but in bytes, such as `1MB/s`. Use it if message sizes vary.
         "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
-        /// Further bytes when that rate is spent.
+        /// Extra bytes allowed once `bytes_rate` is used up, such as `100MB/1h`.
         "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
-        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        /// Apply the message and byte rates to cluster links and sites too. Turn it on to keep a
+        /// remote from flooding this cluster.
         "limit_links" => limit_links: bool = false,
-        /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
+        /// Expect a PROXY protocol header (v1 or v2). Turn it on behind a load balancer that sends
+        /// one, so that rules and bans see the client's real address.
         "proxy_protocol" => proxy_protocol: bool = false,
-        /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
+        /// Time limit for the PROXY header. `mqtt.idle_timeout` also applies.
         "proxy_protocol_timeout" => proxy_protocol_timeout: Duration = Duration::from_secs(3),
         /// Socket options.
         "tcp_options" => tcp_options: TcpOptions = TcpOptions::default(),
-        /// Certificates and TLS rules.
+        /// Certificates and TLS settings.
         "ssl_options" => ssl_options: ServerTls = ServerTls::default(),
-        /// WebSocket rules.
+        /// WebSocket settings.
         "websocket" => websocket: WebsocketOptions = WebsocketOptions::default(),
     }
 }
@@ -187,69 +211,80 @@ settings! {
 settings! {
     /// Options of accepted sockets.
     pub struct TcpOptions {
-        /// Connections that the system may hold before they are accepted.
+        /// Length of the listen backlog: connections that the OS queues until the node accepts
+        /// them. Raise it, together with the OS limit, if many clients connect at once.
         "backlog" => backlog: u32 = 4_096 => 1..=65_535,
-        /// Send small packets at once.
+        /// Send small packets immediately (`TCP_NODELAY`). Turn it off to trade latency for fewer
+        /// packets.
         "nodelay" => nodelay: bool = true,
     }
 }
 
 settings! {
-    /// Certificates and rules of a TLS server.
+    /// Certificates and settings of a TLS server.
     pub struct ServerTls {
-        /// CA that client certificates must come from; intermediate ones that `certfile` lacks are taken from it.
+        /// The CA that must have issued client certificates. Intermediate certificates that
+        /// `certfile` lacks are also taken from this file.
         "cacertfile" => cacertfile: Option<PathBuf> = None,
-        /// Certificate of this server, alone or with those of its issuers.
+        /// The server's certificate, optionally followed by its chain.
         "certfile" => certfile: Option<PathBuf> = None,
-        /// Its key.
+        /// The private key of `certfile`.
         "keyfile" => keyfile: Option<PathBuf> = None,
-        /// Password of the key, if that is encrypted; `file://PATH` reads it from a file.
+        /// Password of `keyfile` if it is encrypted, literal or `file://PATH`.
         "password" => password: Option<Secret> = None,
-        /// verify_peer = check client certificates against `cacertfile`.
+        /// Set to `verify_peer` to check client certificates against `cacertfile` (mutual TLS).
         "verify" => verify: TlsVerify = TlsVerify::VerifyNone,
-        /// With verify_peer: whether a client without a certificate is refused.
+        /// With `verify_peer`: refuse clients without a certificate. Leave it off if some clients
+        /// log in by password only.
         "fail_if_no_peer_cert" => fail_if_no_peer_cert: bool = false,
-        /// With verify_peer: a file of certificate revocation lists, PEM or DER. It is read again when it changes.
+        /// With `verify_peer`: a file of certificate revocation lists, in PEM or DER, reloaded when
+        /// it changes. Use it to lock out individual certificates.
         "crlfile" => crlfile: Option<PathBuf> = None,
-        /// With verify_peer: fetch the revocation list that a client's certificate names; see `crl_cache`.
+        /// With `verify_peer`: fetch the revocation list that a client's certificate names. Turn it
+        /// on if your CA publishes such lists; see `crl_cache`.
         "enable_crl_check" => enable_crl_check: bool = false,
-        /// Accepted versions.
+        /// Accepted TLS versions. Remove `tlsv1.2` to require TLS 1.3.
         "versions" => versions: Vec<TlsVersion> = vec![TlsVersion::V1_3, TlsVersion::V1_2],
-        /// Longest time for the TLS handshake, on MQTT listeners within `mqtt.idle_timeout`.
+        /// Time limit for the TLS handshake. On MQTT listeners, `mqtt.idle_timeout` also applies.
+        /// Raise both for slow devices or networks.
         "handshake_timeout" => handshake_timeout: Duration = Duration::from_secs(5)
             => Duration::from_millis(100)..=Duration::from_secs(600),
     }
 }
 
 settings! {
-    /// Revocation lists that `enable_crl_check` fetches.
+    /// The cache of the certificate revocation lists that `enable_crl_check` fetches.
     pub struct CrlCache {
-        /// How often each list is fetched again.
+        /// Interval at which each list is fetched again. Lower it so that revocations take effect
+        /// sooner.
         "refresh_interval" => refresh_interval: Duration = Duration::from_secs(900)
             => Duration::from_secs(1)..=Duration::from_secs(365 * 86_400),
-        /// Longest time for one fetch.
+        /// Time limit for one fetch. Raise it for large lists or a slow server.
         "http_timeout" => http_timeout: Duration = Duration::from_secs(15)
             => Duration::from_millis(100)..=Duration::from_secs(3_600),
-        /// Lists of one listener. Clients whose list does not fit are refused.
+        /// Maximum number of lists per listener. Clients whose list does not fit are refused, so
+        /// raise it if your certificates name more lists.
         "capacity" => capacity: u32 = 100 => 1..=100_000,
     }
 }
 
 settings! {
-    /// Rules of a WebSocket listener.
+    /// Settings of a WebSocket listener.
     pub struct WebsocketOptions {
-        /// Path of the upgrade request.
+        /// URL path that clients connect to.
         "mqtt_path" => mqtt_path: String = "/mqtt".into(),
-        /// Largest frame.
+        /// Maximum size of a WebSocket frame. `mqtt.max_packet_size` applies in any case.
         "max_frame_size" => max_frame_size: OrInfinity<ByteSize> = OrInfinity::Infinity,
-        /// Refuse upgrades without the sub-protocol `mqtt`.
+        /// Refuse clients that do not request the subprotocol `mqtt`. Turn it off for client
+        /// libraries that omit it.
         "fail_if_no_subprotocol" => fail_if_no_subprotocol: bool = true,
-        /// Accepted `Origin` headers, `https://HOST`; empty = any. Clients that are no browsers send none.
+        /// Accepted `Origin` headers, as `https://HOST`; empty accepts any. Set it to restrict
+        /// which websites may connect. Clients other than browsers send no origin.
         "allowed_origins" => allowed_origins: Vec<String> = vec![],
     }
 }
 
-/// What a listener speaks.
+/// The transport of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum ListenerKind {
@@ -260,13 +295,13 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
-    /// The word as it stands in the configuration file.
+    /// The name as written in the configuration file.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// One listener, whatever its kind.
+/// A common view of a listener of any kind.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Listener<'a> {
     pub kind: ListenerKind,
@@ -282,7 +317,7 @@ pub struct Listener<'a> {
     pub bytes_burst: Rate,
     pub limit_links: bool,
     pub mountpoint: &'a str,
-    /// How long to wait for the PROXY header; `None` = no proxy in front.
+    /// Time limit for the PROXY header; `None` if the PROXY protocol is off.
     pub proxy_protocol: Option<Duration>,
     pub tcp_options: &'a TcpOptions,
     pub tls: Option<&'a ServerTls>,
@@ -314,7 +349,7 @@ macro_rules! common_view {
 }
 
 impl Listeners {
-    /// All listeners, also those that are off, by kind and name.
+    /// Returns all listeners, including disabled ones, ordered by kind and name.
     pub fn iter(&self) -> impl Iterator<Item = Listener<'_>> {
         let tcp = self.tcp.iter().map(|(name, l)| common_view!(Tcp, name, l, None, None));
         let ssl =

@@ -25,13 +25,13 @@ use crate::setting::Scalar;
 use crate::types::{HostPort, NodeName};
 
 choice! {
-    /// What an acknowledgement survives.
+    /// Which failures an acknowledged message survives.
     pub enum Durability {
-        /// Nothing is written; a message dies with its node.
+        /// Messages are not written to disk, and are lost when their node stops.
         Memory = "memory",
-        /// Written before the acknowledgement: survives kill -9 of all nodes.
+        /// Messages are written before the acknowledgement, and survive `kill -9` of all nodes.
         Local = "local",
-        /// Synced before the acknowledgement: survives a power loss.
+        /// Messages are synced before the acknowledgement, and survive a power loss.
         LocalFsync = "local_fsync" | "local+fsync",
     }
 }
@@ -39,74 +39,85 @@ choice! {
 settings! {
     /// All settings of one node.
     pub struct Config {
-        /// The node itself.
+        /// The node's name, data folder and threads.
         "node" => node: NodeConfig = NodeConfig::default(),
-        /// The cluster it belongs to, and the links of that cluster.
+        /// The cluster that the node belongs to, and that cluster's links.
         "cluster" => cluster: ClusterConfig = ClusterConfig::default(),
-        /// What an acknowledgement survives: memory, local or local+fsync.
+        /// Which failures an acknowledged message survives: none (`memory`), a crash of all nodes
+        /// (`local`), or also a power loss (`local_fsync`). Use `local_fsync` if safety matters
+        /// more than latency, and `memory` if queued messages may be lost at a restart.
         "durability" => durability: Durability = Durability::Local,
         /// MQTT listeners by kind and name.
         "listeners" => listeners: Listeners = Listeners::default(),
-        /// Rules of the MQTT protocol and of sessions.
+        /// MQTT protocol features, limits and session settings.
         "mqtt" => mqtt: MqttConfig = MqttConfig::default(),
-        /// What becomes of sessions when their node is gone.
+        /// How persistent sessions survive the failure of their node.
         "session" => session: SessionConfig = SessionConfig::default(),
         /// Retained messages.
         "retainer" => retainer: RetainerConfig = RetainerConfig::default(),
-        /// The node's own numbers below `$SYS/`.
+        /// Node statistics and client events, published under `$SYS/`.
         "sys_topics" => sys_topics: SysTopicsConfig = SysTopicsConfig::default(),
-        /// Where MQTT clients are looked up, in this order.
+        /// The authenticators for MQTT clients, tried in this order. Add entries for user files, an
+        /// HTTP service or JWT.
         "authentication" => authentication: Vec<Authenticator> = vec![],
         /// Settings for all authenticators.
         "authentication_settings" => authentication_settings: AuthenticationSettings =
             AuthenticationSettings::default(),
-        /// What MQTT clients may do.
+        /// Access rules for the publishes and subscriptions of MQTT clients.
         "authorization" => authorization: AuthorizationConfig = AuthorizationConfig::default(),
-        /// Clients that may not connect.
+        /// Bans, which keep clients from connecting.
         "banned" => banned: BannedConfig = BannedConfig::default(),
-        /// Bans clients that connect too often.
+        /// Bans clients that connect too often. Each node counts connects separately, and a ban
+        /// applies to all nodes.
         "flapping_detect" => flapping_detect: FlappingDetect = FlappingDetect::default(),
-        /// Revocation lists that `enable_crl_check` fetches.
+        /// The cache of the certificate revocation lists that `enable_crl_check` fetches.
         "crl_cache" => crl_cache: CrlCache = CrlCache::default(),
         /// Keys of the management API.
         "api_key" => api_key: ApiKeyConfig = ApiKeyConfig::default(),
         /// Management API and web UI.
         "dashboard" => dashboard: DashboardConfig = DashboardConfig::default(),
-        /// Behaviour common to all links.
+        /// Settings shared by all links.
         "links" => links: LinksConfig = LinksConfig::default(),
-        /// Timing of the control group.
+        /// Timing of Raft, which replicates the cluster's state. Use the same values on all
+        /// members.
         "raft" => raft: RaftConfig = RaftConfig::default(),
         /// Limits that protect the node.
         "limits" => limits: LimitsConfig = LimitsConfig::default(),
         /// Log output.
         "log" => log: LogConfig = LogConfig::default(),
-        /// Whether clients without credentials may connect over MQTT.
+        /// Admit MQTT clients without credentials. Access rules still apply to them. Turn it on for
+        /// trusted networks or public data.
         "allow_anonymous" => allow_anonymous: bool = false,
-        /// Whether the management API may leave loopback without TLS.
+        /// Allow the management API to serve plain HTTP on addresses other than loopback. Use it
+        /// only on a trusted network or behind a TLS proxy.
         "insecure" => insecure: bool = false,
-        /// For trying out on one machine: loopback only, anonymous clients, no ACL.
+        /// Development mode for trying SpanMQ on one machine: listens on loopback only, admits
+        /// anonymous clients, and needs no access rules.
         "dev" => dev: bool = false,
     }
 }
 
 settings! {
-    /// What the node calls itself and where it keeps its data.
+    /// The node's name, data folder and threads.
     pub struct NodeConfig {
-        /// `NAME@HOST`, unique in the cluster.
+        /// `NAME@HOST`, unique in the cluster. Other members connect to `HOST` unless
+        /// `cluster.advertise` is set, so change it for any cluster that spans machines.
         "name" => name: NodeName = Scalar::blank(),
-        /// Folder of everything the node stores; created with mode 0700.
+        /// Folder for all data of the node; created with mode 0700.
         "data_dir" => data_dir: PathBuf = PathBuf::from("data"),
-        /// Threads that serve MQTT clients; 0 = one for each core.
+        /// Number of threads that serve MQTT clients; 0 means one per core. Lower it to leave cores
+        /// to other programs.
         "workers" => workers: u32 = 0 => 0..=64,
-        /// The availability zone or rack of the node. Copies of sessions keep to different ones.
+        /// The node's availability zone or rack. Set it so that the copies of a session are placed
+        /// in different zones where possible.
         "zone" => zone: Option<String> = None,
     }
 }
 
 choice! {
-    /// How a log line looks.
+    /// The format of log lines.
     pub enum LogFormatter {
-        /// For people; coloured on a terminal.
+        /// Human-readable text, coloured on a terminal.
         Text = "text",
         /// One JSON object per line.
         Json = "json",
@@ -114,7 +125,7 @@ choice! {
 }
 
 choice! {
-    /// The least level that is logged.
+    /// The minimum severity that is logged.
     pub enum LogLevel {
         Error = "error" | "critical" | "alert" | "emergency",
         Warn = "warn" | "warning",
@@ -135,17 +146,18 @@ settings! {
 settings! {
     /// The log on standard error.
     pub struct ConsoleLogConfig {
-        /// Off = nothing is logged.
+        /// Set to false to turn logging off.
         "enable" => enable: bool = true,
-        /// error, warn, info, debug or trace.
+        /// The minimum severity that is logged. Use `debug` for troubleshooting; a reload applies
+        /// the change.
         "level" => level: LogLevel = LogLevel::Info,
-        /// text or json.
+        /// The format of log lines. Use `json` for a log collector.
         "formatter" => formatter: LogFormatter = LogFormatter::Text,
     }
 }
 
 impl Config {
-    /// What holds when nothing is set; with `dev` everything stays on loopback.
+    /// Returns the default configuration. With `dev`, all listeners bind to loopback.
     pub fn defaults(dev: bool) -> Self {
         let mut config = Self::default();
         if dev {
@@ -158,7 +170,8 @@ impl Config {
         config
     }
 
-    /// Where other members reach this node, if its cluster port is `port` (after binding port 0).
+    /// Returns the address at which other members reach this node. `port` is the actual cluster
+    /// port, which differs from the configured one if that is 0.
     pub fn advertised(&self, port: u16) -> HostPort {
         let own = || HostPort { host: self.node.name.host().to_owned(), port };
         self.cluster.advertise.clone().unwrap_or_else(own)

@@ -6,7 +6,7 @@ use crate::declare::{choice, settings};
 use crate::types::{ByteSize, OrDisabled, OrInfinity};
 
 choice! {
-    /// How a member of a shared group is picked.
+    /// How the member of a shared subscription group that receives a message is chosen.
     pub enum SharedStrategy {
         Random = "random",
         RoundRobin = "round_robin",
@@ -19,7 +19,7 @@ choice! {
 }
 
 choice! {
-    /// Where listeners with TLS take the user name from.
+    /// The part of a client certificate that is used as the username.
     pub enum PeerCertAsUsername {
         Disabled = "disabled",
         Cn = "cn",
@@ -28,72 +28,98 @@ choice! {
 }
 
 settings! {
-    /// Rules of the MQTT protocol and of sessions.
+    /// MQTT protocol features, limits and session settings.
     pub struct MqttConfig {
-        /// Time until the CONNECT must have come.
+        /// Time limit for a new connection to send CONNECT, including the TLS and WebSocket
+        /// handshakes. Raise it for slow networks.
         "idle_timeout" => idle_timeout: Duration = Duration::from_secs(5)
             => Duration::from_millis(100)..=Duration::from_secs(600),
-        /// Largest packet, checked on its fixed header.
+        /// Maximum packet size; a client that exceeds it is disconnected (0x95). Raise it for
+        /// larger messages.
         "max_packet_size" => max_packet_size: ByteSize = ByteSize(1 << 20)
             => ByteSize(64)..=ByteSize(1 << 28),
-        /// User name from the client's certificate, on listeners with `verify = verify_peer`: its
-        /// common name (cn), its whole subject (dn, `O=Works, CN=sensor-7`), or as CONNECT says.
+        /// Take the username from the client's certificate, on listeners with `verify =
+        /// verify_peer`: its common name (`cn`) or its whole subject (`dn`). Set it for clients
+        /// that log in by certificate instead of a password.
         "peer_cert_as_username" => peer_cert_as_username: PeerCertAsUsername =
             PeerCertAsUsername::Disabled,
-        /// How a certificate's subject is written, for dn and `${cert_subject}`: `C=DE, O=Works, CN=dev1` (spanmq),
-        /// or `CN=dev1,O=Works,C=DE` with the attribute names of mosquitto or emqx.
+        /// The format of a certificate's subject, for `dn` and `${cert_subject}`: `C=DE, O=Works,
+        /// CN=dev1` (`spanmq`), or `CN=dev1,O=Works,C=DE` with the attribute names of `mosquitto`
+        /// or `emqx`. Change it to keep the usernames and rules from one of those brokers.
         "cert_subject_format" => cert_subject_format: CertSubjectFormat = CertSubjectFormat::Spanmq,
-        /// Longest client id, in bytes.
+        /// Maximum length of a client ID, in bytes. Lower it to restrict untrusted clients.
         "max_clientid_len" => max_clientid_len_bytes: u32 = 65_535 => 23..=65_535,
-        /// Most levels of a topic or filter.
+        /// Maximum number of levels in a topic or filter. Lower it to restrict untrusted clients.
         "max_topic_levels" => max_topic_levels: u32 = 128 => 1..=65_535,
-        /// Most topic aliases of a client.
+        /// Maximum topic aliases that a client may define; 0 disables them. Raise it to save
+        /// bandwidth for clients that publish to many long topics.
         "max_topic_alias" => max_topic_alias: u16 = 64 => 0..=65_535,
-        /// Highest QoS that clients may publish with (0x9B) and are granted.
+        /// Highest QoS for publishes and subscriptions; a publish above it ends the connection
+        /// (0x9B). Lower it to forbid QoS 2, or both 1 and 2.
         "max_qos_allowed" => max_qos_allowed: u8 = 2 => 0..=2,
-        /// Unacknowledged QoS 1/2 messages per session and direction, also the Receive Maximum.
+        /// Maximum unacknowledged QoS 1 and 2 messages per session and direction, also announced as
+        /// Receive Maximum. Raise it for more throughput to clients with high latency.
         "max_inflight" => max_inflight: u16 = 32 => 1..=65_535,
-        /// Messages that wait in memory per session; 0 = no limit.
+        /// Maximum messages queued in memory per session; 0 means no limit. Persistent sessions
+        /// queue more on disk. Raise it if subscribers lose messages during bursts.
         "max_mqueue_len" => max_mqueue_len: OrInfinity<u32> = OrInfinity::Finite(1_000),
-        /// Whether QoS 0 messages wait for a client that is away.
+        /// Queue QoS 0 messages for offline clients. Turn it off if such messages are useless when
+        /// late.
         "mqueue_store_qos0" => mqueue_store_qos0: bool = true,
-        /// Most filters of one session; 0 = no limit.
+        /// Maximum subscriptions per session; 0 means no limit. Raise it for gateways or bridges
+        /// that need more.
         "max_subscriptions" => max_subscriptions: OrInfinity<u32> = OrInfinity::Finite(10_000),
-        /// QoS 2 ids that a client may leave unreleased; one more ends the connection (0x93). Where
-        /// `max_inflight` allows more, it is refused (0x97; 3.1.1: closed).
+        /// Maximum QoS 2 publishes of a client that await PUBREL. One more ends the connection
+        /// (0x93), or is refused (0x97; MQTT 3.1.1: disconnected) if `max_inflight` allows more.
+        /// For a mosquitto bridge, keep it above its `max_queued_messages` plus
+        /// `max_inflight_messages`.
         "max_awaiting_rel" => max_awaiting_rel: u32 = 2_000 => 1..=65_535,
-        /// Time after which the QoS 2 id that a connected client does not release is forgotten.
+        /// How long the node waits for a connected client's PUBREL before it forgets the QoS 2
+        /// packet ID. Raise it for clients on very slow lines.
         "await_rel_timeout" => await_rel_timeout: Duration = Duration::from_secs(300)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
-        /// Whether retained messages are accepted; others end the connection (0x9A).
+        /// Whether clients may publish retained messages. If false, such a publish ends the
+        /// connection (0x9A). To only ignore the retain flag, use `retainer.enable`.
         "retain_available" => retain_available: bool = true,
-        /// Whether filters may hold wildcards (SUBACK 0xA2).
+        /// Whether clients may subscribe with wildcards. If false, such filters get SUBACK 0xA2.
         "wildcard_subscription" => wildcard_subscription: bool = true,
-        /// Whether `$share/…` is accepted (SUBACK 0x9E).
+        /// Whether clients may use shared subscriptions (`$share/…`). If false, they get SUBACK
+        /// 0x9E.
         "shared_subscription" => shared_subscription: bool = true,
-        /// How a member of a shared group is picked.
+        /// How a shared subscription picks the member that receives a message. Use `hash_clientid`
+        /// or `hash_topic` to keep a publisher's or topic's messages on one member, `local` to
+        /// prefer the publisher's node, or `round_robin_per_group` for strict rotation even under
+        /// load.
         "shared_subscription_strategy" => shared_subscription_strategy: SharedStrategy =
             SharedStrategy::RoundRobin,
-        /// Expiry of sessions of MQTT 3.1.1 clients without clean session.
+        /// Session expiry for MQTT 3.1.1 clients without clean session, which cannot set their own.
+        /// Raise it if they stay offline for longer.
         "session_expiry_interval" => session_expiry_interval: Duration = Duration::from_secs(7_200),
-        /// Life of a message whose publisher names none; infinity = as long as `limits.message_expiry`.
+        /// Expiry of messages whose publisher sets none; with `infinity`, only
+        /// `limits.message_expiry` applies. Set it to keep stale messages from reaching clients
+        /// that were offline.
         "message_expiry_interval" => message_expiry_interval: OrInfinity<Duration> =
             OrInfinity::Infinity,
-        /// Keep-alive in seconds that v5 clients are told; disabled = the client's own.
+        /// Maximum keep-alive in seconds for MQTT 5 clients; it replaces a longer one or none. Set
+        /// it to detect dead clients sooner.
         "server_keepalive" => server_keepalive_s: OrDisabled<u16> = OrDisabled::Disabled,
-        /// Silence, in keep-alives, after which a client counts as gone.
+        /// A client is disconnected after being silent for its keep-alive times this factor. Raise
+        /// it for devices that ping late.
         "keepalive_multiplier" => keepalive_multiplier: f64 = 1.5 => 1.0..=10.0,
-        /// Whether a 3.1.1 client does not get what it published itself (v5 has No Local).
+        /// Do not deliver an MQTT 3.1.1 client's own messages back to it, like No Local in MQTT 5.
+        /// Turn it on to prevent loops with such clients.
         "ignore_loop_deliver" => ignore_loop_deliver: bool = false,
-        /// Response Information for v5 clients that ask for it; empty = none.
+        /// Response Information for MQTT 5 clients that request it; empty sends none. Set it to
+        /// give clients a prefix for their response topics.
         "response_information" => response_information: String = String::new(),
     }
 }
 
 choice! {
-    /// What becomes of the queue of a persistent session whose node is gone.
+    /// How a client is handled if the only node with its persistent session is unreachable.
     pub enum OrphanMode {
-        /// The client goes on elsewhere; the old queue follows when the node returns.
+        /// The session resumes on another node. Its old queue is delivered when the first node
+        /// returns.
         Resume = "resume",
         /// The client is refused until the node returns.
         Refuse = "refuse",
@@ -101,15 +127,19 @@ choice! {
 }
 
 settings! {
-    /// What becomes of sessions when their node is gone.
+    /// How persistent sessions survive the failure of their node.
     pub struct SessionConfig {
-        /// Nodes that keep each persistent session: 1 or 3, the same on all nodes. Absent = 3 in a
-        /// cluster of three or more, else 1.
+        /// Number of nodes that store each persistent session: 1 or 3, the same on all nodes.
+        /// Defaults to 3 in a cluster of three or more, otherwise 1. Use 1 to save disk space and
+        /// CPU if queues may be lost with their node.
         "copies" => copies: Option<u32> = None,
-        /// Bytes per second with which a new copy is filled.
+        /// Bytes per second at which a new copy of a node's sessions is filled. Lower it if copying
+        /// slows client traffic, or raise it to restore redundancy sooner.
         "copy_rate" => copy_rate: ByteSize = ByteSize(64 << 20)
             => ByteSize(64 << 10)..=ByteSize(u64::MAX),
-        /// For sessions without copies: resume or refuse; refused clients get CONNACK 0x88.
+        /// For a session without copies whose node is unreachable: `resume` continues it on another
+        /// node and delivers the old queue later, and `refuse` rejects the client (CONNACK 0x88)
+        /// until the node returns. Use `refuse` if message order matters more than availability.
         "orphan" => orphan: OrphanMode = OrphanMode::Resume,
     }
 }
@@ -117,27 +147,34 @@ settings! {
 settings! {
     /// Retained messages.
     pub struct RetainerConfig {
-        /// Off = retained messages are delivered but neither stored nor sent to new subscribers.
+        /// Set to false to ignore the retain flag: such messages are still delivered, but not
+        /// stored for new subscribers.
         "enable" => enable: bool = true,
-        /// Life of a retained message without its own expiry; 0s = for ever.
+        /// Expiry of retained messages that have none of their own; 0s means never. Set it to clean
+        /// up after retired devices.
         "msg_expiry_interval" => msg_expiry_interval: Duration = Duration::ZERO,
-        /// Pause between two clean-ups of expired messages.
+        /// Interval between clean-ups of expired retained messages. Lower it to free their memory
+        /// sooner.
         "msg_clear_interval" => msg_clear_interval: Duration = Duration::from_secs(60)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
-        /// Largest payload that is retained; 0 = any. A message above 8 MiB is never retained.
+        /// Maximum payload of a retained message; 0 means no limit, but a message above 8 MiB is
+        /// never retained. To retain larger messages, raise it together with
+        /// `mqtt.max_packet_size`.
         "max_payload_size" => max_payload_size: ByteSize = ByteSize(1 << 20),
-        /// Whether the empty message that deletes a retained one is hidden from subscribers.
+        /// Do not deliver the empty message that deletes a retained message. Turn it on if
+        /// subscribers cannot handle empty payloads.
         "stop_publish_clear_msg" => stop_publish_clear_msg: bool = false,
-        /// Limits of the store.
+        /// Limits of the retained message store.
         "backend" => backend: RetainerBackendConfig = RetainerBackendConfig::default(),
     }
 }
 
 settings! {
-    /// The node's own numbers below `$SYS/brokers/NODE/`; kept for late subscribers.
+    /// Node statistics under `$SYS/brokers/NODE/`. New subscribers receive the latest values.
     pub struct SysTopicsConfig {
-        /// Pause between two publications; states of links are also published when they change.
-        /// 0s = no `$SYS` topics.
+        /// Interval at which statistics are published; link states are also published when they
+        /// change. Lower it for fresher values. 0s turns off all `$SYS` topics, including client
+        /// events.
         "sys_msg_interval" => sys_msg_interval: Duration = Duration::from_secs(60)
             => Duration::ZERO..=Duration::from_secs(86_400),
         /// Client events.
@@ -146,9 +183,9 @@ settings! {
 }
 
 settings! {
-    /// Events below `$SYS/brokers/NODE/clients/ID/`.
+    /// Client events, published under `$SYS/brokers/NODE/clients/ID/`.
     pub struct SysEventsConfig {
-        /// false = no client events.
+        /// Set to false to publish no client events.
         "enable" => enable: bool = true,
         /// Publish `$SYS/brokers/NODE/clients/ID/connected`.
         "client_connected" => client_connected: bool = true,
@@ -160,15 +197,17 @@ settings! {
 settings! {
     /// Limits of the retained store.
     pub struct RetainerBackendConfig {
-        /// Most retained messages; 0 = no limit.
+        /// Maximum number of retained messages in the cluster; 0 means no limit. Raise it if you
+        /// retain more topics. Use the same value on all members.
         "max_retained_messages" => max_retained_messages: u64 = 1_000_000,
-        /// Most bytes of retained messages.
+        /// Maximum total size of retained messages. Every node holds them in memory, so size it to
+        /// the smallest node. Use the same value on all members.
         "max_retained_bytes" => max_retained_bytes: ByteSize = ByteSize(1 << 30),
     }
 }
 
 choice! {
-    /// Whose spelling of a certificate's subject is used.
+    /// The broker whose format is used for a certificate's subject.
     pub enum CertSubjectFormat {
         Spanmq = "spanmq",
         Mosquitto = "mosquitto",

@@ -21,7 +21,7 @@ choice! {
 }
 
 choice! {
-    /// The field of CONNECT that holds the token.
+    /// The CONNECT field that contains the token.
     pub enum TokenField {
         Password = "password",
         Username = "username",
@@ -37,23 +37,24 @@ choice! {
 }
 
 settings! {
-    /// TLS towards an `https` URL.
+    /// TLS settings for an `https` URL.
     pub struct ClientTls {
-        /// true = refuse an `http` URL. An `https` URL always uses TLS.
+        /// Set to true to refuse an `http` URL. An `https` URL always uses TLS.
         "enable" => enable: bool = false,
-        /// Whether the certificate of the server is verified.
+        /// Whether the server's certificate is verified. Use `verify_none` only for tests.
         "verify" => verify: TlsVerify = TlsVerify::VerifyPeer,
-        /// Trusted CAs; absent = those of the system.
+        /// Trusted CAs; defaults to the system's. Set it if the service uses a private CA.
         "cacertfile" => cacertfile: Option<PathBuf> = None,
-        /// Client certificate.
+        /// Client certificate, for a service that requires mutual TLS.
         "certfile" => certfile: Option<PathBuf> = None,
-        /// Key of the client certificate.
+        /// The private key of `certfile`.
         "keyfile" => keyfile: Option<PathBuf> = None,
-        /// Password of an encrypted key.
+        /// Password of `keyfile` if it is encrypted.
         "password" => password: Option<Secret> = None,
-        /// Server name to send and verify; absent = the host of the URL, `disable` = send none.
+        /// Server name to send and verify; defaults to the URL's host, and `disable` sends none.
+        /// Set it if the certificate names a different host.
         "server_name_indication" => server_name_indication: Option<String> = None,
-        /// Protocol versions.
+        /// Allowed TLS versions.
         "versions" => versions: Vec<TlsVersion> = vec![TlsVersion::V1_3, TlsVersion::V1_2],
     }
 }
@@ -69,13 +70,15 @@ settings! {
 settings! {
     /// A cache of HTTP responses per service and node.
     pub struct NodeCache {
-        /// Whether identical requests to an HTTP service are answered from a cache.
+        /// Answer identical requests to an HTTP service from a cache. Turn it on to reduce the load
+        /// on the service.
         "enable" => enable: bool = false,
-        /// How long a response is reused.
+        /// How long a response is reused. A revoked password or permission keeps working for up to
+        /// this long.
         "cache_ttl" => cache_ttl: Duration = Duration::from_secs(60),
-        /// Most responses per service; the oldest is evicted.
+        /// Maximum cached responses per service; the oldest is evicted first.
         "max_count" => max_count: OrInfinity<u32> = OrInfinity::Finite(1_000_000),
-        /// Most memory per service.
+        /// Maximum memory of the cache per service.
         "max_memory" => max_memory: OrInfinity<ByteSize> = OrInfinity::Finite(ByteSize(100 << 20)),
     }
 }
@@ -83,13 +86,15 @@ settings! {
 settings! {
     /// A cache of HTTP authorization decisions per connection.
     pub struct ConnectionCache {
-        /// Whether a connection caches the decisions of HTTP sources.
+        /// Cache the decisions of HTTP sources per connection. Turn it off if changed permissions
+        /// must apply at once.
         "enable" => enable: bool = true,
-        /// Most decisions per connection; the oldest is evicted.
+        /// Maximum cached decisions per connection; the oldest is evicted first. Raise it if
+        /// clients publish to more topics than this.
         "max_size" => max_size: u32 = 32,
-        /// How long a decision is reused.
+        /// How long a decision is reused. Lower it so that changed permissions apply sooner.
         "ttl" => ttl: Duration = Duration::from_secs(60),
-        /// Topic filters whose decisions are never cached.
+        /// Topic filters whose decisions are never cached. Use it for sensitive topics.
         "excludes" => excludes: Vec<String> = vec![],
     }
 }

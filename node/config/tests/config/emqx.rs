@@ -1,4 +1,4 @@
-//! Files as they come from EMQX: what each of their sections is here.
+//! Tests of loading unmodified EMQX configuration files.
 
 use spanmq_config::{ConfigErrors, Flags, Inputs, Loaded, load};
 
@@ -13,12 +13,12 @@ fn check(text: &str) -> Result<Loaded, ConfigErrors> {
     load(&inputs, |path| files.read(path))
 }
 
-fn lines<T: ToString>(told: &[T]) -> Vec<String> {
-    told.iter().map(|one| one.to_string().replace(&format!("{CONFIG}:"), "")).collect()
+fn lines<T: ToString>(messages: &[T]) -> Vec<String> {
+    messages.iter().map(|one| one.to_string().replace(&format!("{CONFIG}:"), "")).collect()
 }
 
 #[test]
-fn a_file_without_functions_that_are_missing_here_starts_a_node() {
+fn emqx_file_without_unsupported_features_loads() {
     let loaded = check(include_str!("../emqx/five-eight.conf"))
         .unwrap_or_else(|found| panic!("{:#?}", lines(&found.errors)));
     let config = &loaded.config;
@@ -33,7 +33,7 @@ fn a_file_without_functions_that_are_missing_here_starts_a_node() {
 }
 
 #[test]
-fn functions_that_are_missing_are_named_once_with_their_reason() {
+fn unsupported_features_are_reported_once_with_a_reason() {
     let found = check(include_str!("../emqx/functions.conf")).unwrap_err();
     let errors = lines(&found.errors);
     assert!(!errors.join("").contains("s3cret"));
@@ -43,9 +43,9 @@ fn functions_that_are_missing_are_named_once_with_their_reason() {
         "4:1: `zones` does not exist here: settings are the same for all listeners; write them under `mqtt`; remove it",
         "5:1: `rule_engine.rules`, `schema_registry.schemas` do not exist here: there is no rule engine; remove them",
         "6:1: `bridges`, `connectors`, `actions` do not exist here: `cluster.links` sends to MQTT, HTTP and Kafka; `spanmq config import FILE` converts the last two; remove them",
-        "11:1: `exhook.servers` does not exist here: there are no hooks and plugins; remove it",
+        "11:1: `exhook.servers` does not exist here: there are no hooks or plugins; remove it",
         "12:1: `rewrite` does not exist here: topics are not rewritten; remove it",
-        "13:1: `psk_authentication` does not exist here: TLS needs certificates; remove it",
+        "13:1: `psk_authentication` does not exist here: TLS works only with certificates; remove it",
         "14:1: `log.console_handler` is called `log.console` here",
         "15:1: `cluster.static.seeds` is called `cluster.join.seeds` here",
         "16:19: `authentication.1.mechanism`: scram does not exist here: use a user file, `spanmq users`, JWT, or an HTTP service in front of your database",
@@ -55,13 +55,13 @@ fn functions_that_are_missing_are_named_once_with_their_reason() {
 }
 
 #[test]
-fn a_file_of_emqx_4_is_told_what_its_keys_are_today() {
+fn emqx_4_keys_are_reported_with_their_replacements() {
     let found = check(include_str!("../emqx/four.conf")).unwrap_err();
     let expected = [
         "9:1: `log.level` is called `log.console.level` here",
         "11:1: `acl_nomatch` is called `authorization.no_match` here",
         "12:1: `acl_file` does not exist here: write `authorization.sources = [{ type = file, path = \"acl.conf\" }]`; remove it",
-        "16:1: `zone` does not exist here: most of these are under `mqtt` with the same last name; remove it",
+        "16:1: `zone` does not exist here: most of these keys have the same name under `mqtt`; remove it",
         "20:1: `listener` does not exist here: write `listeners.tcp.NAME.bind = \"0.0.0.0:1883\"` and so on; remove it",
     ];
     assert_eq!(lines(&found.errors), expected);
@@ -69,7 +69,7 @@ fn a_file_of_emqx_4_is_told_what_its_keys_are_today() {
 }
 
 #[test]
-fn a_listener_that_was_removed_in_emqx_stays_closed() {
+fn listener_marked_for_deletion_stays_disabled() {
     let text =
         "listeners.tcp.default = marked_for_deletion\nlisteners.ssl.default = marked_for_deletion";
     let config = check(text).unwrap_or_else(|found| panic!("{:#?}", lines(&found.errors))).config;

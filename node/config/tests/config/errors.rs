@@ -1,4 +1,4 @@
-//! Every kind of error, with its text and its place.
+//! Tests of the message and position of every kind of configuration error.
 
 use spanmq_config::Flags;
 
@@ -9,7 +9,7 @@ fn one_error(text: &str, expected: &str) {
 }
 
 #[test]
-fn open_brackets_and_quotes_are_named_where_they_begin() {
+fn unclosed_brackets_and_quotes_are_reported_at_their_start() {
     one_error("node {\n  name = \"a@b\"\n", "1:6: this `{` is never closed");
     one_error("x = 1\ncluster.links = [\n {a = 1}", "2:17: this `[` is never closed");
     one_error("node.name = \"a@b\n", "1:13: the text that begins here has no closing quote");
@@ -17,17 +17,17 @@ fn open_brackets_and_quotes_are_named_where_they_begin() {
         "node.name = \"\"\"a@b\n\n",
         "1:13: the text that begins here has no closing `\"\"\"`",
     );
-    one_error("a {\n b = [1\n}", "3:1: this `}` meets the `[` of line 2");
-    one_error("a = 1\n}", "2:1: this `}` closes nothing");
+    one_error("a {\n b = [1\n}", "3:1: this `}` does not match the `[` on line 2");
+    one_error("a = 1\n}", "2:1: this `}` has no opening bracket");
     one_error("{ dev = false }\nx = 1", "2:1: text after the brace that closes the file");
 }
 
 #[test]
-fn keys_without_values_and_values_without_quotes_are_named() {
+fn missing_values_and_missing_quotes_are_reported() {
     one_error("durability", "1:1: `durability` is followed by neither `=` nor `{`");
     one_error("durability =\n", "1:1: this key has no value");
     one_error("a { b }", "1:5: `b` is followed by neither `=` nor `{`");
-    one_error("cluster.name = a!b", "1:17: text with `!` must stand in quotes");
+    one_error("cluster.name = a!b", "1:17: text with `!` must be in double quotes");
     one_error(
         "dev = false durability = local",
         "1:24: `=` follows a value; is a line end or a comma missing?",
@@ -39,21 +39,21 @@ fn keys_without_values_and_values_without_quotes_are_named() {
 }
 
 #[test]
-fn comments_and_quotes_hide_brackets() {
+fn brackets_in_comments_and_strings_are_ignored() {
     let text =
         "# { [ \"\n// }\nlog.console.level = debug # }\nnode { data_dir = \"/a{b]\" } // [\n";
     assert_eq!(config(text).config.node.data_dir.to_str(), Some("/a{b]"));
 }
 
 #[test]
-fn the_dots_of_the_guide_are_explained() {
-    let expected = "`...` stands for left-out text; remove it or write what belongs there";
+fn ellipsis_copied_from_an_example_gets_a_specific_error() {
+    let expected = "`...` is a placeholder from an example; remove it or replace it with real content";
     one_error("cluster {\n  ...\n}", &format!("2:3: {expected}"));
     one_error("a = [1, ...]", &format!("1:9: {expected}"));
 }
 
 #[test]
-fn unknown_keys_get_a_suggestion_and_all_of_them_are_told() {
+fn all_unknown_keys_are_reported_with_suggestions() {
     let text =
         "durabilty = local\nmqtt { max_inflght = 3\n zzz = 1 }\nlisteners.tcp.default.bnd = 1\n";
     assert_eq!(
@@ -68,7 +68,7 @@ fn unknown_keys_get_a_suggestion_and_all_of_them_are_told() {
 }
 
 #[test]
-fn a_wrong_value_says_what_is_expected() {
+fn invalid_value_error_describes_the_expected_format() {
     for (text, expected) in [
         (
             "mqtt.idle_timeout = soon",
@@ -124,13 +124,13 @@ fn a_wrong_value_says_what_is_expected() {
 }
 
 #[test]
-fn wrong_secrets_are_not_repeated() {
+fn invalid_secret_is_not_quoted_in_the_error() {
     let found = errors("dashboard.default_password = [hunter2]");
     assert_eq!(found, ["1:1: `dashboard.default_password`: the value is not text"]);
 }
 
 #[test]
-fn an_api_beyond_loopback_needs_tls_or_a_word() {
+fn non_loopback_api_requires_tls_or_insecure() {
     one_error(
         "dashboard.listeners.http.bind = \"0.0.0.0:18083\"",
         "1:1: `dashboard.listeners.http.bind`: 0.0.0.0:18083 would serve the API without TLS beyond \
@@ -143,7 +143,7 @@ fn an_api_beyond_loopback_needs_tls_or_a_word() {
 }
 
 #[test]
-fn dev_keeps_everything_on_loopback() {
+fn dev_mode_restricts_all_listeners_to_loopback() {
     let loaded = config("dev = true");
     assert_eq!(loaded.config.cluster.listen.0.to_string(), "127.0.0.1:5370");
     let bind = loaded.config.listeners.tcp["default"].bind;
@@ -151,7 +151,7 @@ fn dev_keeps_everything_on_loopback() {
     let text = "dev = true\nlisteners.ws.default.bind = \"0.0.0.0:8083\"";
     one_error(
         text,
-        "2:1: `listeners.ws.default.bind`: 0.0.0.0:8083 leaves loopback, which --dev does not allow",
+        "2:1: `listeners.ws.default.bind`: 0.0.0.0:8083 is not a loopback address, which --dev requires",
     );
 }
 
@@ -166,7 +166,7 @@ fn init_and_join_exclude_each_other() {
     assert_eq!(
         Files::default().load(&[], flags).unwrap_err(),
         [
-            "flag --join: --init makes a new cluster, --join enters an existing one; give only one of them"
+            "flag --join: --init creates a new cluster and --join joins an existing one; use only one of them"
         ]
     );
     let flags = Flags { join: Some("n1:5370".into()), ..Flags::default() };
@@ -208,7 +208,7 @@ fn a_tls_listener_needs_files_that_exist() {
 }
 
 #[test]
-fn links_are_checked_by_their_own_rules_with_places() {
+fn link_validation_errors_include_file_positions() {
     let text = "cluster { name = us\n links = [\n\
         { name = us, server = \"h:1\", topics = [] },\n\
         { name = eu, server = \"h:1\", topics = [],\n  pasword = hunter2, pool_size = 0 },\n\
@@ -247,15 +247,15 @@ fn two_links_to_one_cluster_are_refused() {
 }
 
 #[test]
-fn the_best_known_password_is_refused() {
+fn default_password_public_is_rejected() {
     one_error(
         "dashboard.default_password = public",
-        "1:1: `dashboard.default_password` is one that everybody knows; leave it out to get a random one",
+        "1:1: `dashboard.default_password` is a well-known default password; leave it out to get a random one",
     );
 }
 
 #[test]
-fn elections_must_outlast_heartbeats() {
+fn election_timeout_below_three_heartbeats_is_rejected() {
     one_error(
         "raft { heartbeat_interval = 300ms\n election_timeout = 500ms }",
         "2:2: `raft.election_timeout` must be at least three times `raft.heartbeat_interval`, or a \
@@ -264,7 +264,7 @@ fn elections_must_outlast_heartbeats() {
 }
 
 #[test]
-fn an_unreadable_file_is_named() {
+fn unreadable_file_is_reported_with_its_path() {
     let inputs = spanmq_config::Inputs { file: Some("/no.conf".into()), ..Default::default() };
     let none = |_: &std::path::Path| Err(std::io::ErrorKind::NotFound.into());
     let errors = spanmq_config::load(&inputs, none).unwrap_err();
@@ -272,19 +272,19 @@ fn an_unreadable_file_is_named() {
 }
 
 #[test]
-fn substitutions_that_lead_nowhere_are_named_where_they_stand() {
+fn undefined_and_circular_substitutions_are_reported() {
     let found = errors("a = 1\nnode.data_dir = ${nowhere.at.all}");
     assert!(found.len() == 1 && found[0].starts_with("2:17: "), "{found:?}");
     let found = errors("node.data_dir = ${node.data_dir2}\nnode.data_dir2 = ${node.data_dir}");
-    assert!(found.len() == 1 && found[0].contains("leads back to itself"), "{found:?}");
+    assert!(found.len() == 1 && found[0].contains("is a circular reference"), "{found:?}");
 }
 
 #[test]
-fn keys_of_emqx_without_meaning_here_only_warn() {
+fn ignored_emqx_keys_only_cause_warnings() {
     let loaded = config("node.cookie = abc\ntelemetry.enable = true");
     let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     assert!(warnings.iter().any(|text| text.contains("spanmq.conf:1:1: `node.cookie` is ignored")));
     assert!(
-        warnings.iter().any(|text| text.contains("`telemetry` is ignored: nothing is sent home"))
+        warnings.iter().any(|text| text.contains("`telemetry` is ignored: no telemetry is sent"))
     );
 }

@@ -1,4 +1,4 @@
-//! `deploy/spanmq.conf`, and that what is shown reads back.
+//! Tests of the example file `deploy/spanmq.conf`, the rendered configuration and the schema.
 
 use spanmq_config::{Flags, Inputs, load, render, schema};
 
@@ -7,18 +7,18 @@ use crate::common::{Files, config};
 const EXAMPLE: &str = include_str!("../../../../deploy/spanmq.conf");
 
 #[test]
-fn the_example_changes_nothing_as_it_is() {
+fn example_file_equals_the_defaults() {
     assert_eq!(config(EXAMPLE).config, config("").config);
 }
 
 #[test]
-fn its_examples_are_right_too() {
+fn commented_out_examples_are_valid() {
     let uncommented: String = EXAMPLE
         .lines()
         .map(|line| {
             let code = line.trim_start();
             let example = code.strip_prefix('#').filter(|rest| !rest.starts_with(' '));
-            // The lines inside an example keep their indentation behind the `#`.
+            // Continuation lines of a commented-out example are indented after the `#`.
             let inside = code
                 .strip_prefix("#  ")
                 .filter(|_| line.contains("  #  ") || line.starts_with("#  "));
@@ -48,7 +48,7 @@ fn its_examples_are_right_too() {
 }
 
 #[test]
-fn what_is_shown_reads_back() {
+fn rendered_configuration_loads_unchanged() {
     let loaded = Files::with_config(
         "mqtt.max_inflight = 5\nlisteners.ws.\"a b\".bind = 0\nauthentication = [{user_id_type = clientid}]\n\
          listeners.tcp.default.bind = \"[::1]:7\"",
@@ -63,7 +63,7 @@ fn what_is_shown_reads_back() {
 }
 
 #[test]
-fn every_setting_in_force_is_in_the_schema_with_its_meaning() {
+fn every_effective_setting_has_a_schema_description() {
     let loaded = load(&Inputs::default(), |_| Err(std::io::ErrorKind::NotFound.into())).unwrap();
     let schema = schema();
     for value in &loaded.effective {

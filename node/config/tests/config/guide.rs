@@ -1,10 +1,10 @@
-//! The example of the EMQX user guide.
+//! Tests of the link example from the EMQX user guide.
 
 use spanmq_config::Flags;
 
 use crate::common::{Files, errors};
 
-/// As printed in the guide, with its left-out text.
+/// The example as printed in the guide, including its `...` placeholders.
 const GUIDE: &str = r#"cluster {
   name = "emqx-us-east"
   links = [
@@ -28,7 +28,7 @@ const GUIDE: &str = r#"cluster {
 "#;
 
 #[test]
-fn the_example_parses_once_its_dots_are_gone() {
+fn guide_example_loads_without_its_ellipses() {
     let files = Files::with_config(&GUIDE.replace("...", ""))
         .and("/etc/spanmq/etc/certs/client/emqx-us-east.pem", "-----BEGIN CERTIFICATE-----");
     let loaded = files.load(&[], Flags::default()).unwrap_or_else(|errors| panic!("{errors:#?}"));
@@ -42,13 +42,13 @@ fn the_example_parses_once_its_dots_are_gone() {
 }
 
 #[test]
-fn the_dots_are_pointed_at() {
+fn ellipsis_is_reported_with_its_position() {
     let found = errors(GUIDE);
-    assert!(found[0].starts_with("10:58: `...` stands for left-out text"), "{found:?}");
+    assert!(found[0].starts_with("10:58: `...` is a placeholder"), "{found:?}");
 }
 
 #[test]
-fn an_absent_certificate_is_named_with_its_path() {
+fn missing_certificate_is_reported_with_its_path() {
     assert_eq!(
         errors(&GUIDE.replace("...", "")),
         [
@@ -58,7 +58,7 @@ fn an_absent_certificate_is_named_with_its_path() {
 }
 
 #[test]
-fn a_link_that_is_off_needs_no_certificates() {
+fn disabled_link_needs_no_certificate_files() {
     let off =
         GUIDE.replace("...", "").replace("name = \"emqx-eu-west\"", "name = eu, enable = false");
     Files::with_config(&off).load(&[], Flags::default()).unwrap();

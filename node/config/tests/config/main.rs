@@ -1,4 +1,4 @@
-//! Configuration from its sources to checked values, and the documents that describe it.
+//! Integration tests of configuration loading, validation and documentation.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod common;

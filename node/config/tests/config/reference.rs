@@ -1,4 +1,5 @@
-//! `docs/configuration.md` lists every key with its default and range. `UPDATE=1` writes it anew.
+//! Checks that `docs/configuration.md` lists every key with its default and range. `UPDATE=1`
+//! regenerates it.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -9,26 +10,26 @@ use spanmq_config::{keys_of_emqx, schema};
 const HEAD: &str = "\
 # Configuration reference
 
-Every key of the configuration file, made from the program's own schema (`spanmq config schema`); do not edit. [`deploy/spanmq.conf`](../deploy/spanmq.conf) is an example with comments.
+Every key of the configuration file, generated from the program's schema (`spanmq config schema`); do not edit. [`deploy/spanmq.conf`](../deploy/spanmq.conf) is an example with comments.
 
-- **File**: [HOCON](https://github.com/lightbend/config/blob/main/HOCON.md), `spanmq start --config FILE`. Relative paths count from the folder of the file. An unknown key is an error with its line and a suggestion. Text with one of `: = , + # $ ! ? ^ * & \\` or brackets stands in double quotes; numbers such as `007` may be passwords without them.
-- **Variables** in the file: `bind = ${?MQTT_BIND}` takes a key of the file or an environment variable of that name, and leaves the `bind` before it when there is neither; `${MQTT_BIND}` must be there.
-- **Environment**: `SPANMQ_` and the key in capitals, dots as `__`: `SPANMQ_MQTT__MAX_QOS_ALLOWED=1`. It overrides the file; a name that is no key is a warning.
+- **File**: [HOCON](https://github.com/lightbend/config/blob/main/HOCON.md), `spanmq start --config FILE`. Relative paths are resolved from the file's folder. An unknown key is an error, reported with its line and a suggestion. Text that contains one of `: = , + # $ ! ? ^ * & \\` or brackets must be in double quotes. A password such as `007` keeps its digits without quotes.
+- **Variables** in the file: `bind = ${?MQTT_BIND}` uses the key or environment variable of that name, and keeps the previous value of `bind` if neither exists. Without the `?`, a missing variable is an error.
+- **Environment**: `SPANMQ_` and the key in capitals, dots as `__`: `SPANMQ_MQTT__MAX_QOS_ALLOWED=1`. It overrides the file; a variable that matches no key causes a warning.
 - **Flags** of `spanmq start` override both.
-- `spanmq config check FILE` looks at a file without starting anything, `spanmq config show` prints what holds and where each value comes from.
+- `spanmq config check FILE` validates a file without starting a node. `spanmq config show` prints the effective values and their origins.
 
 Sizes are `512KB`, `1MB` or a number of bytes, times are `5s`, `10m`, `24h`, `7d`. `NAME` stands for a name that you choose.
 ";
 
 const EMQX: &str = "
 ## Keys of EMQX
-A file for EMQX is read as it is: keys that both have mean the same, but a bare port of the API stays on loopback. `${EMQX_ETC_DIR}` is the folder of the file. What was set in the web UI of EMQX stands in its `data/configs/cluster.hocon`: copy that beside the file and put `include \"cluster.hocon\"` on the first line. `spanmq config check emqx.conf` names the keys that are others here. `*` stands for any name.
+SpanMQ reads EMQX configuration files directly. Keys that both brokers have mean the same, except that an HTTP API `bind` with only a port listens on loopback. `${EMQX_ETC_DIR}` is the folder of the configuration file. EMQX stores settings made in its web UI in `data/configs/cluster.hocon`: copy that file next to yours and put `include \"cluster.hocon\"` on the first line. `spanmq config check emqx.conf` lists the keys that SpanMQ treats differently. In the table, `*` matches any name.
 
-| key of EMQX | here |
+| EMQX key | in SpanMQ |
 |---|---|
 ";
 
-/// What an operator may write for a scalar.
+/// Describes the accepted values of a key, for the "values" column.
 fn kind(schema: &Value) -> String {
     if let Some(words) = schema["enum"].as_array() {
         let words = words.iter().filter_map(Value::as_str).map(|word| format!("`{word}`"));
@@ -53,7 +54,7 @@ fn kind_of_items(items: &Value) -> String {
     if items["type"] == "object" { "objects".into() } else { kind(items) }
 }
 
-/// References to texts that are for developers.
+/// Prefixes of references to developer documents, which are stripped from descriptions.
 const INTERNAL: [&str; 4] = [" (LINK-SPEC", " (ARCHITECTURE", " (SECURITY", " (CHAOS"];
 
 fn cell(text: &str) -> String {
@@ -126,7 +127,7 @@ fn reference() -> String {
 }
 
 #[test]
-fn the_reference_is_up_to_date() {
+fn configuration_reference_is_up_to_date() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     let wanted = reference();
     if std::env::var_os("UPDATE").is_some() {
@@ -135,6 +136,6 @@ fn the_reference_is_up_to_date() {
     let found = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(
         found == wanted,
-        "docs/configuration.md is old: run `UPDATE=1 cargo test -p spanmq-config --test config reference`"
+        "docs/configuration.md is out of date: run `UPDATE=1 cargo test -p spanmq-config --test config reference`"
     );
 }

@@ -1,4 +1,4 @@
-//! No text stops the process.
+//! Checks that no configuration text crashes or hangs the process.
 
 use proptest::prelude::*;
 use spanmq_config::Flags;
@@ -10,7 +10,7 @@ fn survives(text: &str) {
     let _ = Files::with_config(text).load(&[("SPANMQ_CLUSTER__LINKS", text)], Flags::default());
 }
 
-/// Texts that look like HOCON more often than random ones do.
+/// Generates text from HOCON fragments, which exercises the parser better than random strings.
 fn fragments() -> impl Strategy<Value = String> {
     let words = [
         "{",
@@ -78,7 +78,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_file_is_never_taken_for_a_whole_one(cut in 0_usize..GOOD.len()) {
+    fn truncated_file_with_unclosed_braces_is_rejected(cut in 0_usize..GOOD.len()) {
         let text = &GOOD[..cut];
         let open = text.matches('{').count() != text.matches('}').count();
         let loaded = Files::with_config(text).load(&[], Flags::default());
@@ -90,7 +90,7 @@ const GOOD: &str =
     "cluster { name = \"a\"\n links = [ { name = b, server = \"c:1\", topics = [\"x\"] } ] }";
 
 #[test]
-fn deep_nesting_is_an_error_and_no_crash() {
+fn deep_nesting_does_not_overflow_the_stack() {
     for text in ["{".repeat(200_000), "[".repeat(200_000), format!("a{}=1", ".a".repeat(200_000))] {
         survives(&text);
         survives(&format!("x = {text}"));
@@ -101,13 +101,13 @@ fn deep_nesting_is_an_error_and_no_crash() {
 }
 
 #[test]
-fn long_chains_of_substitutions_end() {
+fn long_substitution_chains_terminate() {
     let chain: String = (0..900).map(|index| format!("k{index} = ${{k{}}}\n", index + 1)).collect();
     survives(&chain);
 }
 
 #[test]
-fn substitutions_that_multiply_are_refused() {
+fn exponential_substitution_growth_is_rejected() {
     for prefix in ["", "x."] {
         let mut text = format!("{prefix}k0 = abcdefgh\n");
         for index in 1..40 {
@@ -119,7 +119,7 @@ fn substitutions_that_multiply_are_refused() {
         let errors = common::errors(&text);
         assert!(
             errors.len() == 1
-                && errors[0].ends_with(": its substitutions multiply beyond all measure")
+                && errors[0].ends_with(": substitutions expand too much or are nested too deeply")
         );
     }
 }

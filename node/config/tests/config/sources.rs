@@ -1,4 +1,4 @@
-//! Defaults, file, environment and flags: who wins, and where a value came from.
+//! Tests of the precedence of defaults, file, environment and flags, and of value origins.
 
 use spanmq_config::{Durability, Flags, KeyPath, Origin};
 
@@ -6,7 +6,7 @@ use crate::common;
 use crate::common::{Files, config};
 
 #[test]
-fn defaults_are_those_of_the_documentation() {
+fn defaults_match_the_documentation() {
     let config = Files::default().load(&[], Flags::default()).unwrap().config;
     assert_eq!(config.node.name.as_str(), "spanmq@127.0.0.1");
     assert_eq!(config.listeners.tcp["default"].bind.0.to_string(), "0.0.0.0:1883");
@@ -60,7 +60,7 @@ fn every_flag_sets_its_key() {
     };
     let loaded = Files::default().and("map", "").load(&[], flags).unwrap();
     let config = &loaded.config;
-    // A flag's path counts from the working directory.
+    // A path in a flag is relative to the working directory.
     assert_eq!(config.node.data_dir.to_str(), Some("d"));
     assert_eq!(config.listeners.tcp["default"].bind.0.to_string(), "127.0.0.1:0");
     assert_eq!(config.advertised(1).to_string(), "n1.example:99");
@@ -76,7 +76,7 @@ fn every_flag_sets_its_key() {
 }
 
 #[test]
-fn relative_paths_count_from_the_folder_of_the_file() {
+fn relative_paths_resolve_against_the_config_folder() {
     let config = config("").config;
     assert_eq!(config.node.data_dir.to_str(), Some("/etc/spanmq/data"));
     let files = Files::with_config("authorization.sources = [{type = file, path = acl.conf}]");
@@ -86,7 +86,7 @@ fn relative_paths_count_from_the_folder_of_the_file() {
 }
 
 #[test]
-fn the_environment_reaches_elements_of_lists() {
+fn environment_can_set_list_elements() {
     let files = Files::with_config(
         "cluster.links = [{name = eu, server = \"eu:1\", topics = [], password = old}]",
     );
@@ -110,7 +110,7 @@ fn the_environment_reaches_elements_of_lists() {
 }
 
 #[test]
-fn a_list_in_the_environment_replaces_the_one_of_the_file() {
+fn list_from_the_environment_replaces_the_file_list() {
     let files = Files::with_config("cluster.links = [{name = eu, server = \"eu:1\", topics = []}]");
     let env = [("EMQX_CLUSTER__LINKS", "[{name = us, server = \"us:1\", topics = []}]")];
     let loaded = files.load(&env, Flags::default()).unwrap();
@@ -118,19 +118,19 @@ fn a_list_in_the_environment_replaces_the_one_of_the_file() {
     let notice = loaded.warnings.iter().find(|warning| warning.is_notice()).unwrap();
     assert_eq!(
         notice.to_string(),
-        "environment variable EMQX_CLUSTER__LINKS is read as SPANMQ_CLUSTER__LINKS, its name here"
+        "environment variable EMQX_CLUSTER__LINKS is read as SPANMQ_CLUSTER__LINKS"
     );
 }
 
 #[test]
-fn ours_wins_over_the_alias() {
+fn spanmq_variable_overrides_its_emqx_alias() {
     let env = [("SPANMQ_CLUSTER__NAME", "ours"), ("EMQX_CLUSTER__NAME", "theirs")];
     let loaded = Files::default().load(&env, Flags::default()).unwrap();
     assert_eq!(loaded.config.cluster.name.as_str(), "ours");
 }
 
 #[test]
-fn unknown_names_in_the_environment_only_warn() {
+fn unknown_environment_variables_only_cause_warnings() {
     let env = [
         ("SPANMQ_MQTT__MAX_INFLIGT", "3"),
         ("SPANMQ_CONFIG", "x"),
@@ -142,16 +142,16 @@ fn unknown_names_in_the_environment_only_warn() {
     ];
     let loaded = Files::default().load(&env, Flags::default()).unwrap();
     let warnings: Vec<_> = loaded.warnings.iter().map(ToString::to_string).collect();
-    let slip = "environment variable SPANMQ_MQTT__MAX_INFLIGT names no key and is ignored; did you mean \
+    let typo = "environment variable SPANMQ_MQTT__MAX_INFLIGT names no key and is ignored; did you mean \
                 SPANMQ_MQTT__MAX_INFLIGHT?";
-    assert!(warnings.iter().any(|warning| warning == slip), "{warnings:?}");
+    assert!(warnings.iter().any(|warning| warning == typo), "{warnings:?}");
     let moved = "EMQX_CLUSTER__STATIC__SEEDS names no key and is ignored; did you mean SPANMQ_CLUSTER__JOIN__SEEDS?";
     assert!(warnings.iter().any(|warning| warning.ends_with(moved)), "{warnings:?}");
     assert_eq!(warnings.len(), 3, "{warnings:?}");
 }
 
 #[test]
-fn broken_hocon_in_the_environment_is_an_error_of_that_variable() {
+fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
     let env = [("SPANMQ_CLUSTER__LINKS", "[{name = x")];
     assert_eq!(
         Files::default().load(&env, Flags::default()).unwrap_err(),
@@ -205,7 +205,7 @@ fn includes_may_be_absent_unless_required_and_must_not_loop() {
 }
 
 #[test]
-fn secrets_may_lie_in_files() {
+fn secrets_can_be_read_from_files() {
     let files = Files::with_config("dashboard.default_password = \"file://pw\"");
     let loaded = files.clone().and("/etc/spanmq/pw", "s3cret\n").load(&[], Flags::default());
     let password = loaded.unwrap().config.dashboard.default_password.unwrap();
@@ -219,7 +219,7 @@ fn secrets_may_lie_in_files() {
 }
 
 #[test]
-fn a_last_short_key_is_not_lost() {
+fn short_entry_at_end_of_file_is_parsed() {
     assert_eq!(common::errors("i=1"), ["1:1: unknown key `i`"]);
     config("dev=on");
     config("mqtt {max_inflight = 1,},");
@@ -235,7 +235,7 @@ fn many_substitutions_are_allowed() {
 }
 
 #[test]
-fn https_of_the_api_is_open_only_with_an_address_and_zero_closes_both() {
+fn api_https_needs_a_bind_and_bind_zero_disables_listeners() {
     let stock = "dashboard.listeners { http.bind = 18083\n https { ssl_options { certfile = c, keyfile = k } } }";
     let files = Files::default().and("/etc/spanmq/c", "x").and("/etc/spanmq/k", "x");
     let load = |text: &str, addresses: &str| {
@@ -271,7 +271,7 @@ fn https_of_the_api_is_open_only_with_an_address_and_zero_closes_both() {
 }
 
 #[test]
-fn a_list_of_sections_may_be_one_section() {
+fn single_section_is_accepted_in_place_of_a_list() {
     let text = "authentication { mechanism = password_based, user_id_type = clientid }\n\
                 authorization.sources { type = file, enable = false }";
     let env = [("EMQX_AUTHENTICATION__1__ENABLE", "false")];
@@ -282,7 +282,7 @@ fn a_list_of_sections_may_be_one_section() {
 }
 
 #[test]
-fn the_environment_may_override_a_value_or_leave_it() {
+fn optional_substitution_overrides_only_if_the_variable_is_set() {
     let files = Files::with_config(
         "listeners.tcp.default.bind = \"127.0.0.1:1884\"\nlisteners.tcp.default.bind = ${?MQTT_BIND}\n\
          durability = \"local+fsync\"\ndurability = ${?DURABILITY}",
@@ -297,7 +297,7 @@ fn the_environment_may_override_a_value_or_leave_it() {
 }
 
 #[test]
-fn a_password_of_digits_stays_as_it_is_written() {
+fn unquoted_numeric_password_keeps_its_spelling() {
     for password in ["007", "12e3", "1.10", "98765432109876543210987", "-0", "1_000"] {
         let text = format!(
             "dashboard.default_password = {password}\n\

@@ -1,4 +1,4 @@
-//! Files that exist only in the test.
+//! Test helpers that load configurations from in-memory files.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use spanmq_config::{Flags, Inputs, Loaded, load};
 
-/// A folder of text files.
+/// In-memory text files, by path.
 #[derive(Default, Clone)]
 pub struct Files(BTreeMap<PathBuf, String>);
 
 impl Files {
-    /// `/etc/spanmq/spanmq.conf` with this text.
+    /// Creates `/etc/spanmq/spanmq.conf` with this text.
     pub fn with_config(text: &str) -> Self {
         Self::default().and(CONFIG, text)
     }
@@ -36,14 +36,14 @@ impl Files {
 
 pub const CONFIG: &str = "/etc/spanmq/spanmq.conf";
 
-/// The configuration of a text alone.
+/// Loads `text` as the configuration file, without environment or flags. Panics on errors.
 pub fn config(text: &str) -> Loaded {
     Files::with_config(text)
         .load(&[], Flags::default())
         .unwrap_or_else(|errors| panic!("{errors:#?}\n{text}"))
 }
 
-/// What is wrong with a text, without the path of the file.
+/// Returns the error messages for `text`, without the file path.
 pub fn errors(text: &str) -> Vec<String> {
     let errors = Files::with_config(text).load(&[], Flags::default()).unwrap_err();
     errors.into_iter().map(|error| error.replace("/etc/spanmq/spanmq.conf:", "")).collect()
