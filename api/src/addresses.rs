@@ -1,12 +1,14 @@
-//! The addresses at which other clusters and sites can dial the members of this one.
+//! The addresses at which other clusters and sites can connect to the members of this cluster.
 
 use spanmq_api_model::MqttAddresses;
 use spanmq_state::State;
 
-/// Stands for this cluster in the link settings that the advice for `unknown_cluster` contains.
+/// Placeholder for this cluster's address in the link settings that the `unknown_cluster` advice
+/// suggests.
 const PLACEHOLDER: &str = "ADDRESS-OF-THIS-CLUSTER:1883";
 
-/// The first listener of each kind that each member has announced, whether it is up or not.
+/// The first TCP and the first TLS listener that each member has announced, including members that
+/// are down.
 pub(crate) fn of_members(state: &State) -> MqttAddresses {
     let with = |scheme: &str| {
         let members = state.cluster().members();
@@ -18,8 +20,8 @@ pub(crate) fn of_members(state: &State) -> MqttAddresses {
     MqttAddresses { tcp: with("tcp://"), tls: with("tls://") }
 }
 
-/// Puts the addresses of all members into advised link settings. A single node keeps the
-/// placeholder, because its name often has a loopback host.
+/// Replaces the address placeholder in `advice` with the addresses of all members. A single-node
+/// cluster keeps the placeholder, because the host in its node name is often a loopback address.
 pub(crate) fn fill_in(state: &State, advice: &str) -> String {
     match advice.contains(PLACEHOLDER).then(|| of_members(state).tcp) {
         Some(addresses) if addresses.len() > 1 => advice.replace(PLACEHOLDER, &addresses.join(",")),

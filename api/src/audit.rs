@@ -1,5 +1,5 @@
-//! Who changed what, or tried to (O-5): the last thousand records of each node, in its data
-//! folder and in the log. Never a secret, never a payload.
+//! The audit log of successful and attempted changes (O-5). Each node keeps its last 1,000 records
+//! in its data folder and also logs them. Records never contain secrets or payloads.
 
 mod kept;
 
@@ -11,44 +11,46 @@ use spanmq_api_model::AuditEntry;
 use spanmq_link_protocol::config::REDACTED;
 use spanmq_segment::SegmentError;
 
-use kept::Kept;
+use kept::RecordStore;
 
-/// Records kept per node; the oldest is dropped.
-const KEPT: usize = 1_000;
-/// Records of callers who are not known, kept apart: a stranger must not push the others out.
-const STRANGERS_KEPT: usize = 100;
-/// Longer bodies are not kept.
+/// Maximum number of records of authenticated callers per node. The oldest is dropped.
+const RECORDS_MAX: usize = 1_000;
+/// Maximum number of records of unauthenticated callers. They are stored separately, so that failed
+/// logins cannot evict the other records.
+const UNAUTHENTICATED_RECORDS_MAX: usize = 100;
+/// Maximum size of a request body in an audit record. Longer bodies are omitted.
 const BODY_BYTES_MAX: usize = 16 << 10;
-/// Fields whose value is never kept.
+/// A JSON field is redacted if its name contains one of these words.
 const SECRET_WORDS: [&str; 7] =
     ["password", "secret", "pwd", "token", "payload", "authorization_code", "code_verifier"];
 
-/// The records of one node.
+/// The audit records of one node.
 #[derive(Debug)]
 pub struct AuditLog {
-    known: Kept,
-    strangers: Kept,
+    authenticated: RecordStore,
+    unauthenticated: RecordStore,
 }
 
 impl Default for AuditLog {
-    /// Keeps its records in memory only.
+    /// Creates an audit log that keeps its records in memory only.
     fn default() -> Self {
-        Self { known: Kept::in_memory(KEPT), strangers: Kept::in_memory(STRANGERS_KEPT) }
+        Self { authenticated: RecordStore::in_memory(RECORDS_MAX), unauthenticated: RecordStore::in_memory(UNAUTHENTICATED_RECORDS_MAX) }
     }
 }
 
 impl AuditLog {
-    /// Keeps its records in `dir` too, and begins with those that are there.
+    /// Opens an audit log that persists its records in `dir`, and loads the existing ones.
     ///
     /// # Errors
-    /// When the folder cannot be used; damaged files are set aside instead.
+    /// Fails if the folder cannot be used. Damaged files are moved aside and cause no error.
     pub fn open(dir: &Path) -> Result<Self, SegmentError> {
-        let known = Kept::open(&dir.join("known"), KEPT)?;
-        Ok(Self { known, strangers: Kept::open(&dir.join("strangers"), STRANGERS_KEPT)? })
+        let authenticated = RecordStore::open(&dir.join("known"), RECORDS_MAX)?;
+        Ok(Self { authenticated, unauthenticated: RecordStore::open(&dir.join("strangers"), UNAUTHENTICATED_RECORDS_MAX)? })
     }
 
-    /// Adds a record, says it in the log, and gives what is left to do: writing it to the data
-    /// folder, which may take as long as the disk does. None when others do it already.
+    /// Adds a record and logs it. Returns a blocking closure that writes the record to disk, which
+    /// the caller must run. Returns `None` if the log is in memory only, or if enough writers are
+    /// already waiting, one of which will write this record too.
     pub fn record(self: &Arc<Self>, entry: AuditEntry) -> Option<impl FnOnce() + Send + use<>> {
         tracing::info!(
             source = entry.source,
@@ -60,39 +62,39 @@ impl AuditLog {
             "audit"
         );
         let (log, entry) = (self.clone(), Arc::new(entry));
-        let stores = self.of(&entry).add(entry.clone());
-        stores.then_some(move || log.of(&entry).store())
+        let must_store = self.of(&entry).add(entry.clone());
+        must_store.then_some(move || log.of(&entry).store())
     }
 
-    /// Closes the files when the node stops; may take as long as the disk does.
+    /// Closes the files when the node stops. Blocks on disk I/O.
     pub fn close(&self) {
-        self.known.close();
-        self.strangers.close();
+        self.authenticated.close();
+        self.unauthenticated.close();
     }
 
-    fn of(&self, entry: &AuditEntry) -> &Kept {
-        if entry.source.is_empty() { &self.strangers } else { &self.known }
+    fn of(&self, entry: &AuditEntry) -> &RecordStore {
+        if entry.source.is_empty() { &self.unauthenticated } else { &self.authenticated }
     }
 
-    /// The newest `limit` records that `wanted` takes, newest first.
+    /// The newest `limit` records for which `wanted` returns true, newest first.
     #[must_use]
     pub fn newest(&self, limit: usize, wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
-        let mut found = self.known.newest(limit, &wanted);
-        found.extend(self.strangers.newest(limit, &wanted));
-        // RFC 3339 in UTC sorts like the time it names.
+        let mut found = self.authenticated.newest(limit, &wanted);
+        found.extend(self.unauthenticated.newest(limit, &wanted));
+        // RFC 3339 timestamps in UTC sort chronologically as strings.
         found.sort_by(|a, b| b.created_at.cmp(&a.created_at));
         found.truncate(limit);
         found.iter().map(|entry| AuditEntry::clone(entry)).collect()
     }
 }
 
-/// What a request brought, redacted.
+/// A request body with its secrets redacted.
 #[derive(Debug, Clone)]
 pub(crate) struct AuditBody(pub(crate) Value);
 
 impl AuditBody {
     pub(crate) fn of(body: &Value) -> Self {
-        // A link knows which of its HTTP headers are secrets.
+        // The link configuration has its own redaction, which knows the secret HTTP headers.
         let redacted = redacted(&spanmq_link_protocol::config::redact(body));
         if redacted.to_string().len() > BODY_BYTES_MAX {
             return Self(Value::String("(too long to be kept)".to_owned()));
@@ -101,7 +103,7 @@ impl AuditBody {
     }
 }
 
-/// Texts may hold keys in PEM, which the words do not cover.
+/// Redacts fields with a secret name, and strings that contain a PEM private key.
 fn redacted(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -125,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_of_a_body_are_not_kept_o5_a9() {
+    fn secrets_in_a_body_are_redacted_o5_a9() {
         let body = json!({
             "name": "l", "password": "hunter2", "ssl": { "password": "x", "key": "-----BEGIN PRIVATE KEY" },
             "list": [{ "api_secret": "y", "new_pwd": "z" }],
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_do_not_push_known_callers_out() {
+    fn unauthenticated_records_do_not_evict_authenticated_ones() {
         let log = Arc::new(AuditLog::default());
         let record = |source: &str, second: u32| AuditEntry {
             created_at: format!("2026-01-01T00:00:{second:02}.000Z"),
@@ -153,18 +155,18 @@ mod tests {
             operation_result: "success".into(),
             duration_ms: 0,
         };
-        assert!(log.record(record("ann", 0)).is_none(), "there is no folder");
-        (0..2 * KEPT).for_each(|_| assert!(log.record(record("", 1)).is_none()));
+        assert!(log.record(record("ann", 0)).is_none(), "an in-memory log needs no write");
+        (0..2 * RECORDS_MAX).for_each(|_| assert!(log.record(record("", 1)).is_none()));
         assert!(log.record(record("ann", 2)).is_none());
-        let newest = log.newest(KEPT, |_| true);
-        assert_eq!(newest.len(), STRANGERS_KEPT + 2);
+        let newest = log.newest(RECORDS_MAX, |_| true);
+        assert_eq!(newest.len(), UNAUTHENTICATED_RECORDS_MAX + 2);
         assert_eq!((newest[0].source.as_str(), newest[1].source.as_str()), ("ann", ""));
         assert_eq!(newest.last().unwrap().source, "ann");
         assert_eq!(log.newest(1, |entry| entry.source.is_empty()).len(), 1);
     }
 
     #[test]
-    fn a_long_body_is_named_but_not_kept() {
+    fn oversized_body_is_replaced_by_a_placeholder() {
         let kept = AuditBody::of(&json!({ "x": "y".repeat(BODY_BYTES_MAX) })).0;
         assert_eq!(kept, json!("(too long to be kept)"));
     }

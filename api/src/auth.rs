@@ -15,32 +15,32 @@ use spanmq_api_model::AuditEntry;
 use crate::audit::AuditBody;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
-use crate::paths::{BASE, is_below, is_followed};
+use crate::paths::{BASE, is_below, is_linearizable};
 use crate::records::StoredKey;
 use crate::shared::Shared;
 use crate::time::{now_ms, rfc3339};
 use crate::{logins, paths};
 
-/// Paths that answer without credentials.
+/// Paths that need no credentials.
 const OPEN: &[&str] = &["/livez", "/readyz", "/login", "/login/oidc", "/login/oidc/start"];
 /// Paths that API keys may not use.
 const USERS_ONLY: &[&str] = &["/users", "/api_key", "/logout", "/backup", "/console"];
-/// What a viewer may change all the same: its own login and password.
-const OWN: &[&str] = &["/logout", "/users/"];
+/// Path prefixes where a viewer may write, but only to log out or to change its own password.
+const SELF_SERVICE: &[&str] = &["/logout", "/users/"];
 
-/// An answer waits so long for its audit record to be written.
-const RECORD_LIMIT: Duration = Duration::from_secs(1);
+/// Longest time that a response waits for its audit record to be written.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lets only those through who may, and records what they change.
+/// Middleware that authenticates and authorizes each request, and audits those that make changes.
 pub(crate) async fn guard(
     shared: web::Data<Shared>,
     request: ServiceRequest,
     next: Next<impl MessageBody>,
 ) -> Result<ServiceResponse<impl MessageBody>, Error> {
     let begun = Instant::now();
-    // As the router sees it: `/%61pi` leads to the same handlers as `/api`.
-    let whole = request.match_info().as_str().to_owned();
-    let path = whole.strip_prefix(BASE).unwrap_or(&whole).to_owned();
+    // Use the decoded path, as the router does: `/%61pi` reaches the same handlers as `/api`.
+    let full_path = request.match_info().as_str().to_owned();
+    let path = full_path.strip_prefix(BASE).unwrap_or(&full_path).to_owned();
     let recorded = is_recorded(request.method(), &path);
     let mut entry = recorded.then(|| entry(&shared, &request));
     let refuse = async |entry: Option<AuditEntry>, refusal: ApiError| {
@@ -50,8 +50,8 @@ pub(crate) async fn guard(
         Err(refusal.into())
     };
     let mut stale = false;
-    // The web UI is no secret; what it shows comes from the API.
-    if !OPEN.contains(&path.as_str()) && !paths::is_page(&whole) {
+    // The web UI's static files are public; all data that it shows comes from the API.
+    if !OPEN.contains(&path.as_str()) && !paths::is_page(&full_path) {
         let identity = match identify(&shared, &request).await {
             Ok(identity) => identity,
             Err(refusal) => return refuse(entry, refusal).await,
@@ -62,13 +62,13 @@ pub(crate) async fn guard(
         if let Err(refusal) = permit(&identity, request.method(), &path) {
             return refuse(entry, refusal).await;
         }
-        match follow(&shared, &request, &path).await {
+        match catch_up_if_needed(&shared, &request, &path).await {
             Ok(missed) => stale = missed,
             Err(refusal) => return refuse(entry, refusal).await,
         }
         request.extensions_mut().insert(identity.caller);
     }
-    let shown = is_read(request.method()) && !paths::is_page(&whole);
+    let shown = is_read(request.method()) && !paths::is_page(&full_path);
     let mut response = next.call(request).await?;
     if shown && response.status().is_success() {
         shared.freshness.mark(&*shared.node, response.headers_mut(), stale);
@@ -76,7 +76,8 @@ pub(crate) async fn guard(
     if let Some(mut entry) = entry {
         let body = response.request().extensions().get::<AuditBody>().cloned();
         entry.body = body.map(|body| body.0);
-        // Who has just logged in is known now.
+        // A login request has no caller until its handler succeeds, so read the caller's name
+        // again.
         if let Some(caller) = response.request().extensions().get::<Caller>() {
             entry.source.clone_from(&caller.name);
         }
@@ -85,7 +86,8 @@ pub(crate) async fn guard(
     Ok(response)
 }
 
-/// Messages are not changes of the configuration, and would push everything else out.
+/// Whether a request is audited. Publishes are not: they do not change the configuration, and would
+/// evict all other records.
 fn is_recorded(method: &Method, path: &str) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
         && !path.starts_with("/publish")
@@ -112,22 +114,23 @@ fn entry(shared: &Shared, request: &ServiceRequest) -> AuditEntry {
     }
 }
 
-/// The answer goes out when the record is written; a disk that is busy does not hold it back for
-/// long, and other requests not at all.
+/// Completes and stores the audit record before the response is sent. A slow disk delays this
+/// response by at most `RECORD_TIMEOUT`, and does not delay other requests.
 async fn finish(shared: &Shared, mut entry: AuditEntry, status: u16, begun: Instant) {
     entry.http_status_code = status;
     entry.operation_result = if status < 400 { "success" } else { "failure" }.to_owned();
     entry.duration_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
     if let Some(store) = shared.node.audit().record(entry) {
-        let _ = tokio::time::timeout(RECORD_LIMIT, web::block(store)).await;
+        let _ = tokio::time::timeout(RECORD_TIMEOUT, web::block(store)).await;
     }
 }
 
-/// Who it is; what they may is another question, so that a refusal is recorded with its name.
+/// An authenticated caller. Authorization is a separate step, so that a denial is audited with the
+/// caller's name.
 struct Identity {
     caller: Caller,
     role: Role,
-    /// None for a login.
+    /// The API key, or `None` if the caller used a login token.
     key: Option<ApiKey>,
 }
 
@@ -156,25 +159,25 @@ async fn identify(shared: &Shared, request: &ServiceRequest) -> ApiResult<Identi
 }
 
 fn permit(identity: &Identity, method: &Method, path: &str) -> ApiResult<()> {
-    let Some(key) = &identity.key else { return may(identity.role, method, path) };
+    let Some(key) = &identity.key else { return check_role(identity.role, method, path) };
     if USERS_ONLY.iter().any(|start| is_below(path, start)) {
         let message = "This API Key don't have permission to access this resource";
         return Err(ApiError::new(401, "API_KEY_NOT_ALLOW", message));
     }
-    may(identity.role, method, path)?;
-    covers(key, path)
+    check_role(identity.role, method, path)?;
+    check_scope(key, path)
 }
 
-/// Waits until this node has applied what the leader had; whether a read has to do without. Nothing is
-/// changed then.
-async fn follow(shared: &Shared, request: &ServiceRequest, path: &str) -> ApiResult<bool> {
+/// For linearizable paths, waits until this node has caught up with the leader. If that fails, a
+/// read returns `Ok(true)` to mark its result as stale, and a write is refused.
+async fn catch_up_if_needed(shared: &Shared, request: &ServiceRequest, path: &str) -> ApiResult<bool> {
     let reads = is_read(request.method());
     let local = request.query_string().split('&').any(|one| one == "consistency=local");
-    if !is_followed(path) || reads && local {
+    if !is_linearizable(path) || reads && local {
         return Ok(false);
     }
-    let followed = shared.node.barrier().await;
-    if reads { Ok(followed.is_err()) } else { followed.map(|()| false).map_err(Into::into) }
+    let caught_up = shared.node.barrier().await;
+    if reads { Ok(caught_up.is_err()) } else { caught_up.map(|()| false).map_err(Into::into) }
 }
 
 fn no_header() -> ApiError {
@@ -192,10 +195,11 @@ fn find_key(shared: &Shared, name: &str, secret: &str) -> Option<StoredKey> {
     })
 }
 
-/// `administrator` all, `viewer` GET only, `publisher` only the publish endpoints.
-fn may(role: Role, method: &Method, path: &str) -> ApiResult<()> {
+/// Checks the role: `administrator` may do everything, `viewer` only GET, and `publisher` only use
+/// the publish endpoints.
+fn check_role(role: Role, method: &Method, path: &str) -> ApiResult<()> {
     let reads = is_read(method);
-    let own = OWN.iter().any(|start| path.starts_with(start))
+    let own = SELF_SERVICE.iter().any(|start| path.starts_with(start))
         && (path == "/logout" || path.ends_with("/change_pwd"));
     let allowed = match role {
         Role::Administrator => true,
@@ -205,10 +209,10 @@ fn may(role: Role, method: &Method, path: &str) -> ApiResult<()> {
     if allowed {
         return Ok(());
     }
-    Err(ApiError::new(403, "UNAUTHORIZED_ROLE", format!("The role {role} does not allow it")))
+    Err(ApiError::new(403, "UNAUTHORIZED_ROLE", format!("The role {role} lacks this permission")))
 }
 
-/// Parts of the API that a key can be confined to.
+/// The scopes that an API key can be restricted to, each with its path prefixes.
 const SCOPES: &[(&str, &[&str])] = &[
     ("cluster_operations", &["/cluster", "/nodes"]),
     (
@@ -236,14 +240,14 @@ pub(crate) fn is_scope(text: &str) -> bool {
     SCOPES.iter().any(|(scope, _)| *scope == text)
 }
 
-fn covers(key: &ApiKey, path: &str) -> ApiResult<()> {
+fn check_scope(key: &ApiKey, path: &str) -> ApiResult<()> {
     let belongs = |(_, starts): &&(&str, &[&str])| starts.iter().any(|s| is_below(path, s));
     let scope = SCOPES.iter().find(belongs).map(|(scope, _)| *scope);
     if key.scopes.is_none() || scope.is_some_and(|scope| key.has_scope(scope)) {
         return Ok(());
     }
-    let needed = scope.unwrap_or("none: only keys without scopes may");
-    let message = format!("The scopes of this key do not cover it; it needs {needed}");
+    let needed = scope.unwrap_or("a key without scope restrictions");
+    let message = format!("This key's scopes do not cover the endpoint, which needs {needed}");
     Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message))
 }
 
@@ -252,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_may_what_a4_says() {
+    fn each_role_has_its_specified_permissions_a4() {
         let table = [
             (Role::Administrator, Method::DELETE, "/users/ann", true),
             (Role::Viewer, Method::GET, "/cluster/links", true),
@@ -267,17 +271,17 @@ mod tests {
             (Role::Publisher, Method::GET, "/nodes", false),
         ];
         for (role, method, path, allowed) in table {
-            assert_eq!(may(role, &method, path).is_ok(), allowed, "{role} {method} {path}");
+            assert_eq!(check_role(role, &method, path).is_ok(), allowed, "{role} {method} {path}");
         }
     }
 
     #[test]
-    fn a_key_with_scopes_reaches_only_these_a4() {
+    fn scoped_key_is_limited_to_its_scopes_a4() {
         let secret = spanmq_access::ApiSecretHash::new(&"s".into(), [0; 16]);
         let scopes = Some(vec!["cluster_operations".to_owned()]);
         let key = ApiKey { key: "k".into(), secret, role: Role::Administrator, scopes };
-        assert!(covers(&key, "/cluster/links/link/x").is_ok());
-        assert!(covers(&key, "/clients").is_err() && covers(&key, "/unheard/of").is_err());
-        assert!(covers(&ApiKey { scopes: None, ..key }, "/unheard/of").is_ok());
+        assert!(check_scope(&key, "/cluster/links/link/x").is_ok());
+        assert!(check_scope(&key, "/clients").is_err() && check_scope(&key, "/unheard/of").is_err());
+        assert!(check_scope(&ApiKey { scopes: None, ..key }, "/unheard/of").is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! Bans in the replicated state, and as people and EMQX write them.
+//! Stores bans in the replicated state, and parses them from REST bodies and EMQX's CSV format.
 
 use serde_json::Value;
 use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
@@ -9,20 +9,21 @@ use spanmq_state::{AccessKind, Command, Revision, State};
 use crate::records::put_command;
 use crate::time::parse_unix_s;
 
-/// The ban with this stored name, whether or not it has ended.
+/// Finds a ban by its record name, including a ban that has expired.
 #[must_use]
 pub fn find(state: &State, name: &str) -> Option<(Ban, Revision)> {
     let record = state.access().get(AccessKind::User, name)?;
     Some((Ban::from_record(record.record.reveal())?, record.revision))
 }
 
-/// All bans whose stored name comes after `after`, in that order.
+/// All bans whose record name sorts after `after`, in name order.
 pub fn all<'a>(state: &'a State, after: &'a str) -> impl Iterator<Item = Ban> + 'a {
     let records = state.access().below(AccessKind::User, Ban::RECORD_PREFIX, after);
     records.filter_map(|(_, record)| Ban::from_record(record.record.reveal()))
 }
 
-/// The command that adds a ban, or replaces one that has ended. `None`: there is one that holds.
+/// The command that adds a ban or replaces an expired one. Returns `None` if the same ban is still
+/// active.
 #[must_use]
 pub fn add(state: &State, ban: &Ban, now_s: u64) -> Option<Command> {
     let known = find(state, &ban.name());
@@ -38,7 +39,8 @@ pub fn add(state: &State, ban: &Ban, now_s: u64) -> Option<Command> {
     )))
 }
 
-/// The command that deletes a ban, if it has ended and is not renewed first.
+/// The command that deletes an expired ban. It has no effect if the ban is renewed before the
+/// command is applied.
 #[must_use]
 pub fn delete_if_ended(state: &State, name: &str, now_s: u64) -> Option<Command> {
     let (_, revision) = find(state, name).filter(|(ban, _)| !ban.holds(now_s))?;
@@ -50,7 +52,7 @@ pub(crate) fn delete(name: &str, expected: Option<Revision>) -> Command {
 }
 
 /// # Errors
-/// The field that is wrong, and what it takes.
+/// A message that names the invalid field and the values that it accepts.
 pub(crate) fn parse(new: NewBan, by: &str, now_s: u64) -> Result<Ban, String> {
     let time = |field: &str, value: Option<Value>| match value {
         None => Ok(None),
@@ -74,10 +76,10 @@ pub(crate) fn parse(new: NewBan, by: &str, now_s: u64) -> Result<Ban, String> {
     ban.checked().map_err(|bad| bad.to_string())
 }
 
-/// The bans of a CSV file with a header.
+/// Parses bans from CSV text with a header row.
 ///
 /// # Errors
-/// The line, and what is wrong in it.
+/// A message with the line number and the problem.
 pub fn from_csv(text: &str, now_s: u64) -> Result<Vec<Ban>, String> {
     let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(text.as_bytes());
     let header = reader.headers().map_err(|error| error.to_string())?.clone();
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_may_leave_cells_empty_and_a_bad_line_is_named() {
+    fn csv_allows_empty_cells_and_errors_name_the_line() {
         let text = "as,who,by,reason,at,until\nclientid,c1,,,,\npeerhost,10.0.0.1,ann,\"a, b\",5,2030-01-01T08:00:00+08:00\n";
         let bans = from_csv(text, 9).unwrap();
         assert_eq!((bans[0].at_s, bans[0].until_s, &*bans[0].by), (9, None, "file"));

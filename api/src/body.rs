@@ -1,5 +1,6 @@
-//! Request bodies: JSON of limited length, checked against their type, with the path of each fault.
-//! What a changing request brought is kept, redacted, for the audit log.
+//! Extracts request bodies: size-limited JSON, validated against the target type, with the path of
+//! each invalid field in the error. A redacted copy of the body is attached to the request for the
+//! audit log.
 
 use std::any::TypeId;
 use std::future::Future;
@@ -16,11 +17,11 @@ use crate::audit::AuditBody;
 use crate::error::ApiError;
 use crate::faults::faults;
 
-/// A checked body: an object, or with `Value` anything.
+/// A validated request body. It must be a JSON object, unless `T` is `Value`.
 #[derive(Debug)]
 pub(crate) struct Body<T>(pub(crate) T);
 
-/// A checked body that is a list of objects.
+/// A validated request body that is a JSON array of objects.
 #[derive(Debug)]
 pub(crate) struct Rows<T>(pub(crate) Vec<T>);
 
@@ -74,15 +75,16 @@ fn read(request: &HttpRequest, payload: &mut Payload) -> Extracted<Value> {
     })
 }
 
-/// Derived types would take a list too, field by field in their order.
+/// Rejects an array. Derived `Deserialize` implementations would accept one as a struct's fields in
+/// order.
 fn must_be_object(place: &str, value: &Value) -> Result<(), ApiError> {
     match value.is_array() {
-        true => Err(ApiError::bad_request(format!("{place}: a list, where an object is wanted"))),
+        true => Err(ApiError::bad_request(format!("{place}: expected an object, not a list"))),
         false => Ok(()),
     }
 }
 
-/// A client that sends no content type at all means JSON, as with EMQX.
+/// As in EMQX, a request without a content type counts as JSON.
 fn is_json(request: &HttpRequest) -> bool {
     let kind = request.content_type();
     kind.is_empty() || kind == "application/json" || kind.ends_with("+json")
@@ -103,20 +105,20 @@ fn too_large_or_broken(error: &actix_web::Error) -> ApiError {
     }
 }
 
-/// The revision that a change is tied to.
+/// The revision in the `If-Match` header, if the request has one.
 ///
 /// # Errors
-/// When the header is no ETag of ours.
+/// 400 if the header is not an ETag that this API issues.
 pub(crate) fn if_match(request: &HttpRequest) -> Result<Option<Revision>, ApiError> {
     let Some(value) = request.headers().get(IF_MATCH) else { return Ok(None) };
     let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
     revision
         .map(Some)
-        .ok_or_else(|| ApiError::bad_request("If-Match wants the ETag of an earlier answer"))
+        .ok_or_else(|| ApiError::bad_request("If-Match must be the ETag of an earlier response"))
 }
 
 /// # Errors
-/// 400 with the path of each field that does not fit.
+/// 400 with the path of each invalid field.
 fn checked<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     T::deserialize(&value).map_err(|_| ApiError::bad_request(faults::<T>(value).join("; ")))
 }

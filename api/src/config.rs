@@ -15,28 +15,29 @@ use crate::ports::ProviderHttp;
 pub struct OidcConfig {
     /// URL of the provider.
     pub issuer: String,
-    /// Our name there.
+    /// SpanMQ's client ID at the provider.
     pub client_id: String,
-    /// None for a public client.
+    /// `None` for a public OAuth client.
     pub client_secret: Option<Secret>,
-    /// Requested beside `openid`.
+    /// Scopes to request in addition to `openid`.
     pub scopes: Vec<String>,
     /// The claim that names the user.
     pub username_claim: String,
     /// The claim that decides the role.
     pub role_claim: String,
-    /// Its values that make an administrator.
+    /// Values of the role claim that grant the administrator role.
     pub administrators: Vec<String>,
-    /// Its values that make a viewer.
+    /// Values of the role claim that grant the viewer role.
     pub viewers: Vec<String>,
-    /// For the login button.
+    /// The provider's name on the login button.
     pub label: String,
-    /// How the provider is reached.
+    /// The HTTP client for requests to the provider.
     pub http: Arc<dyn ProviderHttp>,
 }
 
 impl OidcConfig {
-    /// Whether secrets may go to `url` and its answers be believed: HTTPS, or this machine.
+    /// Whether `url` uses HTTPS or loopback HTTP, so that it is safe to send it secrets and to
+    /// trust its responses.
     #[must_use]
     pub fn is_protected(url: &str) -> bool {
         let Ok(uri) = url.parse::<Uri>() else { return false };
@@ -47,28 +48,30 @@ impl OidcConfig {
     }
 }
 
-/// How the API is served.
+/// Settings of the HTTP server.
 #[derive(Debug, Clone)]
 pub struct ApiConfig {
-    /// Where plain HTTP binds, if it is on; port 0 takes a free one.
+    /// Bind address for plain HTTP, if enabled. Port 0 picks a free port.
     pub bind: Option<SocketAddr>,
     /// Worker threads. Default: 2.
     pub workers: usize,
-    /// `api.links_style = "emqx"`.
+    /// Whether link responses use EMQX's status values by default: `api.links_style = "emqx"`
+    ///
     pub links_style_emqx: bool,
-    /// Life of a login since its last use (`dashboard.token_expired_time`). Default: 60 min.
+    /// A login expires after this long without use (`dashboard.token_expired_time`). Default: 60
+    /// min.
     pub token_life: Duration,
-    /// Bytes of a request body (A2). Default: 1 MiB.
+    /// Maximum size of a request body (A2). Default: 1 MiB.
     pub body_bytes_max: usize,
-    /// The configuration file is the truth about links: changes are refused (409,
-    /// `cluster.links_source = file`). Default: no.
+    /// Whether links are managed only in the configuration file (`cluster.links_source = file`).
+    /// The API then refuses link changes with 409. Default: false.
     pub links_are_of_the_file: bool,
-    /// HTTPS beside plain HTTP. Default: none.
+    /// An HTTPS listener in addition to plain HTTP. Default: none.
     pub https: Option<HttpsConfig>,
-    /// Serve the web UI from this folder, for those who develop it. Default: the embedded one.
+    /// Serves the web UI from this folder, for UI development. Default: the embedded files.
     pub dashboard_dir: Option<PathBuf>,
-    /// Files and folders that no backup gives away, whatever a link names as its certificates: this
-    /// node's own keys. Default: none.
+    /// Files and folders with this node's own keys. A backup never includes them, even if a link
+    /// names them as its certificate files. Default: none.
     pub own_secrets: Vec<PathBuf>,
     /// Login by OpenID Connect. Default: none.
     pub oidc: Option<OidcConfig>,
@@ -77,16 +80,16 @@ pub struct ApiConfig {
 /// The HTTPS listener.
 #[derive(Debug, Clone)]
 pub struct HttpsConfig {
-    /// Where it binds.
+    /// Bind address.
     pub bind: SocketAddr,
-    /// Certificates and rules.
+    /// Certificates and TLS settings.
     pub tls: Arc<rustls::ServerConfig>,
     /// Longest time for the TLS handshake.
     pub handshake_timeout: Duration,
 }
 
 impl ApiConfig {
-    /// With defaults.
+    /// Creates a configuration with default settings.
     #[must_use]
     pub fn new(bind: SocketAddr) -> Self {
         let token_life = Duration::from_secs(3_600);

@@ -1,4 +1,4 @@
-//! Refusals: `{"code", "message"}` with an HTTP status.
+//! Error responses: `{"code", "message"}` with an HTTP status.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
@@ -7,14 +7,14 @@ use serde_json::json;
 
 use crate::ports::{NoQuorum, NotChanged, NotMade};
 
-/// What the caller is told.
+/// An error response to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("{code}: {message}")]
 pub(crate) struct ApiError {
     pub(crate) status: u16,
     pub(crate) code: &'static str,
     pub(crate) message: String,
-    /// Seconds to wait, for 429 and 503.
+    /// Value of the `Retry-After` header in seconds, for 429 and 503.
     pub(crate) retry_after_s: Option<u64>,
 }
 
@@ -64,19 +64,19 @@ impl From<NotMade> for ApiError {
                 507,
                 "INSUFFICIENT_STORAGE",
                 "The disk of the cluster's leader is full; nothing was changed. Free some space \
-                 there; reads and traffic go on meanwhile.",
+                 there; reads and MQTT traffic continue meanwhile.",
             ),
             NotMade::TooLarge { bytes, limit } => Self::new(
                 413,
                 "PAYLOAD_TOO_LARGE",
                 format!(
-                    "The change has {bytes} bytes, and the cluster takes at most {limit} at once; \
-                     nothing was changed. Send it in smaller requests."
+                    "The change has {bytes} bytes, and the cluster accepts at most {limit} at \
+                     once; nothing was changed. Send it in smaller requests."
                 ),
             ),
             NotMade::Open => Self::unavailable(
-                "The leader was lost before it answered; whether the change was made is open. Read \
-                 it, and try again if it is not there.",
+                "The leader was lost before it responded, so the change may have been applied. \
+                 Check the current state, and try again if the change is missing.",
             ),
         }
     }

@@ -1,5 +1,6 @@
-//! All that is wrong with a body, not only the first thing: what does not fit is told, put right in a
-//! copy, and the rest is looked at again. The types themselves judge, so this cannot differ from them.
+//! Finds all validation errors in a request body, not only the first. Each error is recorded, the
+//! invalid value is patched in a copy of the body, and deserialization is retried. The errors come
+//! from the type's own `Deserialize`, so they always agree with it.
 
 use std::fmt::Write as _;
 
@@ -7,13 +8,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use serde_path_to_error::{Path, Segment};
 
-/// Faults of one answer.
+/// Maximum number of validation errors in one response.
 const FAULTS_MAX: usize = 16;
 
-/// The faults of `value` as a `T`, each with its place; empty when there is none.
+/// The errors from deserializing `value` as a `T`, each with its field path. Empty if `value` is
+/// valid.
 pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
     let mut faults = Vec::new();
-    // Where the last fault was, and what has not been tried there yet.
+    // The location of the last error, and the placeholder values not yet tried there.
     let mut place = None;
     let mut untried: Vec<Value> = Vec::new();
     while let Err(error) = serde_path_to_error::deserialize::<_, T>(&value) {
@@ -23,22 +25,22 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
             if faults.len() == FAULTS_MAX {
                 break;
             }
-            faults.push(fault.sentence);
-            // A body that is no object has no fields to speak of.
+            faults.push(fault.message);
+            // The error is about the body as a whole, so there are no fields to check.
             if fault.pointer.is_empty() {
                 break;
             }
-            untried = stand_ins();
+            untried = placeholders();
         }
-        // A choice of words names them.
-        let word = named(&text).map(Value::from);
+        // An "unknown variant" error lists the valid variants; use the first as the placeholder.
+        let word = first_expected(&text).map(Value::from);
         if text.starts_with("unknown variant") && value.pointer(&fault.pointer) != word.as_ref() {
             untried.extend(word);
         }
         let put = match (fault.is_unknown, untried.pop()) {
             (true, _) => remove(&mut value, &fault.pointer),
-            (false, Some(stand_in)) => put(&mut value, &fault.pointer, stand_in),
-            // What stands behind this place cannot be seen.
+            (false, Some(placeholder)) => put(&mut value, &fault.pointer, placeholder),
+            // No placeholder is accepted here, so errors in later fields cannot be found.
             (false, None) => false,
         };
         if !put {
@@ -50,10 +52,10 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
 }
 
 struct Fault {
-    sentence: String,
-    /// JSON pointer (RFC 6901) of what does not fit or is missing.
+    message: String,
+    /// JSON pointer (RFC 6901) to the invalid or missing value.
     pointer: String,
-    /// Nobody knows a field of that name.
+    /// Whether the error is about an unknown field.
     is_unknown: bool,
 }
 
@@ -65,14 +67,14 @@ impl Fault {
         if is_unknown || is_missing {
             let name = text.split('`').nth(1).unwrap_or_default();
             let key = format!("/{}", escaped(name));
-            // Some readers name the field in the path too.
+            // Some deserializers already include the field's name in the path.
             if !pointer.ends_with(&key) {
                 pointer += &key;
                 shown = if shown == "." { name.to_owned() } else { format!("{shown}.{name}") };
             }
         }
         let text = if is_missing { "it is missing" } else { text };
-        Self { sentence: format!("{}: {text}", field(&shown)), pointer, is_unknown }
+        Self { message: format!("{}: {text}", field(&shown)), pointer, is_unknown }
     }
 }
 
@@ -96,33 +98,33 @@ fn escaped(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }
 
-/// Values one of which most fields take; the last is tried first.
-fn stand_ins() -> Vec<Value> {
+/// Placeholder values, one of which fits most fields. The last is tried first.
+fn placeholders() -> Vec<Value> {
     vec![json!({}), json!([]), json!(false), json!(0), json!(""), Value::Null]
 }
 
-/// The first word that is named as expected.
-fn named(text: &str) -> Option<&str> {
+/// The first expected value that a serde error message lists.
+fn first_expected(text: &str) -> Option<&str> {
     text.split_once("expected")?.1.split('`').nth(1)
 }
 
 fn remove(value: &mut Value, pointer: &str) -> bool {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return false };
     let parent = value.pointer_mut(parent).and_then(Value::as_object_mut);
-    parent.and_then(|object| object.remove(&plain(key))).is_some()
+    parent.and_then(|object| object.remove(&unescaped(key))).is_some()
 }
 
-fn put(value: &mut Value, pointer: &str, stand_in: Value) -> bool {
+fn put(value: &mut Value, pointer: &str, placeholder: Value) -> bool {
     if let Some(place) = value.pointer_mut(pointer) {
-        *place = stand_in;
+        *place = placeholder;
         return true;
     }
     let Some((parent, key)) = pointer.rsplit_once('/') else { return false };
     let parent = value.pointer_mut(parent).and_then(Value::as_object_mut);
-    parent.map(|object| object.insert(plain(key), stand_in)).is_some()
+    parent.map(|object| object.insert(unescaped(key), placeholder)).is_some()
 }
 
-fn plain(key: &str) -> String {
+fn unescaped(key: &str) -> String {
     key.replace("~1", "/").replace("~0", "~")
 }
 
@@ -155,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_has_no_faults() {
+    fn valid_body_has_no_errors() {
         assert_eq!(found(json!({ "name": "a", "role": "viewer", "tags": [] })), [""; 0]);
     }
 
     #[test]
-    fn all_faults_are_told_at_once_with_their_places() {
+    fn all_errors_are_reported_with_their_field_paths() {
         let value = json!({
             "name": 7, "role": "king", "age": "x", "a/b~c": 1,
             "next": { "name": "b", "role": "viewer", "tags": [1, "t", {}], "x": 1 },
@@ -176,21 +178,21 @@ mod tests {
             ("Field next.x: unknown field", "`tags`"),
             ("Field tags:", "missing"),
         ] {
-            let told = faults.iter().filter(|f| f.contains(place) && f.contains(what)).count();
-            assert_eq!(told, 1, "{place} {what}: {faults:#?}");
+            let reported = faults.iter().filter(|f| f.contains(place) && f.contains(what)).count();
+            assert_eq!(reported, 1, "{place} {what}: {faults:#?}");
         }
         assert_eq!(faults.len(), 8, "{faults:#?}");
     }
 
     #[test]
-    fn missing_fields_are_told_together() {
+    fn all_missing_fields_are_reported_together() {
         let faults = found(json!({}));
         let missing = |name: &str| format!("Field {name}: it is missing");
         assert_eq!(faults, ["name", "role", "tags"].map(missing));
     }
 
     #[test]
-    fn a_body_full_of_faults_has_a_limit() {
+    fn number_of_reported_errors_is_limited() {
         let value: serde_json::Map<_, _> = (0..100).map(|n| (format!("f{n}"), json!(n))).collect();
         assert_eq!(found(value.into()).len(), FAULTS_MAX);
         assert_eq!(found(json!("text")).len(), 1);

@@ -1,4 +1,5 @@
-//! How often load balancers ask `/readyz`, and so how long a drain has to wait until they have noticed it.
+//! Measures how often load balancers poll `/readyz`, to derive how long a drain must wait for them
+//! to notice it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -6,15 +7,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A shorter pause is a script that waits for the node, and a longer one is no regular check.
+/// The range of intervals that count as regular health checks. A shorter interval is a script that
+/// waits for the node.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(900), Duration::from_secs(35));
-/// Balancers usually want three failures in a row; one more period covers their timeouts.
+/// Number of check intervals that a drain waits. Load balancers usually need three failures in a
+/// row; one more interval covers their timeouts.
 const PERIODS_WAITED: u32 = 4;
-/// The least covers HAProxy's defaults, even if two balancers behind one address halve the period.
+/// Minimum and maximum wait of a drain. The minimum covers HAProxy's defaults, even if two load
+/// balancers behind one address halve the measured interval.
 const WAITS: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(40));
 const ADDRESSES_MAX: usize = 256;
 
-/// The last check from each address, and the period of its checks.
+/// For each caller's address, the time of its last health check and its check interval.
 #[derive(Debug, Default)]
 pub struct HealthChecks(Mutex<HashMap<IpAddr, (Instant, Option<Duration>)>>);
 
@@ -28,7 +32,7 @@ impl HealthChecks {
         }
     }
 
-    /// Zero if nobody checks regularly.
+    /// How long a drain should wait for load balancers. Zero if there are no regular checks.
     pub(crate) fn wait(&self, now: Instant) -> Duration {
         let all = self.0.lock();
         let periods =
@@ -51,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_waits_for_regular_checks_only() {
+    fn drain_waits_only_for_regular_health_checks() {
         assert_eq!(wait_s(&[0, 2_000, 2_100], 3_000), 8);
         assert_eq!(wait_s(&[0, 5_000], 9_000), 20);
         assert_eq!(wait_s(&[0, 30_000], 31_000), 40);

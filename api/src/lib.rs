@@ -1,13 +1,16 @@
-//! REST: handlers, and the status of all nodes in one answer.
+//! The REST API: its handlers, and the queries that combine the status of all nodes.
 //!
-//! Any node takes any call. Writes are commands of the replicated state; reads wait until this
-//! node has applied what the leader had (`?consistency=local` leaves that out); what only a node
-//! itself knows is asked from all nodes at once, and one that does not answer in 5 s is marked
-//! (docs/openapi.json).
+//! Any node accepts any request (docs/openapi.json). Writes are commands to the replicated state.
+//! Reads wait until this node has caught up with the leader, unless `?consistency=local` is set.
+//! Node-local data is requested from all nodes in parallel, and a node that does not respond within
+//! 5 s is marked as unreachable.
 //!
-//! *Invariants*: only `/livez`, `/readyz` and the logins answer without credentials, beside the files of
-//! the web UI and of `/api-docs`; every endpoint is declared once, in a table from which server and
-//! OpenAPI document are made; what is shown without a majority is marked.
+//! *Invariants*:
+//! - Only `/livez`, `/readyz`, the login endpoints and the static files of the web UI and
+//!   `/api-docs` need no credentials.
+//! - Every endpoint is declared once, in a table that generates both the server's routes and the
+//!   OpenAPI document.
+//! - Responses that are served without a majority are marked as stale.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod addresses;
@@ -51,6 +54,6 @@ pub use question::{
 pub use records::{ClusterRules, has_mqtt_users, mqtt_user};
 pub use server::openapi::openapi_json;
 pub use server::{Api, Sockets, serve};
-/// What a waiting node can be asked for.
+/// REST types that the node's implementations of `Node` and `WaitingNode` use.
 pub use spanmq_api_model::{HomeCopy, HomeInfo, HomeState, HomesInfo, InitCluster, JoinCluster};
 pub use waiting::{WaitingNode, serve_waiting};

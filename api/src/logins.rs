@@ -1,4 +1,4 @@
-//! Finds the login behind a bearer token, and renews it.
+//! Resolves a bearer token to its login, and renews the login.
 
 use spanmq_access::Role;
 use spanmq_state::{AccessKind, Revision};
@@ -9,18 +9,19 @@ use crate::shared::Shared;
 use crate::time::now_ms;
 use crate::token;
 
-/// The caller, once known.
+/// The authenticated caller of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
-    /// Key or user name.
+    /// Name of the API key or the user.
     pub(crate) name: String,
-    /// Id of the login; none for an API key.
+    /// ID of the login, or `None` for an API key.
     pub(crate) login: Option<String>,
 }
 
-/// A token ends then, however often it is used.
-pub(crate) const LIFE_MAX_MS: u64 = 24 * 3_600 * 1_000;
-/// A renewal is a Raft entry, so it is made only if it adds this much, or a tenth of a short life.
+/// Maximum lifetime of a token, regardless of renewals.
+pub(crate) const LIFETIME_MAX_MS: u64 = 24 * 3_600 * 1_000;
+/// A renewal costs a Raft entry, so it is stored only if it extends the login by this much, or by a
+/// tenth of the token lifetime if that is less.
 const RENEWAL_MIN_MS: u64 = 60_000;
 
 pub(crate) fn find_user(shared: &Shared, username: &str) -> Option<DashboardUser> {
@@ -28,11 +29,11 @@ pub(crate) fn find_user(shared: &Shared, username: &str) -> Option<DashboardUser
     found.map(|(user, _)| user)
 }
 
-pub(crate) fn life_ms(shared: &Shared) -> u64 {
-    u64::try_from(shared.config.token_life.as_millis()).unwrap_or(u64::MAX).min(LIFE_MAX_MS)
+pub(crate) fn lifetime_ms(shared: &Shared) -> u64 {
+    u64::try_from(shared.config.token_life.as_millis()).unwrap_or(u64::MAX).min(LIFETIME_MAX_MS)
 }
 
-/// Who a token stands for; its use makes it live longer.
+/// Validates a bearer token, renews its login, and returns the caller and role.
 ///
 /// # Errors
 /// 401 `BAD_TOKEN` or `TOKEN_TIME_OUT`.
@@ -55,7 +56,7 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
     let (name, role) = (login.username.clone(), role_of(shared, &login).ok_or_else(bad)?);
     // A login made without a quorum is not renewed, because other nodes cannot end it.
     if let Some(revision) = revision
-        && let Some(login) = renewed(login, life_ms(shared), now)
+        && let Some(login) = renewed(login, lifetime_ms(shared), now)
     {
         store_renewal(shared, &id, &login, revision);
     }
@@ -66,7 +67,8 @@ fn role_of(shared: &Shared, login: &Login) -> Option<Role> {
     login.role.or_else(|| Some(find_user(shared, &login.username)?.role))
 }
 
-/// Whether a caller is still logged in as an administrator; for answers that last.
+/// Whether `caller` is still logged in as an administrator. Streaming responses check this
+/// periodically.
 pub(crate) fn is_administrator(shared: &Shared, caller: &Caller) -> bool {
     let found = caller.login.as_deref().and_then(|id| find(shared, id));
     found.is_some_and(|(login, _)| {
@@ -82,20 +84,22 @@ fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {
     found.map(|(login, revision)| (login, Some(revision)))
 }
 
-/// The login after a use at `now`, unless that extends it by too little to be stored.
-fn renewed(login: Login, life_ms: u64, now: u64) -> Option<Login> {
-    let expires_ms = (now + life_ms).min(login.until_ms);
+/// The login with its expiry extended for a use at `now`, or `None` if the extension is too small
+/// to store.
+fn renewed(login: Login, lifetime_ms: u64, now: u64) -> Option<Login> {
+    let expires_ms = (now + lifetime_ms).min(login.until_ms);
     let gain_ms = expires_ms.saturating_sub(login.expires_ms);
-    (gain_ms >= RENEWAL_MIN_MS.min(life_ms / 10)).then_some(Login { expires_ms, ..login })
+    (gain_ms >= RENEWAL_MIN_MS.min(lifetime_ms / 10)).then_some(Login { expires_ms, ..login })
 }
 
-/// In the background; of several at once the revision lets one through.
+/// Stores a renewal in the background. Of several concurrent renewals, the revision check accepts
+/// only one.
 fn store_renewal(shared: &Shared, id: &str, login: &Login, revision: Revision) {
     let put =
         put_command(AccessKind::User, token_name(id), login.to_record(), false, Some(revision));
     let node = shared.node.clone();
     actix_web::rt::spawn(async move {
-        // Without a quorum the next use tries again.
+        // Ignore a failure, such as a missing quorum: the token's next use retries the renewal.
         let _ = node.propose(vec![spanmq_state::Command::Access(put)]).await;
     });
 }
@@ -106,34 +110,35 @@ mod tests {
 
     const MINUTE: u64 = 60_000;
 
-    /// When a login of time zero expires after a use at `now`, if that use is stored.
-    fn expiry_after_use(life_ms: u64, now: u64) -> Option<u64> {
+    /// The new expiry time of a login that was issued at time 0 and is used at `now`, or `None` if
+    /// it is not renewed.
+    fn expiry_after_use(lifetime_ms: u64, now: u64) -> Option<u64> {
         let login = Login {
             v: Login::VERSION,
             username: "ann".into(),
             key: String::new(),
             issued_ms: 0,
-            expires_ms: life_ms,
-            until_ms: LIFE_MAX_MS,
+            expires_ms: lifetime_ms,
+            until_ms: LIFETIME_MAX_MS,
             role: None,
         };
-        renewed(login, life_ms, now).map(|login| login.expires_ms)
+        renewed(login, lifetime_ms, now).map(|login| login.expires_ms)
     }
 
     #[test]
-    fn a_login_of_an_hour_is_renewed_at_most_once_a_minute() {
+    fn one_hour_login_is_renewed_at_most_once_a_minute() {
         assert_eq!(expiry_after_use(60 * MINUTE, MINUTE - 1), None);
         assert_eq!(expiry_after_use(60 * MINUTE, MINUTE), Some(61 * MINUTE));
     }
 
     #[test]
-    fn a_login_of_a_minute_is_renewed_before_it_expires() {
+    fn one_minute_login_is_renewed_before_it_expires() {
         assert_eq!(expiry_after_use(MINUTE, MINUTE / 2), Some(MINUTE + MINUTE / 2));
     }
 
     #[test]
-    fn no_renewal_goes_beyond_a_day() {
-        assert_eq!(expiry_after_use(LIFE_MAX_MS - MINUTE, 10 * MINUTE), Some(LIFE_MAX_MS));
-        assert_eq!(expiry_after_use(LIFE_MAX_MS, 10 * MINUTE), None);
+    fn renewal_never_extends_a_login_beyond_a_day() {
+        assert_eq!(expiry_after_use(LIFETIME_MAX_MS - MINUTE, 10 * MINUTE), Some(LIFETIME_MAX_MS));
+        assert_eq!(expiry_after_use(LIFETIME_MAX_MS, 10 * MINUTE), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Pages of lists: how many rows, and a cursor that the caller hands back without looking inside.
+//! Pagination of lists, by page number or by an opaque cursor.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -16,10 +16,10 @@ pub(crate) fn limit_of(limit: Option<usize>) -> ApiResult<usize> {
     }
 }
 
-/// The page that a caller has asked for, by number or by cursor.
+/// The requested page, selected by number or by cursor.
 pub(crate) struct Paging {
     limit: usize,
-    /// `None` with a cursor.
+    /// The page number, or `None` if a cursor is used.
     number: Option<usize>,
     pub(crate) cursor: Option<String>,
 }
@@ -30,7 +30,7 @@ impl Paging {
         let number = match (query.page, &cursor) {
             (Some(0), _) => return Err(ApiError::bad_request("page: the first page is 1")),
             (Some(2..), Some(_)) => {
-                return Err(ApiError::bad_request("page: give either this or cursor"));
+                return Err(ApiError::bad_request("page: use either page or cursor"));
             }
             (_, Some(_)) => None,
             (number, None) => number.or(Some(1)),
@@ -38,7 +38,7 @@ impl Paging {
         Ok(Self { limit: limit_of(query.limit)?, number, cursor })
     }
 
-    /// The key of the last row of the page before.
+    /// Decodes the cursor into the sort key of the previous page's last row.
     pub(crate) fn after<const N: usize>(&self) -> ApiResult<Option<[String; N]>> {
         decode(self.cursor.as_deref())
     }
@@ -47,7 +47,8 @@ impl Paging {
         self.number.map_or(0, |number| (number - 1).saturating_mul(self.limit))
     }
 
-    /// The page of a list that `fetch` gives by cursor and limit. Earlier pages are fetched and dropped.
+    /// Gets the requested page through `fetch`, which takes a cursor and a limit. For a numbered
+    /// page, the earlier rows are fetched and discarded.
     pub(crate) async fn walk<T>(
         &self,
         fetch: impl AsyncFn(Option<String>, usize) -> ApiResult<Page<T>>,
@@ -70,7 +71,7 @@ impl Paging {
         }
     }
 
-    /// The page of `rows`, which are all rows after the cursor.
+    /// Takes the requested page from `rows`, which must yield all rows after the cursor.
     pub(crate) fn counted<T>(
         &self,
         mut rows: impl Iterator<Item = T>,
@@ -96,19 +97,19 @@ impl Paging {
     }
 }
 
-/// A key of several texts as one opaque word.
+/// Encodes a multi-part sort key as an opaque cursor.
 pub(crate) fn encode(parts: &[impl serde::Serialize]) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(parts).unwrap_or_default())
 }
 
 /// # Errors
-/// 400 for a text that is no cursor of `N` parts.
+/// 400 if `cursor` is not a valid cursor with `N` parts.
 pub(crate) fn decode<const N: usize>(cursor: Option<&str>) -> ApiResult<Option<[String; N]>> {
     let Some(cursor) = cursor.filter(|cursor| !cursor.is_empty()) else { return Ok(None) };
     let bytes = URL_SAFE_NO_PAD.decode(cursor).ok();
     let parts = bytes.and_then(|bytes| serde_json::from_slice::<Vec<String>>(&bytes).ok());
     let parts = parts.and_then(|parts| <[String; N]>::try_from(parts).ok());
-    let bad = || ApiError::bad_request("cursor: pass meta.cursor of the page before, unchanged");
+    let bad = || ApiError::bad_request("cursor: pass meta.cursor of the previous page unchanged");
     parts.map(Some).ok_or_else(bad)
 }
 
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_reads_back_and_anything_else_is_refused() {
+    fn cursor_round_trips_and_invalid_cursors_are_refused() {
         let cursor = encode(&["a", "+/#"]);
         assert_eq!(decode::<2>(Some(&cursor)).unwrap(), Some(["a".into(), "+/#".into()]));
         assert_eq!(decode::<2>(None).unwrap(), None);

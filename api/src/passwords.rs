@@ -1,5 +1,5 @@
-//! Password hashes cost some 20 ms of a core by design: the node makes and checks them beside the HTTP
-//! workers, a few at a time, and whoever fails too often waits.
+//! Hashes and verifies passwords. A hash deliberately costs about 20 ms of CPU time, so a few run
+//! at a time, off the HTTP workers. Callers with too many failed attempts are throttled.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
 
-/// Who has not got a turn by then is asked to come back.
+/// A request that is still queued for hashing after this time gets 503.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The checker of one node.
+/// One node's password hashing and login throttle.
 pub(crate) struct Passwords {
     node: Arc<dyn Node>,
     throttle: Mutex<Throttle>,
@@ -26,10 +26,11 @@ impl Passwords {
         Self { node, throttle: Mutex::default() }
     }
 
-    /// Checks a password against the hash of a user, or against nobody's.
+    /// Verifies a password against a user's hash. `hash` is `None` for an unknown user, which
+    /// always fails.
     ///
     /// # Errors
-    /// 429 for those that failed too often, 503 when too many wait.
+    /// 429 after too many failed attempts, and 503 if the hashing queue is overloaded.
     pub(crate) async fn check(
         &self,
         name: &str,
@@ -43,7 +44,8 @@ impl Passwords {
             ApiError::new(429, "TOO_MANY_REQUESTS", message).retry_after(seconds)
         })?;
         let password = Secret::new(password);
-        // The answer takes as long for who is not known.
+        // Verify against a decoy for an unknown user, so that the response time does not reveal
+        // which users exist.
         let (known, hash) = (hash.is_some(), hash.unwrap_or_else(|| HashScheme::Argon2id.decoy()));
         let right = self
             .run(move |scratch| hash.verify(password.expose().as_bytes(), scratch) && known)
@@ -70,7 +72,7 @@ impl Passwords {
     ) -> ApiResult<T> {
         let (sender, mut receiver) = oneshot::channel();
         let work = self.node.hash(Box::new(move |scratch| drop(sender.send(work(scratch)))));
-        // Whoever is too late may still find it done.
+        // Ignore a timeout here: the result may have arrived anyway.
         let _ = tokio::time::timeout(QUEUE_TIMEOUT, work).await;
         let busy = || ApiError::unavailable("Too many passwords are being checked; try again");
         receiver.try_recv().map_err(|_| busy())

@@ -1,15 +1,16 @@
-//! Classes of request paths.
+//! Classifies request paths.
 
-/// Under which everything is.
+/// The prefix of all API paths.
 pub(crate) const BASE: &str = "/api/v5";
 
-/// Whether a path is the web UI's: everything outside of `/api/`.
+/// Whether `path` belongs to the web UI, which has all paths outside `/api/`.
 pub(crate) fn is_page(path: &str) -> bool {
     !path.starts_with("/api/") && path != BASE
 }
 
-/// Records that this node must not show or change as they were a moment ago. Links see to it themselves.
-const FOLLOWED: &[&str] = &[
+/// Paths whose requests first catch up with the leader, so that they never read or change stale
+/// records. The link handlers do that themselves.
+const LINEARIZABLE: &[&str] = &[
     "/users",
     "/api_key",
     "/authentication",
@@ -20,12 +21,12 @@ const FOLLOWED: &[&str] = &[
     "/banned",
 ];
 
-/// Whether a read there is linearizable unless the caller says `?consistency=local`.
-pub(crate) fn is_followed(path: &str) -> bool {
-    FOLLOWED.iter().any(|start| is_below(path, start))
+/// Whether reads of `path` are linearizable by default, that is, without `?consistency=local`.
+pub(crate) fn is_linearizable(path: &str) -> bool {
+    LINEARIZABLE.iter().any(|start| is_below(path, start))
 }
 
-/// `start` itself or something under it, and not a longer word.
+/// Whether `path` is `start` or lies below it. Only whole path segments match.
 pub(crate) fn is_below(path: &str, start: &str) -> bool {
     path.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

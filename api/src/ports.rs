@@ -1,4 +1,4 @@
-//! What the handlers need from the node. `node/src/wiring` implements it.
+//! The interface that the handlers need from the node. `node/src/api_port.rs` implements it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,268 +18,272 @@ pub use spanmq_api_model::CertificateView;
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The cluster cannot decide now: no leader, or no majority.
+/// The cluster currently has no leader or no majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoQuorum;
 
-/// Why a change was not made, or not to anybody's knowledge.
+/// Why a proposal failed, or why its result is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotMade {
     /// No leader, or no majority.
     NoQuorum,
     /// The leader's disk is full.
     DiskFull,
-    /// It does not fit a log entry.
+    /// The change is too large for a Raft log entry.
     TooLarge {
-        /// Its encoded size.
+        /// The encoded size of the change.
         bytes: usize,
-        /// What an entry takes.
+        /// The maximum size of a log entry.
         limit: usize,
     },
-    /// The leader was lost in between: it may be made or not.
+    /// The leader was lost before it replied, so the change may or may not have been applied.
     Open,
 }
 
-/// Why members or leadership are as before, or may be.
+/// Why a change of membership or leadership failed, or why its result is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotChanged {
-    /// What the cluster says to it.
+    /// The cluster refused the change, for this reason.
     Refused(String),
-    /// It could not be decided.
+    /// The change could not be committed, or its result is unknown.
     NotMade(NotMade),
 }
 
-/// What a joining node needs.
+/// A newly issued join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinTokenView {
-    /// One line of text.
+    /// The token as one line of text.
     pub token: String,
-    /// Names it.
+    /// The serial number that identifies the token.
     pub serial: u32,
-    /// Seconds since 1970; `None`: it does not expire.
+    /// Expiry time in seconds since 1970, or `None` if the token never expires.
     pub expires_unix_s: Option<u64>,
 }
 
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberView {
-    /// Raft's number.
+    /// The member's Raft ID.
     pub id: NodeId,
-    /// `NAME@HOST`.
+    /// Node name in the form `NAME@HOST`.
     pub name: Arc<str>,
-    /// Whether this node can talk to it (itself: always).
+    /// Whether this node can reach the member. Always true for this node itself.
     pub running: bool,
     /// `leader`, `follower`, `learner` or `unknown`.
     pub role: &'static str,
-    /// Cluster port.
+    /// Address of the member's cluster port.
     pub cluster_addr: Arc<str>,
-    /// REST.
+    /// Address of the member's REST API.
     pub api_addr: Arc<str>,
-    /// Build.
+    /// SpanMQ version of the member.
     pub version: Arc<str>,
 }
 
-/// An alarm that a node keeps to itself: the cluster cannot store it now, because a disk is full.
+/// An alarm that a node holds only in memory, because a full disk keeps the cluster from storing
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnAlarm {
-    /// Such as `disk_full`.
+    /// Name of the alarm, such as `disk_full`.
     pub name: &'static str,
-    /// For people.
+    /// Human-readable description.
     pub message: &'static str,
-    /// Unix milliseconds.
+    /// Activation time in Unix milliseconds.
     pub since_ms: u64,
 }
 
-/// The process of this node. None where the system does not tell.
+/// Resource usage of this node's process. A field is `None` if the operating system does not report
+/// it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProcessView {
     /// Processor time, user and system.
     pub cpu: Option<Duration>,
-    /// Memory that is in use.
+    /// Resident memory.
     pub memory_bytes: Option<u64>,
     /// Open file descriptors.
     pub descriptors: Option<u64>,
-    /// How many may be open.
+    /// The limit on open file descriptors.
     pub descriptors_max: Option<u64>,
 }
 
-/// The rules of a node about who may do what.
+/// The access rules in force on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RulesView {
-    /// What counts when no rule matches: `allow` or `deny`.
+    /// The decision when no rule matches: `allow` or `deny`.
     pub no_match: &'static str,
-    /// Revision of the cluster's rules that count here, if it has some.
+    /// Revision of the cluster-wide rules that this node applies, if there are any.
     pub cluster_revision: Option<u64>,
-    /// In the order in which they are asked.
+    /// The rule files in evaluation order.
     pub files: Vec<RuleFileView>,
 }
 
-/// A file of rules, as it was read.
+/// A rule file as it was last loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleFileView {
-    /// Path.
+    /// Path of the file.
     pub file: String,
-    /// Text.
+    /// Content of the file.
     pub text: Arc<str>,
 }
 
-/// Hashes a password. It takes milliseconds and memory by design.
+/// A password hashing job. It deliberately takes milliseconds and much memory.
 pub type HashWork = Box<dyn FnOnce(&mut Scratch) + Send>;
 
-/// Passwords of MQTT clients since the node started, by what came of them.
+/// Password checks of MQTT clients since the node started, by result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PasswordsView {
-    /// Checked, and right.
+    /// Passwords that were verified as correct.
     pub right: u64,
-    /// Checked, and wrong.
+    /// Passwords that were verified as wrong.
     pub wrong: u64,
-    /// Right, as was known from an earlier check.
+    /// Correct passwords that were found in the cache of earlier checks.
     pub remembered: u64,
-    /// Not checked, as too many waited.
+    /// Checks that were refused because the queue was full.
     pub refused: u64,
-    /// Waiting now.
+    /// Checks that are currently queued.
     pub waiting: usize,
 }
 
-/// Requests to one kind of HTTP service since the node started.
+/// Counters of requests to one kind of HTTP auth service since the node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthServiceView {
     /// `authentication`, `authorization` or `jwks`.
     pub kind: &'static str,
-    /// Got a usable response.
+    /// Requests that got a usable response.
     pub answered: u64,
-    /// Got none.
+    /// Requests that got no usable response.
     pub failed: u64,
-    /// Refused by the queue.
+    /// Requests that the queue refused.
     pub busy: u64,
-    /// Served from the cache.
+    /// Requests that were served from the cache.
     pub cached: u64,
     /// Responses evicted from a full cache.
     pub evicted: u64,
-    /// Queued now.
+    /// Requests that are currently queued.
     pub waiting: u64,
 }
 
 /// The cluster as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
-    /// Everybody, by name.
+    /// All members, sorted by name.
     pub members: Vec<MemberView>,
-    /// Who leads, if known.
+    /// The Raft leader, if known.
     pub leader: Option<NodeId>,
     /// Raft term.
     pub term: u64,
-    /// Applied index here.
+    /// The last Raft index that this node has applied.
     pub applied: u64,
-    /// How many more failures the cluster survives.
+    /// How many more node failures the cluster can tolerate.
     pub failures_tolerated: usize,
-    /// Whether all members vote that are to.
+    /// Whether all due promotions to Raft voter are complete.
     pub settled: bool,
     /// Whether a majority is reachable.
     pub quorum: bool,
 }
 
-/// The node behind the API.
+/// The node that the API runs on.
 pub trait Node: Send + Sync + 'static {
-    /// This node's id, name, cluster name.
+    /// This node's Raft ID.
     fn id(&self) -> NodeId;
-    /// `NAME@HOST`.
+    /// This node's name, in the form `NAME@HOST`.
     fn name(&self) -> Arc<str>;
-    /// `cluster.name`.
+    /// The cluster's name (`cluster.name`).
     fn cluster_name(&self) -> Arc<str>;
-    /// The commit that its program was built from.
+    /// The commit that this program was built from.
     fn commit(&self) -> &str;
-    /// Whether it serves clients.
+    /// `Ok` if the node is ready to serve clients, otherwise the reason why not.
     fn ready(&self) -> Result<(), String>;
-    /// Alarms that stand on this node and are not in the replicated state.
+    /// This node's active alarms that are not in the replicated state.
     fn own_alarms(&self) -> Vec<OwnAlarm>;
-    /// Bytes of the process that are in memory, where the system tells.
+    /// Resident memory of the process in bytes, if the operating system reports it.
     fn resident_memory(&self) -> Option<u64>;
-    /// What the process uses.
+    /// Resource usage of the process.
     fn process(&self) -> ProcessView;
-    /// Commits commands; the answer comes when this node has applied them.
+    /// Commits `commands` through Raft, and resolves once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>>;
-    /// Waits until this node has applied all that was committed when it was called.
+    /// Waits until this node has applied all entries that were committed at the time of the call.
     fn barrier(&self) -> BoxFuture<Result<(), NoQuorum>>;
-    /// Looks at the replicated state of this node.
+    /// Calls `look` with this node's copy of the replicated state.
     fn read(&self, look: &mut dyn FnMut(&State));
-    /// Members and Raft.
+    /// The members and the Raft status, as this node sees them.
     fn cluster(&self) -> ClusterView;
-    /// Where sessions are served, and where their copies are.
+    /// The primary and the copies of each home.
     fn homes(&self) -> BoxFuture<crate::HomesInfo>;
-    /// Homes that this node serves, or that would have too few copies without it.
+    /// Number of homes that this node serves, or that would have too few copies without it.
     fn depending_homes(&self) -> usize;
-    /// Asks another node; its API answers with [`crate::answer`].
+    /// Sends an encoded question to a peer, which handles it with [`crate::answer`].
     fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>>;
-    /// A token that lets nodes join for so many seconds, or without end.
+    /// Issues a join token that is valid for `valid_s` seconds, or forever if that is `None`.
     ///
     /// # Errors
-    /// Why this cluster has none.
+    /// The reason why this cluster does not use join tokens.
     fn join_token(&self, valid_s: Option<u64>) -> Result<JoinTokenView, String>;
-    /// A new cluster secret, or the given one in its plain spelling.
+    /// Returns `given` in canonical form, or generates a new cluster secret.
     ///
     /// # Errors
-    /// The text is no secret.
+    /// If `given` is not a valid cluster secret.
     fn cluster_secret(&self, given: Option<&str>) -> Result<String, String>;
-    /// Makes this node act on one ban of its replicated state, or on all.
+    /// Makes this node enforce the current replicated state of the ban `name`, or of all bans.
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()>;
-    /// Who asks this node's `/readyz`; one for its whole run.
+    /// The tracker of `/readyz` polls. Every call returns the same instance.
     fn health_checks(&self) -> &crate::HealthChecks;
-    /// Removes a member, dead or alive.
+    /// Removes a member from the cluster, whether or not it is running.
     fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>>;
-    /// Lets another voter lead.
+    /// Transfers Raft leadership to another voter.
     fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>>;
-    /// Linking on this node.
+    /// This node's cluster linking subsystem.
     fn linking(&self) -> Arc<Linking>;
-    /// The MQTT side of this node.
+    /// This node's MQTT broker.
     fn broker(&self) -> BrokerHandle;
-    /// What the rules of this node say.
+    /// Evaluates this node's access rules for a client, an action and a topic.
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
-    /// The rules in force on this node.
+    /// The access rules in force on this node.
     fn access_rules(&self) -> RulesView;
-    /// Raft as this node sees it, for the chaos suite (docs/dev/chaos.md).
+    /// This node's Raft status, for the chaos suite (docs/dev/chaos.md).
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {
         serde_json::Value::Null
     }
-    /// Takes a snapshot and purges the log behind it (N15).
+    /// Takes a Raft snapshot and purges the log entries that it covers (N15).
     #[cfg(feature = "testing")]
     fn debug_snapshot(&self) -> BoxFuture<Result<(), NoQuorum>> {
         Box::pin(async { Err(NoQuorum) })
     }
-    /// Does the work when its turn comes; few are under way at a time, those for MQTT clients included.
-    /// It is not done when the answer is no longer awaited, or when too many wait.
+    /// Queues a hashing job. Only a few run at a time, including those for MQTT clients. The job is
+    /// skipped if the future is dropped or the queue is full.
     fn hash(&self, work: HashWork) -> BoxFuture<()>;
-    /// Checks of passwords.
+    /// Counters of password checks for MQTT clients.
     fn passwords(&self) -> PasswordsView;
-    /// Requests for HTTP authentication, authorization and JWKS.
+    /// Counters of requests for HTTP authentication, authorization and JWKS.
     fn auth_services(&self) -> Vec<AuthServiceView> {
         Vec::new()
     }
-    /// The audit records of this node; one for its whole run.
+    /// This node's audit log. Every call returns the same instance.
     fn audit(&self) -> Arc<AuditLog>;
-    /// The recent numbers of this node; one for its whole run.
+    /// This node's metric history. Every call returns the same instance.
     fn history(&self) -> Arc<History>;
     /// The certificates that this node presents or trusts.
     fn certificates(&self) -> BoxFuture<Vec<CertificateView>>;
 }
 
 impl dyn Node {
-    /// What `look` finds in the replicated state, under the lock of [`Node::read`].
+    /// Runs `look` on the replicated state under the lock of [`Node::read`], and returns its
+    /// result.
     pub(crate) fn get<T>(&self, look: impl Fn(&State) -> T) -> T {
         let mut found = None;
         self.read(&mut |state| found = Some(look(state)));
-        found.expect("`read` calls back")
+        found.expect("`read` always calls its closure")
     }
 }
 
-/// HTTP to the OpenID provider. It verifies the server's certificate, follows no redirect, and limits
-/// time and size.
+/// The HTTP client for the OpenID provider. It verifies the server's certificate, follows no
+/// redirects, and limits response time and size.
 pub trait ProviderHttp: std::fmt::Debug + Send + Sync {
-    /// POST with a form, otherwise GET; gives status and body. Blocks.
+    /// Sends a POST if `form` is given, otherwise a GET, and returns the status and body. This call
+    /// blocks.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// The reason why no response was received.
     fn call(
         &self,
         url: &str,

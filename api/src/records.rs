@@ -1,6 +1,6 @@
-//! Stored forms of users, logins, API keys and rules: texts in the replicated access tables. Each names
-//! its version. Tables of `spanmq-state` hold them by kind and name; the names here keep MQTT users,
-//! users of the web UI and logins apart.
+//! The stored forms of users, logins, API keys and rules: versioned text records in the replicated
+//! access tables. `spanmq-state` keys them by kind and name, and the name prefixes defined here
+//! separate MQTT users, web UI users and logins.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";
 const TOKEN: &str = "token/";
 
-/// An MQTT user made over REST, for authentication.
+/// Looks up an MQTT user that was created over REST, for authentication.
 #[must_use]
 pub fn mqtt_user(state: &State, user_id: &str) -> Option<User> {
     let record = state.access().get(AccessKind::User, &mqtt_name(user_id))?;
     User::from_record(record.record.reveal()).ok()
 }
 
-/// Whether there are MQTT users that were made over REST.
+/// Whether any MQTT users were created over REST.
 #[must_use]
 pub fn has_mqtt_users(state: &State) -> bool {
     mqtt_users(state, None).next().is_some()
@@ -45,14 +45,14 @@ pub(crate) struct DashboardUser {
     pub(crate) password: PasswordHash,
     pub(crate) role: Role,
     pub(crate) description: String,
-    /// The password is the one that was printed at the first start.
+    /// Whether the user still has the generated password that was printed at the first start.
     pub(crate) generated: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v")]
 enum DashboardRecord {
-    /// `user` is a record of `spanmq-access`: name and password hash.
+    /// `user` is a `spanmq-access` record with the name and the password hash.
     #[serde(rename = "1")]
     V1 {
         user: String,
@@ -98,19 +98,19 @@ impl DashboardUser {
     }
 }
 
-/// One login. It holds the key of its own token's signature, so there is no key to share.
+/// One login. Each login stores its own token signing key, so nodes need no shared key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Login {
     pub(crate) v: u8,
     pub(crate) username: String,
-    /// Hexadecimal.
+    /// The random key that signs this login's token.
     pub(crate) key: String,
     pub(crate) issued_ms: Millis,
-    /// Moves on with use, up to [`Login::until_ms`].
+    /// Expiry time. Each renewal extends it, up to [`Login::until_ms`].
     pub(crate) expires_ms: Millis,
-    /// The `exp` of the token.
+    /// The latest possible expiry time, which is also the token's `exp` claim.
     pub(crate) until_ms: Millis,
-    /// Set after single sign-on, where no user record holds the role.
+    /// Set for single sign-on logins, which have no user record to hold the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) role: Option<Role>,
 }
@@ -131,7 +131,7 @@ impl Login {
         Some((Self::from_record(record.record.reveal())?, record.revision))
     }
 
-    /// The logins that `wanted` takes with their ids, oldest first.
+    /// The logins for which `wanted` returns true, with their IDs, oldest first.
     pub(crate) fn matching(state: &State, wanted: impl Fn(&Self) -> bool) -> Vec<(String, Self)> {
         let mut found: Vec<(String, Self)> = with_prefix(state, AccessKind::User, TOKEN)
             .filter_map(|(id, record)| Some((id, Self::from_record(record.record.reveal())?)))
@@ -142,7 +142,8 @@ impl Login {
     }
 }
 
-/// An API key with what REST adds to it. Keys of the bootstrap file are stored without these.
+/// An API key with its REST metadata. Keys from the bootstrap file are stored without that
+/// metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredKey {
     pub(crate) name: String,
@@ -163,7 +164,7 @@ enum KeyRecord {
         enable: bool,
         expires_ms: Option<Millis>,
         created_ms: Option<Millis>,
-        /// A record of `spanmq-access`.
+        /// The key itself, as a `spanmq-access` record.
         key: String,
     },
 }
@@ -212,12 +213,12 @@ impl StoredKey {
     }
 }
 
-/// The access rules of the cluster, which all nodes ask before their own files.
+/// The cluster-wide access rules, which every node evaluates before its own rule files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterRules {
     /// Raft index of the last change.
     pub revision: Revision,
-    /// In the language of `acl.conf`.
+    /// The rules in `acl.conf` syntax.
     pub text: Arc<str>,
 }
 
@@ -229,13 +230,13 @@ enum RulesRecord {
 }
 
 impl ClusterRules {
-    /// Stands in the place of a file name where a rule is named.
+    /// The pseudo file name under which these rules appear in decisions and errors.
     pub const FILE: &str = "cluster";
-    /// The only record of its kind.
+    /// The name of the single record that stores these rules.
     pub(crate) const NAME: &str = "rules";
 
-    /// Those of the state; a record that cannot be read is a text without rules, which nobody takes
-    /// for permission.
+    /// The cluster-wide rules in `state`. An unreadable record yields an empty rule text, which
+    /// grants nothing.
     #[must_use]
     pub fn find(state: &State) -> Option<Self> {
         let record = state.access().get(AccessKind::Acl, Self::NAME)?;
@@ -254,7 +255,7 @@ impl ClusterRules {
     }
 }
 
-/// MQTT users by id, after `after`.
+/// The MQTT users whose ID sorts after `after`, in ID order.
 pub(crate) fn mqtt_users<'a>(
     state: &'a State,
     after: Option<&'a str>,
@@ -264,7 +265,7 @@ pub(crate) fn mqtt_users<'a>(
         .filter_map(|(_, record)| User::from_record(record.record.reveal()).ok())
 }
 
-/// Records of a kind whose name begins with `prefix`, by the rest of the name.
+/// The records of `kind` whose name begins with `prefix`, each with the rest of its name.
 fn with_prefix<'a>(
     state: &'a State,
     kind: AccessKind,
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_back_and_other_versions_do_not() {
+    fn records_round_trip_and_newer_versions_are_rejected() {
         let user = DashboardUser {
             username: "ann".into(),
             password: hash(),
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_the_bootstrap_file_is_a_key_without_name_and_end() {
+    fn bootstrap_file_key_gets_a_default_name_and_no_expiry() {
         let key = ApiKey {
             key: "k".into(),
             secret: ApiSecretHash::new(&"s".into(), [0; 16]),

@@ -1,4 +1,5 @@
-//! All routes of the cluster: those of the replicated state, and those that a cluster of one withholds.
+//! All routes of the cluster: those in the replicated state, plus those that a single-node cluster
+//! withholds from Raft.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -8,25 +9,27 @@ use spanmq_topic::TopicFilter;
 
 use crate::ports::Node;
 
-/// The routes at one moment. It shares its tables with the state.
+/// A snapshot of all routes. It shares its tables with the replicated state.
 pub(crate) struct RouteTable {
     pub(crate) state: State,
     withheld: Vec<TopicFilter>,
     me: NodeId,
-    /// The entry of a filter that only this node wants.
+    /// The route entry for filters that only this node subscribes to.
     only_me: RouteEntry,
 }
 
 impl RouteTable {
-    /// Takes as long as there are withheld routes: call it beside the HTTP workers.
+    /// Takes a snapshot. The cost is linear in the number of withheld routes, so call it on the
+    /// blocking thread pool.
     pub(crate) fn of(node: &(dyn Node + 'static)) -> Self {
-        // In this order, so that routes which are being announced are in at least one.
+        // Read the withheld routes first, so that a route that is being announced appears in at
+        // least one of the two.
         let (withheld, state) = (node.broker().withheld_routes(), node.get(State::clone));
         let me = node.id();
         Self { state, withheld, me, only_me: RouteEntry::default().with_node(me, true) }
     }
 
-    /// Every filter once, in no order.
+    /// Iterates over every filter once, in no particular order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, Cow<'_, RouteEntry>)> {
         let routes = self.state.routes();
         let withheld = self.withheld.iter().map(TopicFilter::as_str);
@@ -39,7 +42,7 @@ impl RouteTable {
         replicated.chain(only.into_iter().map(|filter| (filter, Cow::Borrowed(&self.only_me))))
     }
 
-    /// Who wants exactly this filter.
+    /// The route entry of exactly this filter.
     pub(crate) fn get(&self, filter: &str) -> Option<Cow<'_, RouteEntry>> {
         let replicated = self.state.routes().get(filter).map(|entry| &**entry);
         if self.withheld.iter().any(|withheld| *withheld == filter) {

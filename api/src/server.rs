@@ -31,22 +31,22 @@ pub use sockets::Sockets;
 
 /// A running server.
 pub struct Api {
-    /// Plain HTTP, if it is on.
+    /// The bound address of the HTTP listener, if enabled.
     pub address: Option<SocketAddr>,
-    /// HTTPS, if it is on.
+    /// The bound address of the HTTPS listener, if enabled.
     pub https_address: Option<SocketAddr>,
     pub(crate) handle: ServerHandle,
 }
 
 impl Api {
-    /// Finishes running requests, at most for a second, and ends.
+    /// Stops the server, waiting at most one second for running requests.
     pub async fn stop(&self) {
         let _ = tokio::time::timeout(Duration::from_secs(1), self.handle.stop(true)).await;
     }
 }
 
-/// Runs a server on these sockets: `io::Result<Api>`. A macro, because the type of a server cannot be
-/// written down with what actix-web exports.
+/// Runs a server on the given sockets and evaluates to `io::Result<Api>`. It is a macro because
+/// actix-web does not export the types needed to name a server's type.
 macro_rules! listen {
     ($server:expr, $config:expr, $sockets:expr) => {{
         let (server, config, sockets) = ($server, $config, $sockets);
@@ -71,10 +71,11 @@ macro_rules! listen {
 }
 pub(crate) use listen;
 
-/// The server runs on its own threads, its control on the current actix system.
+/// Starts the API server. Its workers run on their own threads, and its control tasks on the
+/// current actix system.
 ///
 /// # Errors
-/// When a socket cannot be used.
+/// If a socket cannot be used.
 pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::io::Result<Api> {
     let (body_bytes_max, listening) = (config.body_bytes_max, config.clone());
     let freshness = Arc::<Freshness>::default();
@@ -98,8 +99,9 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                     ApiError::bad_request(format!("Query: {error}")).into()
                 }))
                 .wrap(from_fn(auth::guard))
-                // The last comes first. A proxy that takes `/mq` off `/mq/api` leaves two slashes when it
-                // puts `/` in its place.
+                // The last middleware runs first, so paths are normalized before authentication. A
+                // proxy that replaces the prefix `/mq` of `/mq/api` with `/` produces a double
+                // slash.
                 .wrap(NormalizePath::new(TrailingSlash::MergeOnly))
                 .service(web::scope(BASE).configure(|config| {
                     openapi::table().install(config);

@@ -1,4 +1,4 @@
-//! What every handler gets: the port to the node, the settings, and the state of logins.
+//! The state that all handlers share: the node interface, the settings and the login state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use crate::ports::Node;
 use crate::records::Login;
 use crate::stale::Freshness;
 
-/// Logins made without a quorum.
+/// Logins that were created without a quorum, and exist only on this node.
 #[derive(Default)]
 pub(crate) struct LocalLogins(pub(crate) Mutex<HashMap<String, Login>>);
 
-/// Callers that wait for this node to catch up.
+/// Maximum number of concurrent catch-up requests to the leader.
 const CATCHING_UP_MAX: usize = 4;
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What handlers share.
+/// The state that all handlers share.
 pub(crate) struct Shared {
     pub(crate) node: Arc<dyn Node>,
     pub(crate) config: ApiConfig,
@@ -45,15 +45,17 @@ impl Shared {
         }
     }
 
-    /// Waits until this node has applied what the leader had: a key or login that is not known here
-    /// may have been made on another node a moment ago. False: nothing new is to be expected. Few
-    /// ask the leader at a time, because strangers can cause it. The others queue within the time limit:
-    /// a page behind a load balancer makes many requests right after its login.
+    /// Waits until this node has caught up with the leader, because an unknown key or login may
+    /// have just been created on another node. Returns false if that fails or times out.
+    ///
+    /// Unauthenticated callers can trigger this, so only a few calls contact the leader at a time.
+    /// The others queue until the timeout instead of failing, because a web page behind a load
+    /// balancer makes many requests right after its login.
     pub(crate) async fn catch_up(&self) -> bool {
         let barrier = async {
             let _permit = self.catching_up.acquire().await;
             self.node.barrier().await
         };
-        matches!(tokio::time::timeout(CATCH_UP_LIMIT, barrier).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, barrier).await, Ok(Ok(())))
     }
 }

@@ -1,5 +1,5 @@
-//! What a node without a majority answers is what it knew last: it is marked with the revision that it
-//! has applied, and with how long ago it last saw a majority.
+//! Marks responses as stale. A node without a majority responds from its last known state, and adds
+//! headers with its applied revision and the time since it last saw a majority.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,30 +9,30 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::ports::Node;
 
-/// Revision of the replicated state from which the answer was made.
+/// Header with the revision of the replicated state that the response is based on.
 const REVISION: HeaderName = HeaderName::from_static("x-spanmq-stale");
-/// Seconds since this node last saw a majority.
+/// Header with the seconds since this node last saw a majority.
 const AGE: HeaderName = HeaderName::from_static("x-spanmq-stale-seconds");
-/// How often a node looks whether it sees one.
+/// How often the node checks whether it has a majority.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// When this node last saw a majority.
+/// Tracks when this node last saw a majority.
 #[derive(Debug)]
 pub(crate) struct Freshness {
     begun: Instant,
-    /// Milliseconds since `begun`.
+    /// When a majority was last seen, in milliseconds since `begun`.
     seen_ms: AtomicU64,
 }
 
 impl Default for Freshness {
-    /// As if there had been one until now.
+    /// Starts as if a majority had just been seen.
     fn default() -> Self {
         Self { begun: Instant::now(), seen_ms: AtomicU64::new(0) }
     }
 }
 
 impl Freshness {
-    fn look(&self, node: &dyn Node) -> bool {
+    fn check_quorum(&self, node: &dyn Node) -> bool {
         let quorum = node.cluster().quorum;
         if quorum {
             self.seen_ms.store(self.now_ms(), Ordering::Relaxed);
@@ -44,19 +44,19 @@ impl Freshness {
         self.now_ms().saturating_sub(self.seen_ms.load(Ordering::Relaxed))
     }
 
-    /// For how long there has been no majority; zero while there is one.
+    /// How long this node has been without a majority; zero while it has one.
     pub(crate) fn age(&self, node: &dyn Node) -> Duration {
-        if self.look(node) { Duration::ZERO } else { Duration::from_millis(self.age_ms()) }
+        if self.check_quorum(node) { Duration::ZERO } else { Duration::from_millis(self.age_ms()) }
     }
 
     fn now_ms(&self) -> u64 {
         u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Marks an answer when there is no majority now, or when `certain` says that the leader could
-    /// not be asked.
-    pub(crate) fn mark(&self, node: &dyn Node, headers: &mut HeaderMap, certain: bool) {
-        if self.look(node) && !certain {
+    /// Adds the stale headers if there is no majority, or if `known_stale` says that catching up
+    /// with the leader failed.
+    pub(crate) fn mark(&self, node: &dyn Node, headers: &mut HeaderMap, known_stale: bool) {
+        if self.check_quorum(node) && !known_stale {
             return;
         }
         let age_ms = self.age_ms();
@@ -65,10 +65,10 @@ impl Freshness {
     }
 }
 
-/// Looks again and again, so that the age is right when somebody asks.
+/// Checks for a majority periodically, so that the reported age is accurate even between requests.
 pub(crate) async fn watch(freshness: Arc<Freshness>, node: Arc<dyn Node>) {
     loop {
-        freshness.look(&*node);
+        freshness.check_quorum(&*node);
         actix_web::rt::time::sleep(PERIOD).await;
     }
 }

@@ -1,5 +1,5 @@
-//! The endpoints, each declared once: its path, its handler and its documentation. The server and
-//! the OpenAPI document are both made from this table, so they cannot differ.
+//! The endpoint table, which declares each endpoint once with its path, handler and documentation.
+//! The server's routes and the OpenAPI document are both generated from it, so they cannot differ.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,30 +25,30 @@ use utoipa::openapi::{
 use utoipa::{IntoParams, PartialSchema as _, ToSchema};
 
 use crate::error::ApiError;
-use crate::paths::is_followed;
-use crate::unknown_parameters::name_them;
+use crate::paths::is_linearizable;
+use crate::unknown_parameters::report_unknown_parameters;
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
-/// What the document says about one operation.
+/// The OpenAPI documentation of one operation.
 #[derive(Default)]
 pub(crate) struct Op {
     tag: &'static str,
     summary: &'static str,
     params: Vec<Parameter>,
     body: Option<Content>,
-    answers: Vec<(u16, Option<(&'static str, Content)>)>,
+    responses: Vec<(u16, Option<(&'static str, Content)>)>,
     schemas: Schemas,
     open: bool,
 }
 
-/// Begins the documentation of an operation.
+/// Starts building the documentation of an operation.
 pub(crate) fn op(tag: &'static str, summary: &'static str) -> Op {
     Op { tag, summary, ..Op::default() }
 }
 
 impl Op {
-    /// Answers without credentials.
+    /// Marks the operation as needing no credentials.
     pub(crate) fn open(mut self) -> Self {
         self.open = true;
         self
@@ -74,7 +74,8 @@ impl Op {
         self.answer(status, "application/json", content)
     }
 
-    /// A page of rows. Each sort of page is a schema of its own, named after its rows.
+    /// Documents a paginated response. Each row type gets its own page schema, named `PageOf` plus
+    /// the type's name.
     pub(crate) fn page<T: ToSchema>(mut self) -> Self {
         let name = format!("PageOf{}", T::name());
         Page::<T>::schemas(&mut self.schemas);
@@ -98,21 +99,21 @@ impl Op {
         self.answer(status, "text/event-stream", Content::new(Some(string())))
     }
 
-    /// JSON of any shape.
+    /// Documents a response with JSON of any shape.
     pub(crate) fn any_json(self, status: u16) -> Self {
         let content = Content::new(Some(Schema::from(ObjectBuilder::new().build())));
         self.answer(status, "application/json", content)
     }
 
     pub(crate) fn empty(mut self, status: u16) -> Self {
-        self.answers.push((status, None));
+        self.responses.push((status, None));
         self
     }
 
-    /// Refusals with the common error body.
+    /// Documents error responses that have the common error body.
     pub(crate) fn fails(mut self, statuses: &[u16]) -> Self {
         for status in statuses {
-            if !self.answers.iter().any(|(known, _)| known == status) {
+            if !self.responses.iter().any(|(known, _)| known == status) {
                 self = self.json::<ErrorBody>(*status);
             }
         }
@@ -120,7 +121,7 @@ impl Op {
     }
 
     fn answer(mut self, status: u16, kind: &'static str, content: Content) -> Self {
-        self.answers.push((status, Some((kind, content))));
+        self.responses.push((status, Some((kind, content))));
         self
     }
 
@@ -147,7 +148,7 @@ struct Endpoint {
     op: Op,
 }
 
-/// A path with the methods that it takes.
+/// A path with the routes of its HTTP methods.
 struct Methods {
     path: &'static str,
     routes: Vec<Route>,
@@ -161,7 +162,7 @@ pub(crate) struct Table {
     entries: Vec<Endpoint>,
 }
 
-/// `table.get(path, op, handler)` and so on.
+/// Defines `table.get(path, op, handler)` and the same for the other HTTP methods.
 macro_rules! methods {
     ($($name:ident $method:ident;)*) => { $(
         pub(crate) fn $name<F, A>(&mut self, path: &'static str, op: Op, handler: F)
@@ -188,7 +189,7 @@ impl Table {
         let known: Arc<[String]> =
             op.params.iter().map(|parameter| parameter.name.clone()).collect();
         let route =
-            route.wrap(from_fn(move |request, next| name_them(known.clone(), request, next)));
+            route.wrap(from_fn(move |request, next| report_unknown_parameters(known.clone(), request, next)));
         match self.resources.iter_mut().find(|known| known.path == path) {
             Some(known) => {
                 known.allow = format!("{}, {name}", known.allow);
@@ -199,7 +200,8 @@ impl Table {
         self.entries.push(Endpoint { path, method, op });
     }
 
-    /// One resource per path: another method is 405, not 404.
+    /// Registers the routes with one resource per path, so that an unsupported method gets 405
+    /// instead of 404.
     pub(crate) fn install(self, config: &mut web::ServiceConfig) {
         for Methods { path, routes, allow } in self.resources {
             let resource = routes.into_iter().fold(Resource::new(path), Resource::route);
@@ -212,13 +214,14 @@ impl Table {
         }
     }
 
-    /// The document, for base path `/api/v5`.
+    /// Builds the OpenAPI document, with base path `/api/v5`.
     pub(crate) fn document(self) -> OpenApi {
         let mut paths = PathsBuilder::new();
         let mut schemas = BTreeMap::new();
         for entry in self.entries {
             schemas.extend(entry.op.schemas.iter().cloned());
-            // OpenAPI has no patterns in a path.
+            // Strip regular expressions from path parameters, because OpenAPI does not support
+            // them.
             let path = entry.path.replace(":.+}", "}");
             let operation = operation(&path, &entry.method, entry.op);
             paths = paths.path(path, PathItem::new(entry.method, operation));
@@ -246,14 +249,14 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
     let op = if open { op } else { op.fails(&[401, 403]) };
     let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let id = std::iter::once(verb(method)).chain(words).collect::<Vec<_>>().join("_");
-    let followed = (*method == HttpMethod::Get && is_followed(path)).then(consistency);
+    let consistency_parameter = (*method == HttpMethod::Get && is_linearizable(path)).then(consistency);
     let mut builder = OperationBuilder::new()
         .tag(op.tag)
         .operation_id(Some(id))
         .summary(Some(op.summary))
         .parameters(Some(path_parameters(path)))
         .parameters(Some(op.params))
-        .parameters(Some(followed));
+        .parameters(Some(consistency_parameter));
     if let Some(content) = op.body {
         let body = RequestBodyBuilder::new()
             .required(Some(Required::True))
@@ -261,11 +264,11 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
         builder = builder.request_body(Some(body.build()));
     }
     // A status may have several content types.
-    let mut answers = BTreeMap::<u16, Vec<(&str, Content)>>::new();
-    for (status, content) in op.answers {
-        answers.entry(status).or_default().extend(content);
+    let mut responses = BTreeMap::<u16, Vec<(&str, Content)>>::new();
+    for (status, content) in op.responses {
+        responses.entry(status).or_default().extend(content);
     }
-    for (status, contents) in answers {
+    for (status, contents) in responses {
         builder = builder.response(status.to_string(), response(status, contents));
     }
     match open {
@@ -293,7 +296,7 @@ fn consistency() -> Parameter {
     ParameterBuilder::new()
         .name("consistency")
         .parameter_in(ParameterIn::Query)
-        .description(Some("`local`: what this node knows, without asking the leader."))
+        .description(Some("`local` reads this node's state without checking with the leader."))
         .schema(Some(string()))
         .build()
 }
@@ -313,33 +316,33 @@ fn path_parameters(path: &str) -> Vec<Parameter> {
 
 fn response(status: u16, contents: Vec<(&'static str, Content)>) -> Response {
     let description = match status {
-        200 => "Done.",
+        200 => "Success.",
         201 => "Created.",
         202 => "Accepted, but no subscriber matches.",
-        204 => "Done; the response has no body.",
+        204 => "Success; the response has no body.",
         207 => "Some items were refused.",
-        400 => "The request cannot be carried out as it is.",
+        400 => "The request is invalid.",
         401 => "The credentials are missing or invalid.",
-        403 => "The role does not allow it.",
-        404 => "It does not exist.",
-        409 => "It conflicts with the current state.",
-        412 => "It was changed meanwhile; read it again.",
+        403 => "The caller lacks the required permission.",
+        404 => "The resource does not exist.",
+        409 => "The request conflicts with the current state.",
+        412 => "The resource was changed concurrently; read it again.",
         413 => {
             "The body is larger than `dashboard.max_body_size` allows, or a change exceeds 8 MiB."
         }
         415 => "The body is not JSON.",
         429 => "Too many requests or failures; wait as Retry-After says.",
-        503 => "The cluster, or the node in question, cannot answer now; Retry-After says when.",
-        _ => "A fault of the node.",
+        503 => "The cluster or the target node is unavailable; wait as Retry-After says.",
+        _ => "Internal error on the node.",
     };
     let builder = ResponseBuilder::new().description(description);
     let add = |builder: ResponseBuilder, (kind, content)| builder.content(kind, content);
     contents.into_iter().fold(builder, add).build()
 }
 
-/// RFC 9110 wants to be told what the path does take.
+/// The 405 response, with the `Allow` header that RFC 9110 requires.
 fn wrong_method(request: &HttpRequest, allow: &str) -> HttpResponse {
-    let message = format!("{} takes {allow}, not {}", request.path(), request.method());
+    let message = format!("{} allows {allow}, not {}", request.path(), request.method());
     let mut response = ApiError::new(405, "METHOD_NOT_ALLOWED", message).error_response();
     if let Ok(allow) = HeaderValue::from_str(allow) {
         response.headers_mut().insert(ALLOW, allow);

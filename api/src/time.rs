@@ -1,4 +1,4 @@
-//! The wall clock, and times as the API prints them.
+//! The wall clock, and the API's time formats.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,7 +20,8 @@ pub(crate) fn rfc3339_s(seconds: u64) -> String {
         .to_string()
 }
 
-/// Reads seconds since 1970, or RFC 3339 with any offset. `None` also after the year 9999, as for milliseconds.
+/// Parses seconds since 1970, or RFC 3339 with any offset. Returns `None` for times after the year
+/// 9999, which also rejects milliseconds given by mistake.
 pub(crate) fn parse_unix_s(text: &str) -> Option<u64> {
     const END_OF_9999_S: u64 = 253_402_300_799;
     let of_date =
@@ -28,9 +29,9 @@ pub(crate) fn parse_unix_s(text: &str) -> Option<u64> {
     text.trim().parse().ok().or_else(of_date).filter(|seconds| *seconds <= END_OF_9999_S)
 }
 
-/// Reads milliseconds since 1970, or RFC 3339 with any offset.
+/// Parses milliseconds since 1970, or RFC 3339 with any offset.
 pub(crate) fn parse_unix_ms(text: &str) -> Option<u64> {
-    // In a query, the plus of an offset arrives as a space.
+    // In a query string, the `+` of a UTC offset is decoded as a space.
     let of_date = || OffsetDateTime::parse(&text.replace(' ', "+"), &Rfc3339).ok();
     text.parse().ok().or_else(|| (of_date()?.unix_timestamp_nanos() / 1_000_000).try_into().ok())
 }

@@ -1,5 +1,6 @@
-//! Tokens of logins: JWT with HS256 (A-2). Pure. The signature shows that a token is one of
-//! ours; whether it still counts is looked up in the replicated state, so that a logout ends it.
+//! Login tokens: JWTs signed with HS256 (A-2). This module does no I/O. The signature proves that
+//! this cluster issued a token. Whether it is still valid is looked up in the replicated state, so
+//! that a logout revokes it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,11 +8,11 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-/// Longer tokens are none of ours.
+/// Longer tokens are rejected, because SpanMQ never issues them.
 const BYTES_MAX: usize = 2_048;
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 
-/// What a token says.
+/// The JWT claims of a login token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claims {
     pub(crate) iss: String,
@@ -21,7 +22,7 @@ pub(crate) struct Claims {
     pub(crate) exp: u64,
 }
 
-/// A token as it came, not trusted yet.
+/// A parsed token whose signature has not been verified yet.
 pub(crate) struct Unverified<'a> {
     pub(crate) claims: Claims,
     signed: &'a str,
@@ -35,7 +36,7 @@ pub(crate) fn sign(claims: &Claims, key: &[u8]) -> String {
     format!("{signed}.{signature}")
 }
 
-/// Reads a token without believing it. The header is not looked at: there is one algorithm.
+/// Parses a token without verifying it. The header is ignored, because HS256 is the only algorithm.
 pub(crate) fn parse(token: &str) -> Option<Unverified<'_>> {
     let (signed, signature) = token.rsplit_once('.').filter(|_| token.len() <= BYTES_MAX)?;
     let (_, body) = signed.split_once('.')?;
@@ -44,7 +45,7 @@ pub(crate) fn parse(token: &str) -> Option<Unverified<'_>> {
 }
 
 impl Unverified<'_> {
-    /// Compares in constant time.
+    /// Verifies the signature in constant time.
     pub(crate) fn is_signed_with(&self, key: &[u8]) -> bool {
         mac(key, self.signed).verify_slice(&self.signature).is_ok()
     }
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_believed_only_with_its_key_and_unchanged_a2() {
+    fn token_verifies_only_unmodified_and_with_its_key_a2() {
         let token = sign(&claims(), b"key");
         let parsed = parse(&token).unwrap();
         assert_eq!(parsed.claims, claims());
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsigned_token_and_other_texts_are_refused_a2() {
+    fn unsigned_and_malformed_tokens_are_refused_a2() {
         let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         let body = URL_SAFE_NO_PAD.encode(serde_json::to_string(&claims()).unwrap());
         assert!(!parse(&format!("{none}.{body}.")).unwrap().is_signed_with(b"key"));

@@ -1,4 +1,4 @@
-//! A query parameter that a route does not know is named in the answer, so that none is ignored silently.
+//! Reports unknown query parameters in the response, so that none is ignored silently.
 
 use std::sync::Arc;
 
@@ -9,11 +9,12 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::middleware::Next;
 use serde_json::Value;
 
-/// For answers without `meta`, which cannot grow.
+/// Header that lists the ignored parameters. It is needed for responses that have no `meta` object
+/// to hold warnings.
 const HEADER: HeaderName = HeaderName::from_static("x-spanmq-ignored-parameters");
 const NAMES_MAX: usize = 20;
 
-pub(crate) async fn name_them(
+pub(crate) async fn report_unknown_parameters(
     known: Arc<[String]>,
     request: ServiceRequest,
     next: Next<BoxBody>,
@@ -35,7 +36,7 @@ pub(crate) async fn name_them(
     if let Ok(value) = HeaderValue::try_from(Vec::from_iter(encoded).join(",")) {
         response.headers_mut().insert(HEADER, value);
     }
-    // A stream stays as it is.
+    // Streaming bodies are passed through unchanged.
     Ok(response.map_body(|_, body| {
         body.try_into_bytes()
             .map(|bytes| with_warnings(&bytes, &unknown).map_or(bytes, Into::into).boxed())

@@ -1,8 +1,8 @@
-//! What a node answers as long as it belongs to no cluster, or cannot reach its own: that it lives,
-//! what it waits for, and `cluster init` and `cluster join`.
+//! The minimal API of a node that has no cluster yet, or cannot reach its cluster: liveness, the
+//! reason why it is not ready, `cluster init` and `cluster join`.
 //!
-//! There are no users yet. Callers are the keys of the bootstrap file, and whoever can read the
-//! node's data folder.
+//! No users exist at this stage. Callers authenticate with a key from the bootstrap file, or with
+//! credentials that require read access to the node's data folder.
 
 use std::sync::Arc;
 
@@ -18,26 +18,26 @@ use crate::paths::BASE;
 use crate::ports::BoxFuture;
 use crate::server::{Api, Sockets, listen};
 
-/// The node, before it serves.
+/// A node that is still waiting for a cluster and does not serve clients yet.
 pub trait WaitingNode: Send + Sync + 'static {
-    /// `cluster.name`.
+    /// The cluster's name (`cluster.name`).
     fn cluster_name(&self) -> String;
-    /// What it waits for.
+    /// Describes what the node is waiting for.
     fn waits_for(&self) -> String;
     /// Whether these are the credentials of an administrator.
     fn is_administrator(&self, key: &str, secret: &str) -> bool;
-    /// Makes a new cluster of this node.
+    /// Bootstraps a new cluster with this node as its first member.
     fn init(&self, request: InitCluster) -> BoxFuture<Result<(), String>>;
-    /// Joins the cluster of others.
+    /// Joins an existing cluster.
     fn join(&self, request: JoinCluster) -> BoxFuture<Result<(), String>>;
 }
 
 type Node = web::Data<Arc<dyn WaitingNode>>;
 
-/// Serves on the sockets that the API will have; stop it before that.
+/// Starts the minimal API on the sockets of the full API. Stop it before starting the full API.
 ///
 /// # Errors
-/// When a socket cannot be used.
+/// If a socket cannot be used.
 pub fn serve_waiting(
     config: &ApiConfig,
     sockets: &Sockets,
@@ -54,7 +54,7 @@ pub fn serve_waiting(
                     .route("/cluster/init", web::post().to(init))
                     .route("/cluster/join", web::post().to(join)),
             )
-            .default_service(web::to(later))
+            .default_service(web::to(not_ready))
     });
     listen!(server, ApiConfig { workers: 1, ..config.clone() }, sockets.try_clone()?)
 }
@@ -68,7 +68,7 @@ async fn ready(node: Node, query: web::Query<ReadyQuery>) -> HttpResponse {
     response.json(Readiness { ready: false, checks: [("serving".to_owned(), why)].into() })
 }
 
-async fn later(node: Node) -> ApiResult<HttpResponse> {
+async fn not_ready(node: Node) -> ApiResult<HttpResponse> {
     Err(ApiError::unavailable(format!("This node does not serve yet: {}", node.waits_for())))
 }
 

@@ -1,75 +1,75 @@
-//! Login, users of the web UI, API keys, MQTT users.
+//! REST types for logins, web UI users, API keys, MQTT users and access rules.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::Secret;
 
-/// POST `/login`.
+/// Request body of POST `/login`.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
-    /// Name of a user of the web UI.
+    /// Name of a web UI user.
     pub username: String,
-    /// Its password.
+    /// The user's password.
     #[schema(value_type = String, format = Password)]
     pub password: Secret,
 }
 
-/// A login.
+/// Response to a successful login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoginAnswer {
-    /// For `Authorization: Bearer`.
+    /// The token to send in the `Authorization: Bearer` header.
     pub token: String,
-    /// Build of the node.
+    /// SpanMQ version of the node.
     pub version: String,
-    /// As EMQX's clients expect it.
+    /// Licence information, for compatibility with EMQX API clients.
     pub license: License,
-    /// What the user may do.
+    /// The user's role.
     pub role: RoleName,
-    /// Passwords do not expire here: always 0.
+    /// Always 0, because passwords do not expire in SpanMQ.
     pub password_expire_in_seconds: u64,
-    /// Who is logged in; begins with `oidc:` after single sign-on.
+    /// Name of the logged-in user. It begins with `oidc:` after single sign-on.
     #[serde(default)]
     pub username: String,
-    /// The password is still the one that was printed at the first start.
+    /// Whether the user still has the generated password that was printed at the first start.
     #[serde(default)]
     pub password_generated: bool,
 }
 
-/// As EMQX's clients expect it.
+/// Licence information, for compatibility with EMQX API clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct License {
-    /// `opensource`.
+    /// Always `opensource`.
     pub edition: String,
 }
 
-/// POST `/logout`.
+/// Request body of POST `/logout`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogoutRequest {
-    /// The caller's own name.
+    /// The caller's own user name.
     pub username: String,
 }
 
-/// Roles.
+/// The role of a web UI user or an API key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {
-    /// Everything.
+    /// Full access.
     #[default]
     Administrator,
-    /// GET only.
+    /// Read-only access (GET requests).
     Viewer,
-    /// The publish endpoints only; for API keys.
+    /// Access to the publish endpoints only. Only API keys can have this role.
     Publisher,
 }
 
-/// A new user of the web UI.
+/// A web UI user to create.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// Letters, digits, `.`, `_`, `-`, `@`; at most 64.
+    /// At most 64 letters, digits, `.`, `_`, `-` or `@`.
     pub username: String,
     /// At least 8 characters.
     #[schema(value_type = String, format = Password, min_length = 8)]
@@ -77,158 +77,158 @@ pub struct NewUser {
     /// Default: `administrator`.
     #[serde(default)]
     pub role: RoleName,
-    /// For people.
+    /// Free-text description of the user.
     #[serde(default)]
     pub description: String,
 }
 
-/// Changes of a user of the web UI.
+/// Changes to a web UI user.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeUser {
-    /// What the user may do; absent = as before.
+    /// The new role. Unchanged if absent.
     pub role: Option<RoleName>,
-    /// For people; absent = as before.
+    /// The new description. Unchanged if absent.
     pub description: Option<String>,
 }
 
-/// A new password for a user of the web UI.
+/// A password change for a web UI user.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangePassword {
-    /// The present one.
+    /// The current password.
     #[schema(value_type = String, format = Password)]
     pub old_pwd: Secret,
-    /// At least 8 characters.
+    /// The new password, at least 8 characters long.
     #[schema(value_type = String, format = Password, min_length = 8)]
     pub new_pwd: Secret,
 }
 
-/// A user of the web UI.
+/// A web UI user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UserView {
-    /// Name.
+    /// User name.
     pub username: String,
-    /// What the user may do.
+    /// The user's role.
     pub role: RoleName,
-    /// For people.
+    /// Free-text description of the user.
     pub description: String,
 }
 
-/// A new API key.
+/// An API key to create.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewApiKey {
-    /// Letters, digits, `_`, `-`; at most 64.
+    /// At most 64 letters, digits, `_` or `-`.
     pub name: String,
-    /// For people.
+    /// Free-text description of the key.
     #[serde(default)]
     pub desc: String,
-    /// Off = refused.
+    /// Whether the key is enabled. Requests with a disabled key are refused.
     #[serde(default = "yes")]
     pub enable: bool,
-    /// RFC 3339, or absent or `infinity` = never.
+    /// Expiry time in RFC 3339. If absent or `infinity`, the key never expires.
     #[serde(default)]
     pub expired_at: Option<String>,
     /// Default: `administrator`.
     #[serde(default)]
     pub role: RoleName,
-    /// Absent = all scopes of the role.
+    /// The parts of the API that the key may use. If absent, only the role restricts the key.
     #[serde(default)]
     pub scopes: Option<Vec<String>>,
 }
 
-/// Changes of an API key; absent fields stay.
+/// Changes to an API key. Absent fields are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeApiKey {
-    /// For people.
+    /// Free-text description of the key.
     pub desc: Option<String>,
-    /// Off = refused.
+    /// Whether the key is enabled. Requests with a disabled key are refused.
     pub enable: Option<bool>,
-    /// RFC 3339 or `infinity`.
+    /// Expiry time in RFC 3339, or `infinity`.
     pub expired_at: Option<String>,
-    /// What the key may do.
+    /// The key's role.
     pub role: Option<RoleName>,
 }
 
 /// An API key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApiKeyView {
-    /// Name.
+    /// Name of the key.
     pub name: String,
-    /// The user part of HTTP Basic.
+    /// The user name for HTTP Basic authentication.
     pub api_key: String,
-    /// The password part; only in the answer to its creation.
+    /// The password for HTTP Basic authentication. Returned only when the key is created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_secret: Option<String>,
-    /// For people.
+    /// Free-text description of the key.
     pub desc: String,
-    /// Off = refused.
+    /// Whether the key is enabled. Requests with a disabled key are refused.
     pub enable: bool,
-    /// Whether it has expired.
+    /// Whether the key has expired.
     pub expired: bool,
-    /// RFC 3339 or `infinity`.
+    /// Expiry time in RFC 3339, or `infinity`.
     pub expired_at: String,
-    /// RFC 3339; absent for keys of the bootstrap file.
+    /// Creation time in RFC 3339. Absent for keys from the bootstrap file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<String>,
-    /// What the key may do.
+    /// The key's role.
     pub role: RoleName,
-    /// Absent = all scopes of the role.
+    /// The parts of the API that the key may use. If absent, only the role restricts the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
 
-/// A new MQTT user.
+/// An MQTT user to create.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewMqttUser {
-    /// User name or client id, as the authenticator is set.
+    /// User name or client ID, depending on how the authenticator is configured.
     pub user_id: String,
-    /// Its password.
+    /// The user's password.
     #[schema(value_type = String, format = Password)]
     pub password: Secret,
-    /// Exempt from the ACL.
+    /// Whether the user is exempt from the ACL.
     #[serde(default)]
     pub is_superuser: bool,
 }
 
-/// Changes of an MQTT user; absent fields stay.
+/// Changes to an MQTT user. Absent fields are left unchanged.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeMqttUser {
     /// A new password.
     #[schema(value_type = Option<String>, format = Password)]
     pub password: Option<Secret>,
-    /// Exempt from the ACL.
+    /// Whether the user is exempt from the ACL.
     pub is_superuser: Option<bool>,
 }
 
 /// An MQTT user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MqttUser {
-    /// User name or client id.
+    /// User name or client ID.
     pub user_id: String,
-    /// Exempt from the ACL.
+    /// Whether the user is exempt from the ACL.
     pub is_superuser: bool,
 }
 
-/// Which MQTT users, and how many.
+/// Query parameters that filter the list of MQTT users.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct MqttUsersQuery {
-    /// Only ids that contain this.
+    /// Only user IDs that contain this text.
     pub like_user_id: Option<String>,
-    /// Only superusers, or only others.
+    /// True: only superusers. False: only other users.
     pub is_superuser: Option<bool>,
 }
 
-/// Who would do what.
+/// The client and action to check against the access rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AccessCheckQuery {
-    /// Client id.
+    /// Client ID.
     pub clientid: String,
     /// User name.
     pub username: Option<String>,
@@ -236,29 +236,29 @@ pub struct AccessCheckQuery {
     pub action: String,
     /// Topic name or filter.
     pub topic: String,
-    /// 0, 1 or 2. Default: 0.
+    /// QoS of the action: 0, 1 or 2. Default: 0.
     pub qos: Option<u8>,
-    /// Default: false.
+    /// The retain flag of the publish. Default: false.
     pub retain: Option<bool>,
     /// Address of the client. Default: 127.0.0.1.
     pub ip_address: Option<String>,
-    /// Common name of its certificate.
+    /// Common name of the client's certificate.
     pub cert_common_name: Option<String>,
     /// Name of the listener.
     pub listener: Option<String>,
 }
 
-/// The answer of the rules.
+/// The decision of the access rules for one client and action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessDecision {
     /// `allow` or `deny`.
     pub result: String,
-    /// `rule`, `superuser`, `reserved`, `no_match` or `malformed`.
+    /// The basis of the decision: `rule`, `superuser`, `reserved`, `no_match` or `malformed`.
     pub cause: String,
-    /// The rule file, when a rule decided.
+    /// The file that contains the matching rule. Absent if no rule decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// The line on which the rule begins.
+    /// The line on which the matching rule begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<u32>,
 }
@@ -267,33 +267,34 @@ fn yes() -> bool {
     true
 }
 
-/// The rules in force on a node.
+/// The access rules in force on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessRules {
-    /// The node.
+    /// Name of the node.
     pub node: String,
-    /// What counts when no rule matches: `allow` or `deny`.
+    /// The decision when no rule matches: `allow` or `deny`.
     pub no_match: String,
-    /// Revision of the cluster's rules that this node goes by; absent when the cluster has none.
+    /// Revision of the cluster-wide rules that this node applies. Absent if the cluster has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_revision: Option<u64>,
-    /// In the order in which they are asked; the first rule that matches decides.
+    /// The rule files in evaluation order. The first matching rule decides.
     pub files: Vec<RuleFile>,
 }
 
-/// New rules for the cluster.
+/// New cluster-wide access rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeRules {
-    /// Text in the language of `acl.conf`, such as `{allow, {user, "ann"}, all, ["fleet/#"]}.`
+    /// Rules in `acl.conf` syntax, such as `{allow, {user, "ann"}, all, ["fleet/#"]}.`
     pub text: String,
 }
 
-/// A file of rules, as it was read at the start or the last SIGHUP; `cluster` for those of the cluster.
+/// A rule file as loaded at startup or at the last SIGHUP. The cluster-wide rules appear as a file
+/// named `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RuleFile {
-    /// Path on that node.
+    /// Path of the file on its node.
     pub file: String,
-    /// Text in the language of `acl.conf`.
+    /// Rules in `acl.conf` syntax.
     pub text: String,
 }

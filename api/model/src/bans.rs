@@ -1,64 +1,66 @@
-//! Bans, in EMQX's form.
+//! REST types for bans, in EMQX's format.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-/// POST `/banned`.
+/// Request body of POST `/banned`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewBan {
-    /// `clientid`, `username`, `peerhost`, `clientid_re`, `username_re` or `peerhost_net`.
+    /// The kind of ban: `clientid`, `username`, `peerhost`, `clientid_re`, `username_re` or
+    /// `peerhost_net`.
     #[serde(rename = "as")]
     pub kind: String,
-    /// The name, address, regular expression or network.
+    /// The name, address, regular expression or network to ban.
     pub who: String,
-    /// Who makes the ban. Default: the caller.
+    /// Author of the ban. Default: the caller.
     pub by: Option<String>,
-    /// Why.
+    /// Free-text reason for the ban.
     pub reason: Option<String>,
-    /// For the record, in seconds since 1970 or RFC 3339; the ban holds at once. Default: now.
+    /// Time to record for the ban, in seconds since 1970 or RFC 3339. The ban takes effect
+    /// immediately regardless of this value. Default: now.
     pub at: Option<Value>,
-    /// Its end, in the same forms or `infinity`. Default: `infinity`.
+    /// Expiry time, in seconds since 1970, RFC 3339 or `infinity`. Default: `infinity`.
     pub until: Option<Value>,
 }
 
 /// One ban.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BanView {
-    /// What is compared.
+    /// The kind of ban, which selects the client attribute to match, such as `clientid`.
     #[serde(rename = "as")]
     pub kind: String,
-    /// With what.
+    /// The banned name, address, regular expression or network.
     pub who: String,
-    /// Who has made it.
+    /// Author of the ban.
     pub by: String,
-    /// Why.
+    /// Free-text reason for the ban.
     pub reason: String,
-    /// RFC 3339.
+    /// Recorded time of the ban, in RFC 3339.
     pub at: String,
-    /// RFC 3339, or `infinity`.
+    /// Expiry time in RFC 3339, or `infinity`.
     pub until: String,
 }
 
-/// Which bans.
+/// Query parameters that filter the list of bans.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct BansQuery {
-    /// Only the ban of this client id.
+    /// Only the ban of this client ID.
     pub clientid: Option<String>,
     /// Only the ban of this user name.
     pub username: Option<String>,
     /// Only the ban of this address.
     pub peerhost: Option<String>,
-    /// Only client ids and their patterns that contain this.
+    /// Only bans whose client ID or client ID pattern contains this text.
     pub like_clientid: Option<String>,
-    /// Only user names and their patterns that contain this.
+    /// Only bans whose user name or user name pattern contains this text.
     pub like_username: Option<String>,
-    /// Only addresses that contain this.
+    /// Only bans whose address contains this text.
     pub like_peerhost: Option<String>,
-    /// Only networks that contain this text.
+    /// Only bans whose network contains this text.
     pub like_peerhost_net: Option<String>,
-    /// Only bans of any kind whose `who` contains this.
+    /// Only bans, of any kind, whose `who` field contains this text.
     pub like_who: Option<String>,
 }

@@ -1,19 +1,19 @@
-//! Clients, their subscriptions, and routes.
+//! REST types for clients, subscriptions and routes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// Which clients, and how many.
+/// Query parameters that filter and sort the list of clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ClientsQuery {
-    /// Only this client id; may be repeated.
+    /// Only this client ID. The parameter may be repeated.
     pub clientid: Option<String>,
-    /// Only client ids that contain this.
+    /// Only client IDs that contain this text.
     pub like_clientid: Option<String>,
-    /// Only this user name; may be repeated.
+    /// Only this user name. The parameter may be repeated.
     pub username: Option<String>,
-    /// Only user names that contain this.
+    /// Only user names that contain this text.
     pub like_username: Option<String>,
     /// `connected` or `disconnected`.
     pub conn_state: Option<String>,
@@ -21,39 +21,40 @@ pub struct ClientsQuery {
     pub ip_address: Option<String>,
     /// Only connected clients of this protocol version: 3, 4 or 5.
     pub proto_ver: Option<u8>,
-    /// Only connected clients that have, or have not, asked for a clean start.
+    /// Only connected clients whose clean start flag has this value.
     pub clean_start: Option<bool>,
-    /// Only clients that have connected at this time or later, in RFC 3339 or milliseconds since 1970.
+    /// Only clients that connected at or after this time, in RFC 3339 or milliseconds since 1970.
     pub gte_connected_at: Option<String>,
-    /// Only those that have connected at this time or earlier.
+    /// Only clients that connected at or before this time, in RFC 3339 or milliseconds since 1970.
     pub lte_connected_at: Option<String>,
     /// True: only connections of cluster links; false: only other clients. Default: both.
     pub links: Option<bool>,
-    /// True: slow and full sessions come before the others. Default: false.
+    /// Whether to list clients with a slow connection or a full queue first. Default: false.
     pub congested_first: Option<bool>,
-    /// The clients with the most `messages`, `bytes`, `drops` or `reconnects` come first, on one page.
+    /// Lists the clients with the most `messages`, `bytes`, `drops` or `reconnects` first. The
+    /// result is a single page.
     #[param(inline)]
     pub sort: Option<ClientSort>,
     /// Only clients of this node.
     pub node: Option<String>,
 }
 
-/// What clients are ranked by.
+/// The counter by which clients are ranked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientSort {
-    /// Received and sent.
+    /// Messages received and sent.
     Messages,
-    /// Received and sent.
+    /// Bytes received and sent.
     Bytes,
-    /// Messages for it that were dropped.
+    /// Messages for the client that were dropped.
     Drops,
-    /// In the last five to ten minutes.
+    /// Reconnects in the last five to ten minutes.
     Reconnects,
 }
 
 impl ClientSort {
-    /// The higher, the earlier in the list.
+    /// The value to rank `client` by. Clients with a higher score are listed first.
     #[must_use]
     pub fn score(self, client: &Client) -> u64 {
         match self {
@@ -65,136 +66,140 @@ impl ClientSort {
     }
 }
 
-/// One client, or its waiting session.
+/// A connected client, or the session of a disconnected client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Client {
-    /// Client id.
+    /// Client ID.
     pub clientid: String,
     /// User name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
-    /// The node that has it.
+    /// The node that holds the client's session.
     pub node: String,
-    /// The node that it is connected to, if that is another one.
+    /// The node that relays the client's connection. Absent if the client is connected directly to
+    /// the node that holds its session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
-    /// Whether it is connected.
+    /// Whether the client is connected.
     pub connected: bool,
-    /// Address, while connected.
+    /// The client's IP address. Present only while it is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_address: Option<String>,
-    /// Port, while connected.
+    /// The client's port. Present only while it is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Listener, while connected.
+    /// The listener that accepted the client. Present only while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<String>,
-    /// 3, 4 (MQTT 3.1.1) or 5, while connected.
+    /// Protocol version: 3, 4 (MQTT 3.1.1) or 5. Present only while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proto_ver: Option<u8>,
-    /// RFC 3339, while connected.
+    /// Connection time in RFC 3339. Present only while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_at: Option<String>,
-    /// Whether it has asked for a clean start, while connected.
+    /// The clean start flag of the client's CONNECT. Present only while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_start: Option<bool>,
     /// Granted keep-alive in seconds.
     pub keepalive: u16,
-    /// Seconds that the session outlives its connection; absent = for ever.
+    /// Session expiry interval in seconds. Absent if the session never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry_interval: Option<u32>,
-    /// Subscriptions.
+    /// Number of subscriptions.
     pub subscriptions_cnt: usize,
-    /// Messages waiting in memory.
+    /// Number of messages queued in memory.
     pub mqueue_len: usize,
-    /// Messages waiting in the store.
+    /// Number of queued messages that were spilled to the session store.
     pub spilled_cnt: usize,
-    /// QoS 1 and 2 messages on their way to it.
+    /// Number of QoS 1 and 2 messages in flight to the client.
     pub inflight_cnt: usize,
-    /// Messages from it, on its present connection.
+    /// Messages received from the client on its current connection.
     #[serde(default)]
     pub recv_msg: u64,
-    /// Messages to it, on its present connection.
+    /// Messages sent to the client on its current connection.
     #[serde(default)]
     pub send_msg: u64,
-    /// Bytes from it, on its present connection.
+    /// Bytes received from the client on its current connection.
     #[serde(default)]
     pub recv_oct: u64,
-    /// Bytes of the messages to it, on its present connection.
+    /// Bytes of the messages sent to the client on its current connection.
     #[serde(default)]
     pub send_oct: u64,
-    /// Messages for it that were dropped.
+    /// Messages for the client that were dropped.
     #[serde(default)]
     pub mqueue_dropped: u64,
-    /// Its connects to this node after the first one, in the last five to ten minutes.
+    /// How often the client reconnected to this node in the last five to ten minutes.
     #[serde(default)]
     pub reconnects: u64,
-    /// Number of the ownership of the client id.
+    /// The session's ownership epoch. A later owner of the client ID has a higher epoch.
     pub epoch: u64,
-    /// Whether its client id has the form that cluster links use.
+    /// Whether the client ID has the format that cluster links use.
     #[serde(default)]
     pub is_link: bool,
-    /// `slow`: connected, and messages pile up; `full`: its queue loses messages. Absent otherwise.
+    /// `slow`: the client is connected but its backlog grows. `full`: its queue is full and drops
+    /// messages. Absent otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub congestion: Option<String>,
-    /// Its last refused actions, newest first; only when one client id is asked for.
+    /// The client's most recent denied actions, newest first. Included only when a single client ID
+    /// is requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub denied: Vec<DeniedAction>,
 }
 
-/// A publish or subscription that a client was refused since it last connected.
+/// A publish or subscription that was denied since the client last connected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeniedAction {
     /// `publish` or `subscribe`.
     pub action: String,
     /// The first 256 bytes of the topic or filter.
     pub topic: String,
-    /// The rule or limit that refused it.
+    /// The rule or limit that denied the action.
     pub reason: String,
-    /// How often.
+    /// How often the action was denied.
     pub count: u64,
-    /// The last time, RFC 3339.
+    /// Time of the last denial, in RFC 3339.
     pub at: String,
 }
 
-/// What a kick does.
+/// Query parameters for kicking a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct KickQuery {
-    /// Whether the session ends too. Default: true.
+    /// Whether to end the client's session too. Default: true.
     pub purge: Option<bool>,
 }
 
-/// Which subscriptions, and how many.
+/// Query parameters that filter the list of subscriptions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SubscriptionsQuery {
-    /// Only of this client.
+    /// Only subscriptions of this client.
     pub clientid: Option<String>,
-    /// Only with this filter, as the client wrote it.
+    /// Only subscriptions with this filter, as the client sent it.
     pub topic: Option<String>,
     /// Only filters that match this topic name.
     pub match_topic: Option<String>,
-    /// Only with this QoS.
+    /// Only subscriptions with this QoS.
     pub qos: Option<u8>,
-    /// Only of this shared group.
+    /// Only subscriptions of this shared group.
     pub share_group: Option<String>,
-    /// True: only connections of cluster links; false: only other clients. Default: both.
+    /// True: only subscriptions of cluster links; false: only those of other clients. Default:
+    /// both.
     pub links: Option<bool>,
-    /// Only of clients of this node.
+    /// Only subscriptions of this node's clients.
     pub node: Option<String>,
 }
 
 /// One subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Subscription {
-    /// Whose.
+    /// Client ID of the subscriber.
     pub clientid: String,
-    /// The node that has the client.
+    /// The node that holds the subscriber's session.
     pub node: String,
-    /// The filter with its `$share/…`.
+    /// The topic filter, including any `$share/…` prefix.
     pub topic: String,
-    /// Highest QoS.
+    /// Maximum QoS.
     pub qos: u8,
     /// Option "no local", 0 or 1.
     pub nl: u8,
@@ -205,44 +210,44 @@ pub struct Subscription {
     pub subid: Option<u32>,
 }
 
-/// Which routes, and how many.
+/// Query parameters that filter the list of routes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct RoutesQuery {
     /// Only this filter.
     pub topic: Option<String>,
-    /// Only filters with this text in them.
+    /// Only filters that contain this text.
     pub like_topic: Option<String>,
     /// Only routes to this node.
     pub node: Option<String>,
 }
 
-/// Who in this cluster wants a filter.
+/// A topic filter and the nodes of this cluster that have subscribers for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Route {
     /// Topic filter.
     pub topic: String,
-    /// Nodes with plain subscribers.
+    /// Nodes with non-shared subscriptions to the filter.
     pub nodes: Vec<String>,
-    /// Shared groups.
+    /// Shared subscription groups on the filter.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<RouteGroup>,
 }
 
-/// A shared group on a filter.
+/// A shared subscription group on a filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RouteGroup {
     /// Group name.
     pub group: String,
-    /// Nodes with members.
+    /// Nodes that have members of the group.
     pub nodes: Vec<GroupMembers>,
 }
 
-/// Members of a group on a node.
+/// The members of a shared subscription group on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GroupMembers {
-    /// Node.
+    /// Name of the node.
     pub node: String,
-    /// How many.
+    /// Number of group members on the node.
     pub members: u32,
 }

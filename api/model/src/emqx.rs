@@ -1,9 +1,9 @@
-//! Shapes of the routes that exist for scripts written for EMQX.
+//! REST types of the endpoints that exist for compatibility with scripts written for EMQX.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// Which routes.
+/// Query parameters of GET `/topics`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct TopicsQuery {
@@ -13,16 +13,16 @@ pub struct TopicsQuery {
     pub node: Option<String>,
 }
 
-/// A filter, and one node with subscribers to it.
+/// A topic filter and one node that has subscribers for it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct TopicRoute {
-    /// The filter with its `$share/…`.
+    /// The topic filter, including any `$share/…` prefix.
     pub topic: String,
-    /// The node.
+    /// Name of the node.
     pub node: String,
 }
 
-/// Which retained messages.
+/// Query parameters that filter the list of retained messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedTopicQuery {
@@ -30,13 +30,13 @@ pub struct RetainedTopicQuery {
     pub topic: Option<String>,
 }
 
-/// POST `/clients/{clientid}/subscribe`.
+/// Request body of POST `/clients/{clientid}/subscribe`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSubscription {
-    /// The filter, as the client would write it.
+    /// The topic filter, as the client would send it in a SUBSCRIBE.
     pub topic: String,
-    /// Highest QoS. Default: 0.
+    /// Maximum QoS. Default: 0.
     #[serde(default)]
     pub qos: u8,
     /// Option "no local", 0 or 1.
@@ -50,34 +50,36 @@ pub struct NewSubscription {
     pub rh: u8,
 }
 
-/// POST `/clients/{clientid}/unsubscribe`.
+/// Request body of POST `/clients/{clientid}/unsubscribe`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndedSubscription {
-    /// The filter, as the client would write it.
+    /// The topic filter, as the client would send it in an UNSUBSCRIBE.
     pub topic: String,
 }
 
-/// The figures of the cluster now. Rates are per second, measured for one second during the call.
+/// Current statistics of the cluster. Rates are per second, measured for one second during the
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MonitorCurrent {
-    /// Sessions, with those whose client is away.
+    /// Number of sessions, including those of disconnected clients.
     pub connections: i64,
-    /// Connected clients.
+    /// Number of connected clients.
     pub live_connections: i64,
-    /// Subscriptions.
+    /// Number of subscriptions.
     pub subscriptions: i64,
-    /// Topic filters with subscribers.
+    /// Number of topic filters with subscribers.
     pub topics: i64,
-    /// Retained messages.
+    /// Number of retained messages.
     pub retained_msg_count: i64,
-    /// Messages from clients.
+    /// Messages per second received from clients.
     pub received_msg_rate: i64,
-    /// Messages to clients.
+    /// Messages per second sent to clients.
     pub sent_msg_rate: i64,
-    /// Messages that were dropped or, as EMQX counts it, had no subscriber.
+    /// Messages per second that were dropped. As in EMQX, this includes messages without a
+    /// subscriber.
     pub dropped_msg_rate: i64,
-    /// Nodes that did not answer: their share is missing.
+    /// Nodes that did not respond and are missing from the totals.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Where persistent sessions are served, and where their copies are.
+//! REST types that show which nodes serve persistent sessions and which nodes keep copies of them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,52 +6,52 @@ use utoipa::ToSchema;
 /// The homes of a cluster. A home holds the sessions that began on one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomesInfo {
-    /// How many copies each home should have.
+    /// The target number of copies of each home.
     pub copies: usize,
-    /// By name.
+    /// All homes, sorted by name.
     pub homes: Vec<HomeInfo>,
 }
 
-/// One home.
+/// The state of one home: the sessions that began on one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomeInfo {
-    /// The node on which its sessions began.
+    /// The node on which the home's sessions began.
     pub home: String,
-    /// The node that serves it, or served it last.
+    /// The home's primary: the node that serves it, or served it last.
     pub server: String,
-    /// How it is.
+    /// The health of the home.
     pub state: HomeState,
-    /// What is wrong, and what to do.
+    /// What is wrong with the home, and how to fix it.
     pub advice: Option<String>,
-    /// The copies that it has or should have, the server's among them.
+    /// The home's existing and planned copies, including the primary's.
     pub copies: Vec<HomeCopy>,
 }
 
-/// How a home is.
+/// The health of a home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HomeState {
-    /// It is served, and has all its copies.
+    /// The home is served and has all its copies.
     Ok,
-    /// A copy is being filled, or the home is about to return to its node.
+    /// A copy is catching up, or the home is about to move back to its original node.
     Copying,
-    /// It is served with fewer copies than it should have.
+    /// The home is served, but has fewer copies than the target.
     Degraded,
-    /// Nobody serves it.
+    /// No node serves the home.
     Unavailable,
 }
 
 /// One copy of a home.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomeCopy {
-    /// Where it is.
+    /// The node that stores the copy.
     pub node: String,
-    /// That node's `node.zone`.
+    /// The `node.zone` setting of the node that stores the copy.
     pub zone: Option<String>,
-    /// Whether it has everything that was acknowledged.
+    /// Whether the copy contains all acknowledged data.
     pub in_sync: bool,
-    /// The part of the journal that it has, from 0 to 1.
+    /// The fraction of the journal that the copy contains, from 0 to 1.
     pub progress: f64,
-    /// Why it does not keep up.
+    /// Why the copy lags behind, if there is a problem.
     pub problem: Option<String>,
 }

@@ -1,7 +1,7 @@
-//! JSON bodies of the REST API, shared with tests. Pure.
+//! JSON bodies of the REST API, shared with tests. This crate does no I/O.
 //!
-//! Requests refuse unknown fields; passwords and secrets in them are a redacting type, so a request
-//! can be logged. Answers leave absent fields out instead of writing null.
+//! Request types reject unknown fields. Passwords and secrets use a redacting type, so a request
+//! can be logged. Responses omit absent fields instead of writing null.
 
 mod access;
 mod bans;
@@ -34,12 +34,13 @@ pub use web::*;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Every refusal.
+/// The body of every error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ErrorBody {
-    /// For programs, such as `NOT_FOUND`.
+    /// Machine-readable error code, such as `NOT_FOUND`.
     pub code: String,
-    /// For people: what, where, and what to do. For a schema violation of a link, JSON text.
+    /// Human-readable text that says what went wrong, where, and what to do. For a schema violation
+    /// in a link, it is JSON text.
     pub message: String,
 }
 
@@ -48,49 +49,50 @@ pub struct ErrorBody {
 pub struct Page<T> {
     /// The rows.
     pub data: Vec<T>,
-    /// Where the list goes on.
+    /// Pagination details.
     pub meta: PageMeta,
 }
 
 impl<T> Page<T> {
-    /// The same page with other rows.
+    /// Converts each row and keeps the pagination details.
     pub fn map<U>(self, change: impl FnMut(T) -> U) -> Page<U> {
         Page { data: self.data.into_iter().map(change).collect(), meta: self.meta }
     }
 }
 
-/// Which page of a list.
+/// Query parameters that select a page of a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct PageQuery {
     /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
-    /// The number of the page, from 1. Pages shift when rows come or go; `cursor` avoids that.
+    /// Page number, starting at 1. Pages shift when rows are added or removed; `cursor` avoids
+    /// that.
     pub page: Option<usize>,
-    /// From the last page's `meta.cursor`.
+    /// The `meta.cursor` of the previous page.
     pub cursor: Option<String>,
 }
 
-/// Where a list goes on.
+/// Pagination details of a list response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PageMeta {
-    /// Rows asked for.
+    /// The requested number of rows per page.
     pub limit: usize,
-    /// The number of this page, if it was not asked for by cursor.
+    /// The number of this page. Absent if the page was requested by cursor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<usize>,
-    /// Rows of all pages, where that is known.
+    /// Total number of rows on all pages, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<usize>,
-    /// Whether there is more.
+    /// Whether another page follows.
     pub hasnext: bool,
-    /// Pass it as `cursor` for the next page; absent at the end.
+    /// Pass this value as `cursor` to get the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Query parameters that were ignored.
+    /// Warnings about query parameters that were ignored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Nodes that did not answer: their rows are missing.
+    /// Nodes that did not respond. Their rows are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
 }

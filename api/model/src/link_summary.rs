@@ -1,35 +1,35 @@
-//! The status of a link as people see it: that of the nodes that answer.
+//! Summarises a link's status for display, using only the nodes that respond.
 //!
-//! The `status` of the REST API is EMQX's, and is `inconsistent` whenever a node is down. The
-//! web UI has the rules of this module in `dashboard/src/model/status.ts`.
+//! The `status` field of the REST API follows EMQX and is `inconsistent` whenever a node is down
+//! . The web UI implements the same rules as this module in `dashboard/src/model/status.ts`.
 
 use serde_json::Value;
 
 const UNREACHABLE: &str = "node_unreachable";
 
-/// One link in one word, with its cause.
+/// The overall status of a link, with its cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkSummary<'a> {
-    /// `running`, `stalled`, `connecting`, `waiting`, `disconnected` or `stopped`; `inconsistent` if
-    /// the nodes that answer disagree. A pause does not change it.
+    /// `running`, `stalled`, `connecting`, `waiting`, `disconnected` or `stopped`; `inconsistent`
+    /// if the responding nodes disagree. Pausing a link does not change its status.
     pub status: &'a str,
-    /// The first reason of a node that answers.
+    /// The first reason that a responding node reports.
     pub reason: Option<&'a Value>,
-    /// Names of the nodes that do not answer.
+    /// Names of the nodes that do not respond.
     pub unreachable: Vec<&'a str>,
 }
 
 impl<'a> LinkSummary<'a> {
-    /// Reads a link object of either dialect, or a link of the event stream.
+    /// Summarises a link's JSON object, from either REST dialect or from the event stream.
     #[must_use]
     pub fn of(link: &'a Value) -> Self {
         let nodes = link["node_status"].as_array().into_iter().flatten();
-        let (silent, mut answering): (Vec<_>, Vec<_>) =
+        let (offline, mut responding): (Vec<_>, Vec<_>) =
             nodes.partition(|node| Self::code(&node["reason"]) == Some(UNREACHABLE));
-        if answering.is_empty() {
-            answering.push(link);
+        if responding.is_empty() {
+            responding.push(link);
         }
-        let words = answering.iter().map(|node| Self::of_node(node));
+        let words = responding.iter().map(|node| Self::of_node(node));
         let status = words.reduce(|all, word| match (all, word) {
             _ if all == word => all,
             // Only the nodes that have a backlog can be stalled.
@@ -38,12 +38,12 @@ impl<'a> LinkSummary<'a> {
         });
         Self {
             status: status.unwrap_or_default(),
-            reason: answering.into_iter().map(|node| &node["reason"]).find(|it| !it.is_null()),
-            unreachable: silent.into_iter().filter_map(|node| node["node"].as_str()).collect(),
+            reason: responding.into_iter().map(|node| &node["reason"]).find(|it| !it.is_null()),
+            unreachable: offline.into_iter().filter_map(|node| node["node"].as_str()).collect(),
         }
     }
 
-    /// The word for one row of `node_status`; `unreachable` if the node does not answer.
+    /// The display status of one row of `node_status`; `unreachable` if the node does not respond.
     #[must_use]
     pub fn of_node(node: &Value) -> &str {
         let status = match (node["status"].as_str(), node["replication_status"].as_str()) {
@@ -66,7 +66,7 @@ impl<'a> LinkSummary<'a> {
         }
     }
 
-    /// The machine word of a reason. The event stream sends it without the texts.
+    /// The machine-readable code of a reason. The event stream sends the code as a bare string.
     #[must_use]
     pub fn code(reason: &Value) -> Option<&str> {
         reason.as_str().or(reason["code"].as_str())
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn both_dialects_give_the_same_word() {
+    fn both_dialects_give_the_same_display_status() {
         for (emqx, guide, replication, code, word) in [
             ("connected", "running", "online", None, "running"),
             ("connected", "running", "online", Some("paused"), "running"),
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn an_unreachable_node_changes_neither_status_nor_reason() {
-        let silent = node("inconsistent", "inconsistent", Some(UNREACHABLE));
-        let working = link(&[&silent, &node("running", "online", None)]);
+        let offline = node("inconsistent", "inconsistent", Some(UNREACHABLE));
+        let working = link(&[&offline, &node("running", "online", None)]);
         let expected = LinkSummary { status: "running", reason: None, unreachable: vec!["n"] };
         assert_eq!(LinkSummary::of(&working), expected);
-        let down = link(&[&silent, &node("disconnected", "disconnected", Some("banned"))]);
+        let down = link(&[&offline, &node("disconnected", "disconnected", Some("banned"))]);
         let summary = LinkSummary::of(&down);
         assert_eq!(summary.status, "disconnected");
         assert_eq!(summary.reason.and_then(LinkSummary::code), Some("banned"));

@@ -1,169 +1,180 @@
-//! Links. The configuration itself is `spanmq-link-protocol`'s; here is what REST adds to it.
+//! REST types for links. The link configuration itself is defined in `spanmq-link-protocol`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// Words and freshness of an answer.
+/// Query parameters that select the status vocabulary and the consistency of a link response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkOptions {
-    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
+    /// `emqx` selects EMQX's status values on `/cluster/links` and `/cluster/links/{name}`.
+    /// Default: the setting `api.links_style`.
     pub style: Option<String>,
-    /// `local`: what this node knows, without asking the leader.
+    /// `local` reads this node's state without first checking with the leader.
     pub consistency: Option<String>,
 }
 
-/// The same for the list, and how much of each link.
+/// Query parameters for the list of links: status vocabulary, consistency and level of detail.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkListOptions {
-    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
+    /// `emqx` selects EMQX's status values on `/cluster/links` and `/cluster/links/{name}`.
+    /// Default: the setting `api.links_style`.
     pub style: Option<String>,
-    /// `local`: what this node knows, without asking the leader.
+    /// `local` reads this node's state without first checking with the leader.
     pub consistency: Option<String>,
-    /// Only what a long list shows: no settings besides server and topics, no advice per node.
+    /// Returns a summary of each link, without most settings and without per-node advice.
     pub short: Option<bool>,
 }
 
-/// Fields of a link for its creation and change. Read-only fields of the answer may
-/// be sent back; they are ignored.
+/// Request body for creating or updating a link. Read-only fields of a response may be sent back;
+/// they are ignored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct LinkBody {
-    /// The remote cluster's name; on a change the name in the path counts.
+    /// The remote cluster's name. In an update, the name in the path takes precedence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Default: true.
+    /// Whether the link is enabled. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enable: Option<bool>,
-    /// `host:port`, several separated by commas; with `protocol = http`, a URL.
+    /// Address of the remote as `host:port`, or several separated by commas. With `protocol =
+    /// http`, a URL.
     pub server: String,
-    /// Prefix of the client ids. Default: this cluster's name.
+    /// Prefix of the link's client IDs. Default: this cluster's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clientid: Option<String>,
-    /// User name at the remote.
+    /// User name for logging in at the remote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
-    /// Password at the remote, or `file://PATH`; answered as `******`, which keeps it.
+    /// Password for logging in at the remote, or `file://PATH`. Responses show `******`; sending
+    /// that value back keeps the stored password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Filters that this cluster wants from the remote. Required, but for `http` and `kafka`.
+    /// Topic filters that this cluster wants to receive from the remote. Required, except for
+    /// `http` and `kafka` links.
     #[serde(default)]
     pub topics: Vec<String>,
-    /// `link` (default), `mqtt` to be an ordinary client of any broker, `http` or `kafka`.
+    /// `link` (default), `mqtt` to connect to any broker as an ordinary client, `http` or `kafka`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// Filters whose messages go to the remote; not with `protocol = link`.
+    /// Topic filters whose messages are sent to the remote. Not allowed with `protocol = link`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
-    /// `version`, `bridge`, `retain`, `keepalive`, `session_expiry`, `max_subscriptions`, `websocket_path`,
-    /// `on_demand`.
+    /// Settings for `protocol = mqtt`: `version`, `bridge`, `retain`, `keepalive`,
+    /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
-    /// `method`, `headers`, `body`, `payload_encoding`, `batch_size`, `hmac_secret`, `timeout`.
+    /// Settings for `protocol = http`: `method`, `headers`, `body`, `payload_encoding`,
+    /// `batch_size`, `hmac_secret`, `timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<serde_json::Value>,
-    /// `topic`, `key`, `value`, `payload_encoding`, `acks`, `compression`, `sasl`, `max_record_bytes`, `timeout`.
+    /// Settings for `protocol = kafka`: `topic`, `key`, `value`, `payload_encoding`, `acks`,
+    /// `compression`, `sasl`, `max_record_bytes`, `timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka: Option<serde_json::Value>,
-    /// Where an HTTP or Kafka link publishes the messages that it gives up.
+    /// The topic on which an HTTP or Kafka link publishes messages that it cannot deliver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<String>,
-    /// Topic levels in front of the link's topics in this cluster; ends with `/`.
+    /// Prefix of the link's topics in this cluster. It ends with `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_prefix: Option<String>,
-    /// The same at the remote.
+    /// Prefix of the link's topics at the remote. It ends with `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_prefix: Option<String>,
-    /// `off` (default), or `sync` to keep the remote's retained messages here.
+    /// `off` (default), or `sync` to keep copies of the remote's retained messages in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained: Option<String>,
-    /// Whether what came over this link may go on over others. Default: false.
+    /// Whether messages received over this link may be forwarded over other links. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transit: Option<bool>,
     /// `auto` (default), `always` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<String>,
-    /// Traffic classes, each with `name`, `topics`, `priority`, `max_age`, `buffer_share`, `latest`,
-    /// `live_first` and `exempt`. The first that matches a topic counts.
+    /// Traffic classes, each with `name`, `topics`, `priority`, `max_age`, `buffer_share`,
+    /// `latest`, `live_first` and `exempt`. A message belongs to the first class that matches its
+    /// topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub classes: Option<Vec<serde_json::Value>>,
-    /// `rate` such as `50KB/s`, `volume` such as `500MB/month`, and `reset_day`, for all nodes together.
+    /// Traffic limits for all nodes together: `rate` such as `50KB/s`, `volume` such as
+    /// `500MB/month`, and `reset_day`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cap: Option<serde_json::Value>,
     /// Connections per node. Default: 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_size: Option<u32>,
-    /// Such as `15s`.
+    /// How long to wait for a PUBACK on a stalled connection before reconnecting, such as `60s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_interval: Option<String>,
-    /// Unacknowledged messages per connection. Default: 32.
+    /// Maximum number of unacknowledged messages per connection. Default: 32.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_inflight: Option<u32>,
-    /// TLS.
+    /// TLS settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssl: Option<serde_json::Value>,
-    /// Buffers.
+    /// Buffer and health check settings, under EMQX's names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_opts: Option<serde_json::Value>,
-    /// Buffers, our names.
+    /// Buffer settings that are specific to SpanMQ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer: Option<serde_json::Value>,
-    /// Who may speak for the remote.
+    /// Restricts which clients may connect to this cluster as the remote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbound: Option<serde_json::Value>,
 }
 
-/// A link with its state.
+/// A link's configuration and current state.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinkView {
     /// All configuration fields, defaults filled in, secrets as `******`.
     #[serde(flatten)]
     pub config: LinkBody,
-    /// Raft index of the last change; the ETag.
+    /// Raft index of the last change. It is also the link's ETag.
     pub revision: u64,
-    /// Buffer, do not send.
+    /// Whether the link is paused. A paused link buffers messages without sending them.
     pub paused: bool,
-    /// Hidden counter of EMQX's configuration.
+    /// The link's change counter, a hidden field in EMQX's configuration. It is the incarnation of
+    /// the actor that announces the routes of persistent sessions.
     pub ps_actor_incarnation: u64,
-    /// `running`, `stalled`, `connecting`, `disconnected` or `stopped`; in EMQX's dialect `connected`,
-    /// `connecting` or `disconnected`. `inconsistent` if the nodes differ, or one does not answer.
+    /// `running`, `stalled`, `connecting`, `disconnected` or `stopped`; in EMQX's dialect
+    /// `connected`, `connecting` or `disconnected`. `inconsistent` if the nodes differ or one does
+    /// not respond.
     pub status: String,
-    /// Per node.
+    /// The link's status on each node.
     pub node_status: Vec<serde_json::Value>,
-    /// `online`, `connecting`, …
+    /// State of the route replication, such as `online` or `connecting`.
     pub replication_status: String,
-    /// Of an MQTT link that is connected: the node that runs it, and what the remote supports.
+    /// For a connected MQTT link: the node that holds the connection, and the features that the
+    /// remote supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<serde_json::Value>,
-    /// With `retained = sync`: the comparison that is under way, or else the last one.
+    /// With `retained = sync`: the running comparison of retained messages, or else the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<RetainedSyncView>,
-    /// What is dangerous or doubtful about the configuration, and what the nodes see that is not as
-    /// it should be.
+    /// Warnings about unsafe or questionable settings, and about problems that the nodes observe.
     pub warnings: Vec<LinkWarning>,
-    /// Learnt from the remote, as in the metrics.
+    /// Number of routes learnt from the remote. The link's metrics show the same number.
     pub routes: u64,
 }
 
-/// Progress of a comparison of retained messages.
+/// Progress of comparing a link's retained messages with the remote's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RetainedSyncView {
     /// `comparing`, `complete` or `incomplete`. A warning says why it is incomplete.
     pub state: String,
-    /// Topics whose value the remote has sent.
+    /// Number of topics whose retained message the remote has sent.
     pub received: u64,
-    /// Values that were stored or deleted here, or sent to the remote.
+    /// Number of retained messages that were stored or deleted locally, or sent to the remote.
     pub repaired: u64,
 }
 
-/// What is dangerous or doubtful.
+/// A warning about a link's configuration or operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkWarning {
-    /// For programs.
+    /// Machine-readable code.
     pub code: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
-    /// What to do about it, if that is not in the message.
+    /// How to fix the problem, unless the message already says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
 }
@@ -171,115 +182,117 @@ pub struct LinkWarning {
 /// Metrics of a link.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinkMetricsView {
-    /// Cluster-wide.
+    /// Metrics for the whole cluster.
     pub metrics: serde_json::Value,
-    /// Per node.
+    /// Metrics for each node.
     pub node_metrics: Vec<serde_json::Value>,
 }
 
 /// One state change of a link on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkEvent {
-    /// Node.
+    /// The node on which the state changed.
     pub node: String,
-    /// RFC 3339.
+    /// Time of the change, in RFC 3339.
     pub at: String,
-    /// `replication` or `forwarding`.
+    /// The part of the link that changed state: `replication` or `forwarding`.
     pub part: String,
-    /// Actor or number of the connection.
+    /// Name of the replication actor, or number of the forwarding connection.
     pub who: String,
     /// New state.
     pub state: String,
-    /// Machine word of the cause.
+    /// Machine-readable code of the cause.
     pub reason: Option<String>,
-    /// The cause for people.
+    /// Human-readable description of the cause.
     pub message: Option<String>,
-    /// What to do about it, by the present configuration.
+    /// How to fix the problem, based on the link's current configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
 }
 
-/// Which routes of a link, and how many.
+/// Query parameters that filter and paginate the routes of a link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkRoutesQuery {
-    /// From 1. Default: 1.
+    /// Page number, starting at 1. Default: 1.
     pub page: Option<usize>,
     /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
-    /// Only filters that contain this.
+    /// Only topic filters that contain this text.
     pub filter: Option<String>,
 }
 
-/// What a link's two directions know about routes.
+/// The routes of a link in both directions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkRoutes {
-    /// What the remote wants from us.
+    /// Routes learnt from the remote: the filters that it wants to receive from this cluster.
     pub learnt: Vec<LearntRouteView>,
-    /// What we want from the remote, as sent by our nodes.
+    /// Routes that this cluster's nodes announce: the filters that they want to receive from the
+    /// remote.
     pub sent: Vec<SentRouteView>,
-    /// The actors of the remote.
+    /// The remote's actors that announce routes to this cluster.
     pub actors: Vec<RemoteActor>,
-    /// RFC 3339, since when all actors are silent and their routes are only held.
+    /// The time, in RFC 3339, since which all of the remote's actors have been silent. Their routes
+    /// are kept meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_since: Option<String>,
-    /// Of both lists.
+    /// Pagination details for both `learnt` and `sent`.
     pub meta: LinkRoutesMeta,
 }
 
-/// Pages of both lists.
+/// Pagination details for the learnt and sent routes of a link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkRoutesMeta {
-    /// This page, from 1.
+    /// The number of this page, starting at 1.
     pub page: usize,
     /// Rows per page.
     pub limit: usize,
-    /// Learnt routes in all, without `filter`.
+    /// Total number of learnt routes, ignoring the `filter` parameter.
     pub learnt_count: u64,
-    /// Whether either list goes on.
+    /// Whether either list has another page.
     pub hasnext: bool,
 }
 
-/// One learnt route.
+/// One route learnt from the remote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LearntRouteView {
-    /// What the remote wants.
+    /// The topic filter that the remote wants.
     pub topic: String,
-    /// Where it comes from.
+    /// The route ID, which names the route's source at the remote.
     pub id: String,
-    /// Who holds it.
+    /// The remote's actors that announced the route.
     pub actors: Vec<String>,
-    /// Whether only earlier runs of its actors hold it.
+    /// Whether only earlier incarnations of the remote's actors announced the route.
     pub stale: bool,
 }
 
-/// One route of ours that the remote is told.
+/// One route that this cluster announces to the remote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SentRouteView {
-    /// The intersection that is sent.
+    /// The announced filter: the intersection of a local subscription with the link's `topics`.
     pub topic: String,
-    /// The local filter it comes from, with its group.
+    /// The local subscription's filter, including any `$share/…` prefix.
     pub subscription: String,
-    /// Nodes that send it.
+    /// Nodes that announce the route.
     pub nodes: Vec<String>,
 }
 
-/// One actor of a remote.
+/// An actor of the remote that announces routes to this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemoteActor {
-    /// Name.
+    /// Name of the actor.
     pub actor: String,
-    /// Number of its run.
+    /// Identifies the actor's current run.
     pub incarnation: u64,
-    /// RFC 3339.
+    /// When the actor was last seen, in RFC 3339.
     pub last_seen: String,
-    /// Routes of this run.
+    /// Number of routes announced by the actor's current incarnation.
     pub routes: u64,
-    /// Routes of earlier runs, not added again yet.
+    /// Number of routes from earlier incarnations that have not been announced again yet.
     pub stale_routes: u64,
 }
 
-/// Which topic.
+/// Query parameters of GET `/cluster/links/explain`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ExplainQuery {
@@ -287,74 +300,78 @@ pub struct ExplainQuery {
     pub topic: String,
 }
 
-/// What happens to a message of this topic.
+/// Explains how a message with a given topic would be routed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     /// The topic.
     pub topic: String,
-    /// Local routes that match.
+    /// Topic filters of this cluster's subscribers that match the topic.
     pub local: Vec<String>,
-    /// Link by link.
+    /// The explanation for each link.
     pub links: Vec<LinkExplanation>,
 }
 
-/// What one link does with a topic.
+/// Explains whether one link forwards a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkExplanation {
-    /// Link.
+    /// Name of the link.
     pub name: String,
-    /// Whether a message published here goes to the remote.
+    /// Whether a message published in this cluster is forwarded to the remote.
     pub forwarded: bool,
-    /// Learnt filters, or those of `send`, that match; at most 100.
+    /// The learnt filters, or the filters in `send`, that match the topic; at most 100.
     pub matching: Vec<String>,
-    /// Filters of our `topics` that match: whether the remote may send us such a message.
+    /// The filters in the link's `topics` that match. If there is one, the remote may send this
+    /// topic to this cluster.
     pub wanted: Vec<String>,
-    /// In words: why, or why not.
+    /// A human-readable reason why the message is or is not forwarded.
     pub because: String,
-    /// On a link with traffic classes, that of the topic as it is configured, or `default`.
+    /// The configuration of the topic's traffic class, or the `default` class. Absent if the link
+    /// has no traffic classes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<serde_json::Value>,
-    /// Of an enabled link that is not running, by the nodes that answer: `stalled`, `connecting`,
-    /// `waiting` (for its other half), `disconnected` or `inconsistent`.
+    /// Status of an enabled link that is not running, based on the nodes that respond: `stalled`,
+    /// `connecting`, `waiting` (for the remote to create its side of the link), `disconnected` or
+    /// `inconsistent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
-    /// The cause of that status.
+    /// The cause of `status`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<LinkWarning>,
 }
 
-/// How far a test connection got.
+/// The result of a test connection to a remote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProbeView {
-    /// Whether every step was taken.
+    /// Whether every step succeeded.
     pub ok: bool,
-    /// The step that was reached last: `dns`, `tcp`, `tls`, `websocket`, `connack`, `suback`, `handshake`.
+    /// The last step that was attempted: `dns`, `tcp`, `tls`, `websocket`, `connack`, `suback` or
+    /// `handshake`.
     pub reached: String,
-    /// Steps with their time.
+    /// The attempted steps with their durations.
     pub steps: Vec<ProbeStep>,
-    /// Limits of the remote's CONNACK.
+    /// The limits that the remote announced in its CONNACK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connack: Option<serde_json::Value>,
-    /// Machine word of the failure.
+    /// Machine-readable code of the failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// What went wrong and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// What to do, alone: the end of the message.
+    /// What to do about the failure. `message` ends with the same text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
-    /// What is dangerous or doubtful about the configuration.
+    /// Warnings about unsafe or questionable settings.
     pub warnings: Vec<LinkWarning>,
 }
 
 /// One step of a test connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProbeStep {
-    /// Its name.
+    /// Name of the step, such as `dns` or `tcp`.
     pub step: String,
-    /// Milliseconds.
+    /// Duration of the step in milliseconds.
     pub took_ms: u64,
-    /// Whether it worked.
+    /// Whether the step succeeded.
     pub ok: bool,
 }

@@ -1,55 +1,55 @@
-//! MQTT listeners, in EMQX's form.
+//! REST types for MQTT listeners, in EMQX's format.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The listeners of one name, on all nodes that answer.
+/// One MQTT listener, aggregated over all responding nodes that have a listener with its ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Listener {
-    /// `TYPE:NAME`.
+    /// Listener ID in the form `TYPE:NAME`.
     pub id: String,
     /// `tcp`, `ssl`, `ws` or `wss`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its name in the configuration.
+    /// The listener's name in the configuration.
     pub name: String,
-    /// Its address on the first node.
+    /// The listener's bound address on the first node.
     pub bind: String,
-    /// Always true: listeners that are off are not listed.
+    /// Always true, because disabled listeners are not listed.
     pub enable: bool,
-    /// Nodes that have it.
+    /// Number of nodes that have this listener.
     pub number: usize,
-    /// Sums of all nodes.
+    /// Connection counts summed over all nodes.
     pub status: ListenerStatus,
-    /// Each node.
+    /// The listener's state on each node.
     pub node_status: Vec<NodeListener>,
 }
 
 /// A listener on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeListener {
-    /// The node.
+    /// Name of the node.
     pub node: String,
-    /// Its address.
+    /// The listener's bound address.
     pub bind: String,
-    /// Its connections.
+    /// The listener's connection counts.
     pub status: ListenerStatus,
-    /// The rates and bursts that are set, by their keys in the configuration.
+    /// The configured rate and burst limits, by configuration key.
     pub limits: BTreeMap<String, String>,
-    /// Certificates in its revocation lists; absent if it checks none.
+    /// Number of certificates in the listener's revocation lists. Absent if it uses no such lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_certificates: Option<usize>,
 }
 
-/// The connections of a listener.
+/// The connection counts of a listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ListenerStatus {
-    /// Always true: a node does not start without its listeners.
+    /// Always true, because a node does not start unless all its listeners do.
     pub running: bool,
-    /// Open now.
+    /// Number of open connections.
     pub current_connections: u64,
-    /// A number, or `infinity`.
+    /// The connection limit: a number, or `infinity`.
     pub max_connections: serde_json::Value,
 }

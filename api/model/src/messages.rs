@@ -1,16 +1,16 @@
-//! Publishing over REST, and retained messages.
+//! REST types for publishing and for retained messages.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// How a payload is written in JSON.
+/// How a payload is encoded in JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PayloadEncoding {
-    /// As text.
+    /// Plain text.
     #[default]
     Plain,
-    /// Base64, for bytes.
+    /// Base64, for binary payloads.
     Base64,
 }
 
@@ -23,17 +23,18 @@ pub struct PublishRequest {
     /// The payload.
     #[serde(default)]
     pub payload: String,
-    /// How the payload is written.
+    /// How the payload is encoded.
     #[serde(default)]
     pub payload_encoding: PayloadEncoding,
     /// 0, 1 or 2.
     #[serde(default)]
     #[schema(maximum = 2)]
     pub qos: u8,
-    /// Whether it becomes the topic's retained message.
+    /// Whether the message is stored as the topic's retained message.
     #[serde(default)]
     pub retain: bool,
-    /// Shown to rules and links as the publisher. Default: none.
+    /// The client ID to record as the message's publisher. Default: `rest@` followed by the node's
+    /// name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clientid: Option<String>,
     /// MQTT 5 properties.
@@ -45,17 +46,17 @@ pub struct PublishRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PublishProperties {
-    /// 1: the payload is UTF-8 text.
+    /// 1 means that the payload is UTF-8 text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(maximum = 1)]
     pub payload_format_indicator: Option<u8>,
-    /// Seconds.
+    /// Lifetime of the message in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_expiry_interval: Option<u32>,
-    /// Topic name for an answer.
+    /// Topic name for a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response_topic: Option<String>,
-    /// As text.
+    /// Correlation data, given as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation_data: Option<String>,
     /// MIME type.
@@ -66,31 +67,31 @@ pub struct PublishProperties {
     pub user_properties: Option<std::collections::BTreeMap<String, String>>,
 }
 
-/// What became of a message.
+/// The result of publishing one message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PublishResult {
-    /// Its id in the cluster.
+    /// The ID that the cluster assigned to the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// MQTT 5 code, when it was not simply taken: 16 = nobody wants it.
+    /// MQTT 5 reason code, such as 16 for no matching subscribers. Absent on plain success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_code: Option<u8>,
-    /// Why.
+    /// Explains the reason code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
 
-/// Which retained messages, and how many.
+/// Query parameters that filter and paginate the list of retained messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedQuery {
     /// Only topics that this filter matches. Default: `#`.
     pub topic: Option<String>,
-    /// Only messages that came over this link.
+    /// Only messages that were received over this link.
     pub link: Option<String>,
-    /// About so many rows per page, 1 to 10,000. Default: 100.
+    /// Approximate number of rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
+    /// The `meta.cursor` of the previous page.
     pub cursor: Option<String>,
 }
 
@@ -102,10 +103,10 @@ pub struct RetainedOfLinkQuery {
     pub link: String,
 }
 
-/// How many messages are forgotten.
+/// The result of deleting retained messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemovedMessages {
-    /// Their number.
+    /// Number of deleted messages.
     pub removed: u64,
 }
 
@@ -114,26 +115,26 @@ pub struct RemovedMessages {
 pub struct RetainedMessage {
     /// Topic name.
     pub topic: String,
-    /// Its id in the cluster.
+    /// The ID that the cluster assigned to the message.
     pub msgid: String,
     /// QoS of the publish.
     pub qos: u8,
-    /// RFC 3339.
+    /// Publish time in RFC 3339.
     pub publish_at: String,
-    /// Client id of the publisher.
+    /// Client ID of the publisher.
     pub from_clientid: String,
     /// User name of the publisher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_username: Option<String>,
-    /// The link that it came over; only version 0.1.0 has stored such ones.
+    /// The link over which the message was received. Absent for messages published in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
-    /// RFC 3339, when it expires.
+    /// Expiry time in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry_at: Option<String>,
-    /// Bytes of the payload.
+    /// Size of the payload in bytes.
     pub payload_bytes: usize,
-    /// Base64; only in the answer about one topic.
+    /// The payload in Base64. Included only when a single topic is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
 }

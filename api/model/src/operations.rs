@@ -1,38 +1,38 @@
-//! Alarms, audit, metrics, health.
+//! REST types for alarms, audit records, metrics, health and cluster membership.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// Which alarms.
+/// Query parameters that filter the list of alarms.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AlarmsQuery {
-    /// True: those that stand; false: those that ended. Default: true.
+    /// True: active alarms. False: deactivated alarms. Default: true.
     pub activated: Option<bool>,
 }
 
 /// An alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlarmView {
-    /// Who raised it; empty = the cluster.
+    /// The node that raised the alarm. Empty for a cluster-wide alarm.
     pub node: String,
-    /// Such as `cluster_link:eu-west`.
+    /// Name of the alarm, such as `cluster_link:eu-west`.
     pub name: String,
-    /// For people.
+    /// Human-readable description.
     pub message: String,
-    /// For programs.
+    /// Machine-readable details.
     pub details: serde_json::Value,
-    /// Milliseconds that it stands or stood.
+    /// How long the alarm has been or was active, in milliseconds.
     pub duration: u64,
-    /// RFC 3339.
+    /// Activation time in RFC 3339.
     pub activate_at: String,
-    /// RFC 3339, or `infinity`.
+    /// Deactivation time in RFC 3339, or `infinity` while the alarm is active.
     pub deactivate_at: String,
 }
 
-/// Which audit records.
+/// Query parameters that filter the audit records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AuditQuery {
@@ -40,18 +40,18 @@ pub struct AuditQuery {
     pub source: Option<String>,
     /// Only this node's records.
     pub node: Option<String>,
-    /// Newest so many, 1 to 1,000. Default: 100.
+    /// Maximum number of records, newest first, 1 to 1,000. Default: 100.
     pub limit: Option<usize>,
 }
 
-/// One change that somebody made or tried to make.
+/// The audit record of one successful or attempted change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
-    /// RFC 3339.
+    /// Time of the request, in RFC 3339.
     pub created_at: String,
-    /// The node that was asked.
+    /// The node that received the request.
     pub node: String,
-    /// User or API key; empty when the caller was not known.
+    /// Name of the user or API key. Empty if the caller was not authenticated.
     pub source: String,
     /// `rest_api` or `cli`.
     pub from: String,
@@ -59,20 +59,20 @@ pub struct AuditEntry {
     pub source_ip: String,
     /// HTTP method.
     pub http_method: String,
-    /// Path.
+    /// Request path.
     pub operation: String,
-    /// Redacted body.
+    /// The request body with secrets redacted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<serde_json::Value>,
     /// HTTP status.
     pub http_status_code: u16,
     /// `success` or `failure`.
     pub operation_result: String,
-    /// Milliseconds.
+    /// Duration of the request in milliseconds.
     pub duration_ms: u64,
 }
 
-/// Sums or nodes.
+/// Query parameter that selects cluster totals or per-node values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AggregateQuery {
@@ -80,279 +80,287 @@ pub struct AggregateQuery {
     pub aggregate: Option<bool>,
 }
 
-/// Numbers of one node.
+/// The counters or gauges of one node, or their sum over the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeNumbers {
-    /// Node; absent in the sum of the cluster.
+    /// Name of the node. Absent in the cluster total.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// False: it did not answer, and its numbers are missing.
+    /// False if a node did not respond, so that its values are missing.
     pub reachable: bool,
-    /// By name.
+    /// The values, by metric name.
     #[serde(flatten)]
     pub numbers: BTreeMap<String, i64>,
 }
 
-/// What a build can do.
+/// The features that this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Features {
-    /// Names.
+    /// Feature names.
     pub features: Vec<String>,
 }
 
-/// Whether the node serves, part by part.
+/// The result of the node's readiness checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Readiness {
-    /// All of the checks.
+    /// Whether the node accepts new clients.
     pub ready: bool,
-    /// By name.
+    /// The result of each check, by name: `ok` or a description of the problem.
     pub checks: BTreeMap<String, String>,
 }
 
-/// Plain or detailed.
+/// Query parameters of GET `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ReadyQuery {
-    /// Present: the checks one by one, as JSON.
+    /// If present, the response lists the result of each check as JSON.
     pub verbose: Option<String>,
 }
 
-/// The node and the cluster in short.
+/// A summary of the state of the node and the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeStatus {
-    /// This node.
+    /// Name of the responding node.
     pub node: String,
-    /// `cluster.name`.
+    /// Name of the cluster (`cluster.name`).
     pub cluster: String,
-    /// Whether a majority is reachable.
+    /// Whether a majority of the cluster is reachable.
     pub quorum: bool,
-    /// How many more failures the cluster survives.
+    /// How many more node failures the cluster can tolerate.
     pub failures_tolerated: usize,
-    /// Raft index applied here.
+    /// The last Raft index that this node has applied.
     pub applied: u64,
-    /// Release of the program.
+    /// SpanMQ version of the node.
     pub version: String,
     /// Commit that the program was built from, or `unknown`.
     #[serde(default)]
     pub commit: String,
 }
 
-/// The cluster.
+/// The cluster as the responding node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterInfo {
-    /// `cluster.name`.
+    /// Name of the cluster (`cluster.name`).
     pub name: String,
-    /// Words for people; empty unless somebody has set them.
+    /// Free-text description of the cluster. Empty by default.
     pub description: String,
-    /// All members.
+    /// Names of all members.
     pub nodes: Vec<String>,
-    /// The node that answers.
+    /// Name of the responding node.
     #[serde(rename = "self")]
     pub this: String,
-    /// Who leads.
+    /// Name of the Raft leader, if known.
     pub leader: Option<String>,
     /// Raft term.
     pub term: u64,
-    /// Raft index applied here.
+    /// The last Raft index that the responding node has applied.
     pub applied: u64,
-    /// Whether a majority is reachable.
+    /// Whether a majority of the cluster is reachable.
     pub quorum: bool,
-    /// How many more failures the cluster survives.
+    /// How many more node failures the cluster can tolerate.
     pub failures_tolerated: usize,
-    /// Whether all members vote that are to. After nodes have joined or left this takes a moment, in
-    /// which the cluster survives fewer failures: wait for it before you stop a node.
+    /// Whether all due promotions to Raft voter are complete. After a node joins or leaves, this is
+    /// briefly false and the cluster tolerates fewer failures. Wait until it is true before you
+    /// stop a node.
     pub settled: bool,
-    /// For `server` of a link that leads to this cluster.
+    /// Addresses that a remote can use as the `server` of a link to this cluster.
     #[serde(default)]
     pub mqtt_addresses: MqttAddresses,
 }
 
-/// `HOST:PORT` of one MQTT listener of each member. A listener on all interfaces has the host of the
-/// node's name.
+/// The `HOST:PORT` of one MQTT listener of each member. For a listener that is bound to all
+/// interfaces, the host is taken from the node's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MqttAddresses {
-    /// Without TLS.
+    /// Addresses of listeners without TLS.
     pub tcp: Vec<String>,
-    /// With TLS.
+    /// Addresses of listeners with TLS.
     pub tls: Vec<String>,
 }
 
-/// What can be changed of the cluster.
+/// Changes to the cluster's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeCluster {
-    /// Words for people, up to 1,024 bytes. Left out: as before.
+    /// Free-text description of up to 1,024 bytes. Unchanged if absent.
     pub description: Option<String>,
-    /// Must be the name of the cluster, if it is there: links of others go by it, it is fixed.
+    /// If present, it must equal the cluster's name. The name cannot change, because links from
+    /// other clusters refer to it.
     pub name: Option<String>,
 }
 
-/// A member.
+/// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeInfo {
-    /// `NAME@HOST`.
+    /// Node name in the form `NAME@HOST`.
     pub node: String,
-    /// Raft's number.
+    /// The node's Raft ID.
     pub id: u64,
     /// `running` or `stopped`.
     pub node_status: String,
     /// `leader`, `follower`, `learner` or `unknown`.
     pub role: String,
-    /// Cluster port.
+    /// Address of the node's cluster port.
     pub cluster_addr: String,
-    /// REST.
+    /// Address of the node's REST API.
     pub api_addr: String,
-    /// Release of its program.
+    /// SpanMQ version of the node.
     pub version: String,
-    /// Commit that its program was built from. Absent if it did not answer, or is older than 0.3.0.
+    /// The commit that the node was built from. Absent if the node did not respond or is older than
+    /// 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
-    /// Raft term it knows of. These and the following are its own words: absent when it did not
-    /// answer within 5 s.
+    /// The node's current Raft term. The node itself reports this field and the following ones, so
+    /// they are absent if it did not respond within 5 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
-    /// Raft index it has applied.
+    /// The last Raft index that the node has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<u64>,
-    /// MQTT clients that are connected.
+    /// Number of connected MQTT clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u64>,
     /// Resident memory in bytes (Linux).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_used: Option<u64>,
-    /// Milliseconds since its broker started.
+    /// Milliseconds since the node's broker started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uptime: Option<u64>,
-    /// Milliseconds that its clock is ahead of the clock of the node that answers; negative behind.
+    /// Milliseconds by which the node's clock is ahead of the responding node's clock; negative if
+    /// it is behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
-    /// Milliseconds that the clock by which its sessions, wills and retained messages end is ahead of its
-    /// wall clock; negative behind. Not 0 after somebody has set that one; it is made up for slowly.
+    /// Milliseconds by which the node's expiry clock, used for sessions, wills and retained
+    /// messages, is ahead of its wall clock; negative if it is behind. It is non-zero after the
+    /// wall clock was changed, and then slowly returns to 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry_clock_offset_ms: Option<i64>,
 }
 
-/// POST `/cluster/join_token`.
+/// Request body of POST `/cluster/join_token`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// Seconds that it is good for, at most ten years; 0 = never expires. Default: 86,400.
+    /// Lifetime of the token in seconds, at most ten years. 0 means that it never expires. Default:
+    /// 86,400.
     pub expires_in: Option<u64>,
 }
 
-/// What a node needs to join, beside the address of a member.
+/// A new join token, with the address of a member to join through.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenAnswer {
-    /// For `spanmq start --join-token`. Whoever has it may become a member.
+    /// The value for `spanmq start --join-token`. Anyone who has it can add a node to the cluster.
     pub token: String,
-    /// Names it, for revoking.
+    /// The token's ID, used to revoke it.
     #[serde(default)]
     pub id: String,
-    /// Cluster port of the answering node, for `--join`.
+    /// Address of the responding node's cluster port, for `--join`.
     pub seed: String,
-    /// RFC 3339, or `infinity`.
+    /// Expiry time in RFC 3339, or `infinity`.
     pub expires_at: String,
 }
 
 /// A join token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenInfo {
-    /// Names it.
+    /// The token's ID, used to revoke it.
     pub id: String,
-    /// RFC 3339, or `infinity`.
+    /// Expiry time in RFC 3339, or `infinity`.
     pub expires_at: String,
 }
 
-/// POST `/cluster/secret`.
+/// Request body of POST `/cluster/secret`.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceSecret {
-    /// What `spanmq cluster secret` has printed. Default: a new one.
+    /// A secret printed by `spanmq cluster secret`. Default: a newly generated one.
     #[schema(value_type = Option<String>)]
     pub secret: Option<crate::Secret>,
 }
 
-/// The replacement of the cluster secret.
+/// Progress of replacing the cluster secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecretState {
-    /// Whether one is under way. The old secret is valid until it ends.
+    /// Whether a replacement is in progress. The old secret stays valid until it completes.
     pub replacing: bool,
-    /// Members that have not taken its present step.
+    /// Members that have not yet completed the current step of the replacement.
     pub waiting_for: Vec<String>,
-    /// The new secret; only in the answer that begins the replacement.
+    /// The new secret. Returned only by the request that starts the replacement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
 }
 
-/// POST `/cluster/transfer_leader`.
+/// Request body of POST `/cluster/transfer_leader`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferLeaderRequest {
-    /// The new leader. Default: the voter whose log is furthest.
+    /// The new leader. Default: the voter with the most up-to-date log.
     pub node: Option<String>,
 }
 
-/// POST `/cluster/init`, on a node that belongs to no cluster yet.
+/// Request body of POST `/cluster/init`, for a node that does not belong to a cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InitCluster {
-    /// Also when a node of `--join` does not answer: it may belong to a cluster already. Default:
-    /// no.
+    /// Creates the cluster even if a node in `--join` does not respond, although that node may
+    /// already belong to a cluster. Default: false.
     #[serde(default)]
     pub alone: bool,
 }
 
-/// What became of it.
+/// Response of POST `/cluster/init`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InitClusterAnswer {
-    /// `cluster.name`.
+    /// Name of the cluster (`cluster.name`).
     pub cluster: String,
-    /// False: the node belonged to this cluster already, and nothing was done.
+    /// Whether a cluster was created. False if the node already belonged to this cluster.
     pub founded: bool,
 }
 
-/// POST `/cluster/join`, on a node that belongs to no cluster yet.
+/// Request body of POST `/cluster/join`, for a node that does not belong to a cluster yet.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinCluster {
-    /// `host:port` of the cluster ports of members.
+    /// The cluster ports of existing members, each as `host:port`.
     pub seeds: Vec<String>,
-    /// From POST `/cluster/join_token` on a member; not needed with certificates of your own.
+    /// A token from POST `/cluster/join_token` on a member. Not needed if the cluster uses your own
+    /// certificates.
     pub token: Option<String>,
-    /// Seconds to try. Default: 60.
+    /// How many seconds to keep trying. Default: 60.
     pub timeout: Option<u64>,
 }
 
-/// POST `/nodes/{name}/drain`: before maintenance.
+/// Request body of POST `/nodes/{name}/drain`, which prepares a node for maintenance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainNode {
-    /// Addresses for clients of MQTT 5.0 (Server Reference), `host:port` with a space between them.
-    /// Default: none; clients then go by their own list or the load balancer.
+    /// Addresses sent to MQTT 5.0 clients as the Server Reference: `host:port`, separated by
+    /// spaces. Default: none, so that clients use their own server list or the load balancer.
     pub redirect_to: Option<String>,
-    /// Connections closed per second, so that the others are not overrun. Default: 1,000.
+    /// Connections to close per second, so that the other nodes are not overloaded. Default: 1,000.
     pub per_second: Option<u32>,
-    /// Seconds in which `/readyz` fails and clients are still served, so that load balancers notice first.
-    /// Default: four periods of the regular checks of `/readyz`, from 8 to 40; without such checks, 0.
+    /// Seconds during which `/readyz` fails while clients are still served, so that load balancers
+    /// notice the drain first. Default: four times the observed interval of regular `/readyz`
+    /// checks, but from 8 to 40; 0 if there are no such checks.
     pub wait_health_check: Option<u16>,
 }
 
-/// How far a node that is drained has come.
+/// Progress of draining a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DrainState {
     /// Whether a drain has begun.
     pub draining: bool,
-    /// Whether it still serves clients, until load balancers have noticed.
+    /// Whether the node still serves clients while it waits for load balancers to notice the drain.
     #[serde(default)]
     pub waiting: bool,
-    /// Clients that are still connected.
+    /// Number of clients that are still connected.
     pub connections: u64,
-    /// Persistent sessions that wait here for their clients; they follow when these connect to
-    /// another node, as long as this one runs.
+    /// Number of persistent sessions of disconnected clients on this node. As long as this node
+    /// runs, such a session can be resumed through another node.
     pub sessions: u64,
-    /// Whether it leads others.
+    /// Whether the node is the Raft leader of a cluster with other members.
     pub leader: bool,
-    /// Homes that it still serves, or that would have too few copies without it.
+    /// Number of homes that the node still serves, or that would have too few copies without it.
     #[serde(default)]
     pub homes: u64,
 }

@@ -1,4 +1,4 @@
-//! A text that must not be seen (A9).
+//! A string type that keeps passwords out of logs and responses (A9).
 
 use serde::Deserialize;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 pub struct Secret(String);
 
 impl Secret {
-    /// The text itself; keep it out of logs and answers.
+    /// The plain text. Keep it out of logs and responses.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0

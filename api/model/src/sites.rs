@@ -1,11 +1,11 @@
-//! The sites of a hub, and their invitations.
+//! REST types for the sites of a hub and their invitations.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::Secret;
 
-/// An invitation to issue. With `replace`, absent settings are those of the former invitation.
+/// An invitation to issue. With `replace`, absent settings are copied from the previous invitation.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewInvitation {
@@ -15,41 +15,42 @@ pub struct NewInvitation {
     pub to_site: Option<Vec<String>>,
     /// Topic filters that the site sends.
     pub from_site: Option<Vec<String>>,
-    /// Precedes the site's topics at the hub, such as `plants/17/`. Default: none.
+    /// Prefix of the site's topics at the hub, such as `plants/17/`. Default: none.
     pub prefix: Option<String>,
     /// Whether the site keeps copies of the retained messages of `to_site`. Default: false.
     pub sync_retained: Option<bool>,
     /// Whether the site sends only the part of `from_site` that has subscribers at the hub. Default: false.
     pub on_demand: Option<bool>,
-    /// Addresses that the site dials, separated by commas. Default: a listener of each member.
+    /// Hub addresses that the site connects to, separated by commas. Default: one listener of each
+    /// member.
     pub server: Option<String>,
-    /// Default: `listener`.
+    /// How the site verifies the hub's certificate. Default: `listener`.
     pub trust: Option<SiteTrust>,
     /// PEM text of the CA certificates that the site trusts, instead of `trust`.
     pub cacert: Option<String>,
-    /// Seconds within which it must be accepted, at most ten years. Default: one day.
+    /// Seconds within which the invitation must be accepted, at most ten years. Default: one day.
     pub valid_s: Option<u64>,
-    /// Void the site's former invitation, and keep the messages that wait for it.
+    /// Invalidates the site's previous invitation, but keeps the messages queued for the site.
     #[serde(default)]
     pub replace: bool,
 }
 
-/// How a site verifies the hub.
+/// How a site verifies the hub's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SiteTrust {
-    /// By the root CA of the hub's TLS listener.
+    /// Verify it against the root CA of the hub's TLS listener.
     Listener,
-    /// By the root certificates of the site's operating system.
+    /// Verify it against the root certificates of the site's operating system.
     System,
-    /// Not at all: no TLS.
+    /// Connect without TLS.
     Plaintext,
 }
 
 /// A new invitation.
 #[derive(Serialize, ToSchema)]
 pub struct IssuedInvitation {
-    /// For `spanmq link accept`. It is a secret, and is shown only once.
+    /// The token for `spanmq link accept`. It is a secret and is shown only once.
     pub token: String,
     /// The invited site.
     pub site: SiteView,
@@ -59,24 +60,24 @@ pub struct IssuedInvitation {
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptInvitation {
-    /// From the hub.
+    /// The invitation token that the hub issued.
     #[schema(value_type = String)]
     pub token: Secret,
-    /// Name of the link, if it is new. Default: the hub's cluster name.
+    /// Name of the link, if a new one is created. Default: the hub's cluster name.
     pub name: Option<String>,
 }
 
-/// Where a site stands.
+/// The status of a site at its hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SiteStatus {
-    /// Its invitation is open.
+    /// The invitation is valid and has not been accepted yet.
     Invited,
-    /// Its invitation was not accepted in time.
+    /// The invitation was not accepted in time.
     Expired,
-    /// Its link is connected.
+    /// The site's link is connected.
     Connected,
-    /// It has accepted, and no node that answers has its connection.
+    /// The site has accepted the invitation, but is not connected to any responding node.
     Disconnected,
 }
 
@@ -85,66 +86,67 @@ pub enum SiteStatus {
 pub struct SiteView {
     /// Name of the site.
     pub name: String,
-    /// Where it stands.
+    /// The site's current status.
     pub status: SiteStatus,
-    /// Since when, in RFC 3339, if that is known.
+    /// When the site entered its current status, in RFC 3339, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
     /// When the invitation expires; absent once it is accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// Messages that wait for it at the hub, unacknowledged ones included.
+    /// Number of messages queued for the site at the hub, including unacknowledged ones.
     pub queued: usize,
-    /// Where it connects from.
+    /// The IP address that the site connects from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ip_address: Option<String>,
-    /// Its session, for `/clients/{clientid}`.
+    /// Client ID of the site's session, for `/clients/{clientid}`.
     pub clientid: String,
-    /// Addresses that it dials.
+    /// Hub addresses that the site connects to.
     pub server: String,
-    /// Whether it was told to use TLS.
+    /// Whether the invitation requires TLS.
     pub tls: bool,
-    /// SHA-256 of the CA certificates in its invitation.
+    /// SHA-256 fingerprints of the CA certificates in the site's invitation.
     pub ca_fingerprints: Vec<String>,
-    /// Topic filters that it may receive.
+    /// Topic filters that the site may receive.
     pub to_site: Vec<String>,
-    /// Topic filters that it sends.
+    /// Topic filters that the site sends.
     pub from_site: Vec<String>,
-    /// Precedes its topics at the hub.
+    /// Prefix of the site's topics at the hub.
     pub prefix: String,
-    /// Whether it keeps copies of retained messages.
+    /// Whether the site keeps copies of retained messages.
     pub sync_retained: bool,
-    /// Whether it was told to send only what has subscribers at the hub.
+    /// Whether the invitation limits the site to sending topics that have subscribers at the hub.
     pub on_demand: bool,
-    /// What waits at the site, by its last report. Absent if it has made none since the hub started.
+    /// The backlog that the site last reported. Absent if it has not reported since the hub
+    /// started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<SiteBacklogView>,
 }
 
-/// The messages that wait at a site, on all its nodes.
+/// The messages buffered at a site, summed over all its nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct SiteBacklogView {
-    /// Their number.
+    /// Number of buffered messages.
     pub messages: u64,
-    /// Their size in its buffer.
+    /// Total size of the buffered messages.
     pub bytes: u64,
-    /// The age of the oldest at the time of the report.
+    /// Age of the oldest buffered message at the time of the report.
     pub lag_ms: u64,
-    /// RFC 3339.
+    /// Time of the report, in RFC 3339.
     pub reported_at: String,
 }
 
-/// Which sites, and how many.
+/// Query parameters that filter and paginate the list of sites.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SitesQuery {
-    /// Only names that contain this.
+    /// Only sites whose name contains this text.
     pub like_name: Option<String>,
     /// Only sites with this status.
     #[param(inline)]
     pub status: Option<SiteStatus>,
     /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
+    /// The `meta.cursor` of the previous page.
     pub cursor: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Single sign-on, the console, history for charts, certificates, and facts about the build.
+//! REST types for single sign-on, the console, chart history, certificates and build information.
 
 use std::collections::BTreeMap;
 
@@ -16,102 +16,108 @@ pub struct OidcOffer {
     pub label: String,
 }
 
-/// POST `/login/oidc/start`.
+/// Request body of POST `/login/oidc/start`.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OidcStart {
-    /// `login/callback` below the web UI's address as the browser sees it.
+    /// The web UI's URL as the browser sees it, followed by `login/callback`.
     pub redirect_uri: String,
 }
 
-/// What the browser keeps while it visits the provider.
+/// The values that the browser stores while the user logs in at the OpenID provider.
 #[derive(Clone, Serialize, ToSchema)]
 pub struct OidcStarted {
-    /// Where to send the browser.
+    /// The provider's login URL, to which the browser is redirected.
     pub url: String,
-    /// The provider must send this back; the browser compares it.
+    /// The OAuth `state`. The browser checks that the provider returns the same value.
     pub state: String,
     /// The PKCE secret, for POST `/login/oidc`.
     pub code_verifier: String,
 }
 
-/// POST `/login/oidc`.
+/// Request body of POST `/login/oidc`.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OidcFinish {
     /// The `code` that the provider sent back.
     #[schema(value_type = String, format = Password)]
     pub authorization_code: Secret,
-    /// From the start of this login.
+    /// The `code_verifier` that POST `/login/oidc/start` returned.
     #[schema(value_type = String, format = Password)]
     pub code_verifier: Secret,
-    /// The same as at the start.
+    /// The same `redirect_uri` as in POST `/login/oidc/start`.
     pub redirect_uri: String,
 }
 
-/// POST `/console/subscribe`.
+/// Request body of POST `/console/subscribe`.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConsoleSubscribe {
-    /// A topic filter. Of those that begin with `$`, only `$SYS/…`.
+    /// A topic filter. Filters that begin with `$` are refused, except `$SYS/…`.
     pub topic: String,
 }
 
-/// Which history.
+/// Query parameters of GET `/metrics/history`.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct HistoryQuery {
-    /// How far back, 1 to 360. Up to 15 there is a point every 5 s, beyond that every minute. Default: 15.
+    /// Length of the history in minutes, 1 to 360. Points are 5 s apart for up to 15 minutes, and
+    /// one minute apart otherwise. Default: 15.
     pub minutes: Option<u64>,
-    /// The numbers of this link instead of the totals.
+    /// Returns the metrics of this link instead of the totals.
     pub link: Option<String>,
-    /// Only this node's numbers.
+    /// Only this node's metrics.
     pub node: Option<String>,
 }
 
-/// Numbers over time, of all nodes that answered.
+/// Time series of metrics, combined from all nodes that responded.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct HistoryView {
     /// Milliseconds between two points.
     pub step_ms: u64,
-    /// Unix milliseconds, oldest first.
+    /// The time of each point in Unix milliseconds, oldest first.
     pub times: Vec<u64>,
-    /// One value per time; null where nothing was measured. Totals: `published`, `sent`, `received`
-    /// (per second) and `clients`. A link: `sent`, `received`, `buffered`, `lag_ms`, `p50_us`, `p95_us`,
-    /// `p99_us`; lag and latency are those of the slowest node. Unless they were always zero, a link also
-    /// has `line_bytes_per_s`, `uncompressed_bytes_per_s`, `dropped_per_s` and `drain_s` (0 if unknown),
-    /// and each traffic class has these, `buffered` and `lag_ms` behind `class/NAME/`.
+    /// The series by name, each with one value per entry of `times`; null where nothing was
+    /// measured.
+    ///
+    /// The totals are `published`, `sent`, `received` (per second) and `clients`.
+    ///
+    /// A link has `sent`, `received`, `buffered`, `lag_ms`, `p50_us`, `p95_us` and `p99_us`; lag
+    /// and latency are those of the slowest node. Unless they were always zero, a link also has
+    /// `line_bytes_per_s`, `uncompressed_bytes_per_s`, `dropped_per_s` and `drain_s` (0 if
+    /// unknown). Each traffic class has those four, `buffered` and `lag_ms`, with the prefix
+    /// `class/NAME/`.
     pub series: BTreeMap<String, Vec<Option<f32>>>,
-    /// Nodes that did not answer: their share is missing from every point.
+    /// Nodes that did not respond and are missing from every point.
     pub unreachable: Vec<String>,
 }
 
 /// A certificate that a node presents or trusts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateView {
-    /// The node.
+    /// The node that uses the certificate.
     pub node: String,
     /// `listener`, `client_ca`, `https`, `cluster`, `cluster_ca`, `link` or `link_ca`.
     pub usage: String,
-    /// Its file, or the name of its link.
+    /// The certificate's file, or the name of the link that uses it.
     pub source: String,
-    /// Distinguished name. Of a chain or bundle, that of the certificate that expires first.
+    /// Distinguished name. For a chain or bundle, it is that of the certificate that expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// RFC 3339.
+    /// Expiry time in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// Why it cannot be read.
+    /// Why the certificate cannot be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// The build and the listeners of the node that answers.
+/// Build information and MQTT listeners of the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct About {
     /// Version of the program.
     pub version: String,
-    /// SPDX name of its licence.
+    /// SPDX identifier of the program's licence.
     pub license: String,
     /// Bound address of each MQTT listener, by name.
     pub listeners: BTreeMap<String, String>,

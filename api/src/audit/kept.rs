@@ -1,8 +1,9 @@
-//! The newest records of one sort: in memory for reading, and in files for the next start.
+//! A bounded list of audit records, held in memory for reads and on disk for the next start.
 //!
-//! A record is a version byte and JSON, in a log of `spanmq-segment`: what is written survives the
-//! death of the process, and after a power loss all but the last seconds. A disk that takes no more
-//! does not stop the work; it is said in the log, and what memory still has is written later.
+//! A record is a version byte followed by JSON, stored in a `spanmq-segment` log. Written records
+//! survive a process crash; a power loss may lose the last few seconds. A failing or full disk does
+//! not block requests: the error is logged, and the records that are still in memory are written
+//! later.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,54 +14,54 @@ use parking_lot::Mutex;
 use spanmq_api_model::AuditEntry;
 use spanmq_segment::{SegmentError, SegmentLog, SegmentOptions};
 
-/// Format of a record.
+/// Version of the record format.
 const VERSION: u8 = 1;
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Far above what an entry with the longest body takes.
+/// Maximum record size, far above the size of an entry with the largest allowed body.
 const RECORD_BYTES_MAX: u32 = 1 << 20;
 
-/// Callers that wait for the disk at a time. When it stands still, further ones go on, and the
-/// first that gets through writes their records too.
+/// Maximum number of callers that wait for the disk at the same time. If the disk stalls, further
+/// callers do not wait, and the next caller that gets the file lock writes their records too.
 const WAITING_MAX: usize = 16;
 
-/// A bounded run of records; the oldest is dropped.
+/// A bounded list of audit records that drops the oldest when full.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct RecordStore {
     records: Mutex<Records>,
     max: usize,
     dir: Option<PathBuf>,
-    /// Apart from the records, so that readers never wait for the disk.
+    /// Locked separately from `records`, so that readers never wait for the disk.
     file: Mutex<File>,
-    /// Calls of [`Kept::store`] that are due and have not looked at the records yet.
+    /// Number of pending [`RecordStore::store`] calls that have not read `records` yet.
     waiting: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Records {
     newest_last: VecDeque<Arc<AuditEntry>>,
-    /// How many there have been.
+    /// Total number of records added, including dropped ones.
     count: u64,
 }
 
 #[derive(Debug, Default)]
 struct File {
-    /// None after a failed write, until the folder can be opened again.
+    /// `None` after a failed write, until the folder can be reopened.
     log: Option<SegmentLog>,
-    /// How many of all records were written, or dropped before they could be.
+    /// Number of records that were written, or dropped before they could be written.
     done: u64,
 }
 
-impl Kept {
+impl RecordStore {
     /// Keeps records in memory only.
     pub(super) fn in_memory(max: usize) -> Self {
         let (records, file, waiting) = (Mutex::default(), Mutex::default(), AtomicUsize::new(0));
         Self { records, max, dir: None, file, waiting }
     }
 
-    /// Reads what `dir` holds, and goes on there. Files that are damaged are set aside.
+    /// Loads the records in `dir` and appends new ones there. Damaged files are moved aside.
     ///
     /// # Errors
-    /// When the folder cannot be used.
+    /// Fails if the folder cannot be used.
     pub(super) fn open(dir: &Path, max: usize) -> Result<Self, SegmentError> {
         let file = match open(dir) {
             Err(damage) if damage.is_damage() => {
@@ -83,7 +84,8 @@ impl Kept {
         })
     }
 
-    /// From now on it is read. Yields whether [`Kept::store`] is to be called, once.
+    /// Adds a record in memory, where readers see it immediately. Returns true if the caller must
+    /// then call [`RecordStore::store`] exactly once.
     pub(super) fn add(&self, entry: Arc<AuditEntry>) -> bool {
         let mut records = self.records.lock();
         if records.newest_last.len() == self.max {
@@ -97,27 +99,29 @@ impl Kept {
         self.dir.is_some() && self.waiting.fetch_update(set, read, one_more).is_ok()
     }
 
-    /// Puts what is new into the files; may take as long as the disk does.
+    /// Writes all unwritten records to disk. Blocks on disk I/O.
     pub(super) fn store(&self) {
         let mut file = self.file.lock();
-        // Before the look at the records: whoever finds no room to wait is seen by this one.
+        // Decrement before reading the records. A record that was added while `waiting` was at its
+        // limit is then written by this call.
         self.waiting.fetch_sub(1, Ordering::AcqRel);
-        let (news, count) = {
+        let (unwritten, count) = {
             let records = self.records.lock();
             let new = usize::try_from(records.count - file.done).unwrap_or(usize::MAX);
             let known = records.newest_last.len().saturating_sub(new);
-            let news: Vec<_> = records.newest_last.iter().skip(known).cloned().collect();
-            (news, records.count)
+            let unwritten: Vec<_> = records.newest_last.iter().skip(known).cloned().collect();
+            (unwritten, records.count)
         };
-        file.done = count - news.len() as u64;
-        for entry in news {
+        file.done = count - unwritten.len() as u64;
+        for entry in unwritten {
             match self.write(&mut file.log, &entry) {
                 Ok(true) => file.done += 1,
                 Ok(false) => return,
                 Err(error) => {
-                    // Said once: while the disk takes nothing, opening fails silently.
+                    // Logged only once: while the disk keeps failing, attempts to reopen the log
+                    // fail silently.
                     let error = &error as &dyn std::error::Error;
-                    tracing::error!(error, "audit records are only kept in memory for now");
+                    tracing::error!(error, "cannot write audit records; keeping them in memory");
                     file.log = None;
                     return;
                 }
@@ -125,8 +129,8 @@ impl Kept {
         }
     }
 
-    /// Yields whether there is a file that took it. Files go once all their records are older than
-    /// the newest `max`.
+    /// Appends one record, and returns false if the log cannot be opened. Deletes files that
+    /// contain none of the newest `max` records.
     fn write(
         &self,
         log: &mut Option<SegmentLog>,
@@ -141,15 +145,15 @@ impl Kept {
         Ok(true)
     }
 
-    /// The node stops; what is missing of the files at the next start is damage.
+    /// Closes the log at shutdown. Data that is missing at the next start then counts as damage.
     pub(super) fn close(&self) {
         if let Some(Err(error)) = self.file.lock().log.as_mut().map(SegmentLog::close) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "the end of the audit records could not be noted");
+            tracing::warn!(error, "cannot close the audit log cleanly");
         }
     }
 
-    /// The newest `limit` that `wanted` takes, newest first.
+    /// The newest `limit` records for which `wanted` returns true, newest first.
     pub(super) fn newest(
         &self,
         limit: usize,
@@ -176,13 +180,13 @@ fn open(dir: &Path) -> Result<SegmentLog, SegmentError> {
     Ok(SegmentLog::open(dir, options)?.0)
 }
 
-/// The former set aside before is given up for it.
+/// Moves a damaged folder aside, replacing any folder that was moved aside earlier.
 fn set_aside(dir: &Path, damage: &SegmentError) -> Result<(), SegmentError> {
     let aside = dir.with_extension("damaged-aside");
     tracing::error!(
         error = damage as &dyn std::error::Error,
         aside = %aside.display(),
-        "audit records are damaged; they are set aside, and new ones begin"
+        "audit records are damaged; moving them aside and starting a new audit log"
     );
     let _ = std::fs::remove_dir_all(&aside);
     std::fs::rename(dir, &aside).map_err(|source| SegmentError::Io {
@@ -194,12 +198,12 @@ fn set_aside(dir: &Path, damage: &SegmentError) -> Result<(), SegmentError> {
 
 fn encode(entry: &AuditEntry) -> Vec<u8> {
     let mut record = vec![VERSION];
-    // Its keys are texts, so there is always JSON of it.
+    // Serialization cannot fail, because all map keys are strings.
     record.extend(serde_json::to_vec(entry).unwrap_or_default());
     record
 }
 
-/// None for a record of a later version.
+/// Returns `None` for a record in a newer format version.
 fn decode(record: &[u8]) -> Option<AuditEntry> {
     let (version, json) = record.split_first()?;
     serde_json::from_slice(json).ok().filter(|_| *version == VERSION)
@@ -225,25 +229,25 @@ mod tests {
         }
     }
 
-    fn operations(kept: &Kept) -> Vec<String> {
+    fn operations(kept: &RecordStore) -> Vec<String> {
         kept.newest(usize::MAX, |_| true).iter().map(|entry| entry.operation.clone()).collect()
     }
 
-    fn keep(kept: &Kept, entry: AuditEntry) {
+    fn keep(kept: &RecordStore, entry: AuditEntry) {
         assert!(kept.add(Arc::new(entry)));
         kept.store();
     }
 
     #[test]
-    fn records_are_there_after_a_restart_and_their_number_stays_bounded() {
+    fn records_survive_a_restart_and_stay_bounded() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("known");
-        let kept = Kept::open(&dir, 10).unwrap();
+        let kept = RecordStore::open(&dir, 10).unwrap();
         (0..2_000).for_each(|n| keep(&kept, entry(n)));
         let expected: Vec<String> = (1_990..2_000).rev().map(|n| format!("/{n}")).collect();
         assert_eq!(operations(&kept), expected);
         drop(kept);
-        let kept = Kept::open(&dir, 10).unwrap();
+        let kept = RecordStore::open(&dir, 10).unwrap();
         assert_eq!(operations(&kept), expected);
         assert_eq!(*kept.newest(1, |_| true)[0], entry(1_999));
         keep(&kept, entry(2_000));
@@ -253,17 +257,17 @@ mod tests {
     }
 
     #[test]
-    fn few_wait_for_a_disk_that_stands_still_and_one_of_them_writes_for_all() {
+    fn stalled_disk_limits_waiting_writers_and_all_records_get_written() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("known");
-        let kept = Kept::open(&dir, 100).unwrap();
+        let kept = RecordStore::open(&dir, 100).unwrap();
         let waiting = (0..150).filter(|n| kept.add(Arc::new(entry(*n)))).count();
         assert_eq!(waiting, WAITING_MAX);
         (0..waiting).for_each(|_| kept.store());
         keep(&kept, entry(150));
         let all = operations(&kept);
         drop(kept);
-        assert_eq!(operations(&Kept::open(&dir, 100).unwrap()), all);
+        assert_eq!(operations(&RecordStore::open(&dir, 100).unwrap()), all);
         assert_eq!((all.len(), all[0].as_str(), all[99].as_str()), (100, "/150", "/51"));
     }
 
@@ -271,10 +275,10 @@ mod tests {
     fn damaged_records_are_set_aside_and_do_not_stop_the_node() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("known");
-        let kept = Kept::open(&dir, 1_000).unwrap();
+        let kept = RecordStore::open(&dir, 1_000).unwrap();
         (0..1_000).for_each(|n| keep(&kept, entry(n)));
         drop(kept);
-        // The oldest of several files: the end of the newest one may be torn, which is no damage.
+        // Corrupt the oldest file, because a torn end of the newest file does not count as damage.
         let files = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
         let mut files: Vec<PathBuf> = files.collect();
         files.sort();
@@ -284,16 +288,16 @@ mod tests {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0xff;
         std::fs::write(file, bytes).unwrap();
-        let kept = Kept::open(&dir, 10).unwrap();
+        let kept = RecordStore::open(&dir, 10).unwrap();
         assert_eq!(operations(&kept), [""; 0]);
         assert!(dir.with_extension("damaged-aside").is_dir());
         keep(&kept, entry(1));
         drop(kept);
-        assert_eq!(operations(&Kept::open(&dir, 10).unwrap()), ["/1"]);
+        assert_eq!(operations(&RecordStore::open(&dir, 10).unwrap()), ["/1"]);
     }
 
     #[test]
-    fn a_record_of_a_later_version_is_passed_over() {
+    fn record_of_a_newer_version_is_skipped() {
         let mut record = encode(&entry(1));
         assert_eq!(decode(&record), Some(entry(1)));
         record[0] += 1;

@@ -10,12 +10,12 @@ use crate::table::{Table, op};
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/about",
-        op("monitoring", "Version, licence and MQTT listeners of this node.").json::<About>(200),
+        op("monitoring", "Shows this node's version, licence and MQTT listeners.").json::<About>(200),
         about,
     );
     table.get(
         "/certificates",
-        op("monitoring", "Lists the certificates of all nodes, the first to expire first.")
+        op("monitoring", "Lists the certificates of all nodes, earliest expiry first.")
             .page::<CertificateView>(),
         certificates,
     );

@@ -16,11 +16,11 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_s};
 
-/// No ban is added when the cluster has so many users, keys and bans.
+/// New bans are refused once the cluster has this many users, keys and bans in total.
 const RECORDS_MAX: usize = 2_000_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
-    let listing = op("bans", "Lists the bans that hold, by kind and name.");
+    let listing = op("bans", "Lists the active bans, sorted by kind and name.");
     table.get(
         "/banned",
         listing.query::<BansQuery>().query::<PageQuery>().page::<BanView>().fails(&[400]),
@@ -99,7 +99,7 @@ async fn add(
     let ban = stored::parse(new, &caller, now_s).map_err(ApiError::bad_request)?;
     if !ban.holds(now_s) {
         return Err(ApiError::bad_request(
-            "until: this time has passed; leave it out for a ban without end",
+            "until: this time is in the past; omit it for a permanent ban",
         ));
     }
     let exists = || {
@@ -111,7 +111,7 @@ async fn add(
     };
     let command = shared.node.get(|state| {
         let command = stored::add(state, &ban, now_s).ok_or_else(exists)?;
-        check_room(state, ban.kind).map(|()| command)
+        check_can_add(state, ban.kind).map(|()| command)
     })?;
     match apply(&shared, vec![command], Some(ban.name())).await?.first() {
         Some(Reply::Access(AccessReply::Done { .. })) => Ok(HttpResponse::Ok().json(view(ban))),
@@ -119,7 +119,7 @@ async fn add(
     }
 }
 
-fn check_room(state: &State, kind: BanKind) -> ApiResult<()> {
+fn check_can_add(state: &State, kind: BanKind) -> ApiResult<()> {
     if let Some(old) = state.cluster().member_below(BANS_LEVEL) {
         return Err(ApiError::new(
             409,
@@ -132,7 +132,7 @@ fn check_room(state: &State, kind: BanKind) -> ApiResult<()> {
         && BanKind::PATTERNS.into_iter().map(count).sum::<usize>() >= PATTERN_BANS_MAX
     {
         let message = format!(
-            "There are {PATTERN_BANS_MAX} bans by pattern or network; join some, or ban exact names"
+            "There are {PATTERN_BANS_MAX} bans by pattern or network; merge some, or ban exact names"
         );
         return Err(ApiError::bad_request(message));
     }
@@ -144,7 +144,7 @@ fn check_room(state: &State, kind: BanKind) -> ApiResult<()> {
     Ok(())
 }
 
-/// Returns when every reachable node acts on the change.
+/// Commits ban changes, and returns once every reachable node enforces them.
 async fn apply(
     shared: &Shared,
     commands: Vec<Command>,

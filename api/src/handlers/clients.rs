@@ -24,7 +24,7 @@ use crate::time::parse_unix_ms;
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/clients",
-        op("clients", "Lists clients and waiting sessions of all nodes, by client id.")
+        op("clients", "Lists clients and offline sessions of all nodes, sorted by client ID.")
             .query::<ClientsQuery>()
             .query::<PageQuery>()
             .page::<Client>()
@@ -53,7 +53,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/subscriptions",
-        op("clients", "Lists subscriptions of all nodes, by client id and filter.")
+        op("clients", "Lists subscriptions of all nodes, sorted by client ID and filter.")
             .query::<SubscriptionsQuery>()
             .query::<PageQuery>()
             .page::<Subscription>()
@@ -62,7 +62,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/routes",
-        op("clients", "Lists topic filters with the nodes that want them.")
+        op("clients", "Lists topic filters with the nodes that have subscribers.")
             .query::<RoutesQuery>()
             .query::<PageQuery>()
             .page::<Route>()
@@ -71,7 +71,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
 }
 
-/// The query, and the client ids and user names of which it gives several.
+/// Parses the query. Repeated `clientid` and `username` parameters are returned as separate lists.
 fn clients_query(request: &HttpRequest) -> ApiResult<(ClientsQuery, [Vec<String>; 2])> {
     let mut pairs: Vec<_> =
         form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
@@ -130,20 +130,21 @@ fn client_filter(
     })
 }
 
-/// A filter that an older member would ignore is refused.
-fn check_members_know(shared: &Shared, is_new: bool) -> ApiResult<()> {
+/// Refuses a query that uses a newer filter while an older member would ignore that filter.
+fn check_members_support(shared: &Shared, is_new: bool) -> ApiResult<()> {
     match is_new
         .then(|| shared.node.get(|state| state.cluster().member_below(BANS_LEVEL)))
         .flatten()
     {
         Some(old) => {
-            Err(ApiError::bad_request(format!("{old} does not know this filter; upgrade it first")))
+            Err(ApiError::bad_request(format!("{old} does not support this filter; upgrade it first")))
         }
         None => Ok(()),
     }
 }
 
-/// Gives a numbered page of an unfiltered list its count, from a gauge of the nodes.
+/// Sets the total count of a numbered page of an unfiltered list, by summing `gauge` over all
+/// nodes.
 async fn count<T>(shared: &Shared, page: &mut Page<T>, gauge: &str) {
     if page.meta.page.is_some() && page.meta.count.is_none() {
         let (rows, _) = gather::<Numbers>(&*shared.node, &Question::Numbers, None).await;
@@ -159,7 +160,7 @@ async fn clients(
 ) -> ApiResult<HttpResponse> {
     let (query, lists) = clients_query(&request)?;
     let (filter, node) = (client_filter(&query, lists)?, query.node.as_deref());
-    check_members_know(&shared, filter.more.is_some())?;
+    check_members_support(&shared, filter.more.is_some())?;
     let fetch = async |cursor: Option<String>, limit: usize| {
         let filter = ClientFilter { limit: limit + 1, ..filter.clone() };
         if query.congested_first == Some(true) && query.sort.is_none() {
@@ -180,7 +181,8 @@ async fn clients(
     Ok(HttpResponse::Ok().json(page))
 }
 
-/// Two lists in a row; the cursor says in which of them the last page ended.
+/// Lists congested clients first, then the others. The cursor records in which of the two lists the
+/// previous page ended.
 async fn congested_first(
     shared: &Shared,
     filter: ClientFilter,
@@ -196,7 +198,8 @@ async fn congested_first(
     };
     let first = async { if in_first { part(true).await.0 } else { Vec::new() } };
     let (mut data, (mut rest, unreachable)) = tokio::join!(first, part(false));
-    // Version 0.1.0 answers both questions alike, and a session may have recovered between them.
+    // Version 0.1.0 ignores the `congested` filter, and a session may have recovered between the
+    // two queries.
     data.retain(|client| client.congestion.is_some());
     let listed: HashSet<&str> = data.iter().map(|client| client.clientid.as_str()).collect();
     rest.retain(|client| !listed.contains(client.clientid.as_str()));
@@ -207,7 +210,7 @@ async fn congested_first(
     Ok(page(data, filter.limit - 1, unreachable, cursor))
 }
 
-/// Clients by id, and the nodes that did not answer.
+/// The matching clients sorted by ID, and the nodes that did not respond.
 async fn sorted(
     shared: &Shared,
     filter: ClientFilter,
@@ -220,7 +223,7 @@ async fn sorted(
     (data, unreachable)
 }
 
-/// Cuts one row too many off and says that there is more.
+/// Builds a page of at most `limit` rows. Extra rows in `data` mean that there is a next page.
 pub(crate) fn page<T>(
     mut data: Vec<T>,
     limit: usize,
@@ -240,12 +243,13 @@ async fn find(shared: &Shared, client_id: &str) -> ApiResult<Client> {
         ..ClientFilter::default()
     });
     let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
-    // During a take-over two nodes may know it; the newer ownership counts.
+    // During a takeover two nodes may report the client; the higher epoch wins.
     let found = rows.into_iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch);
     found.ok_or_else(|| absent(shared, client_id, &unreachable))
 }
 
-/// A client that the directory places on a node that does not answer is not "not found".
+/// The error for a client that no node reported: 503 if the directory places it on an unreachable
+/// node, otherwise 404.
 pub(super) fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError {
     let owner = owner(shared, client_id);
     match owner.filter(|owner| unreachable.contains(owner)) {
@@ -278,8 +282,8 @@ async fn kick(
     if replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true)))) {
         return Ok(HttpResponse::NoContent().finish());
     }
-    let silent = replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
-    Err(absent(&shared, &client_id, &silent.collect::<Vec<_>>()))
+    let unreachable = replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
+    Err(absent(&shared, &client_id, &unreachable.collect::<Vec<_>>()))
 }
 
 async fn subscriptions_of(
@@ -305,8 +309,8 @@ async fn subscriptions(
 ) -> ApiResult<HttpResponse> {
     let SubscriptionsQuery { clientid, topic, match_topic, qos, share_group, links, node } =
         query.into_inner();
-    check_members_know(&shared, qos.is_some() || share_group.is_some())?;
-    // EMQX takes the filter of a group without its `$share/…`.
+    check_members_support(&shared, qos.is_some() || share_group.is_some())?;
+    // EMQX accepts a shared subscription's filter without its `$share/…` prefix.
     let topic = match (topic, share_group.as_deref()) {
         (Some(topic), Some("$queue")) if !topic.starts_with("$queue/") => {
             Some(format!("$queue/{topic}"))
@@ -345,7 +349,7 @@ async fn subscriptions(
     Ok(HttpResponse::Ok().json(page))
 }
 
-/// As this node has them.
+/// Lists the routes from this node's copy of the route table.
 async fn routes(
     shared: web::Data<Shared>,
     query: web::Query<RoutesQuery>,
@@ -354,7 +358,7 @@ async fn routes(
     let fetch = async |cursor: Option<String>, limit: usize| {
         let after = paging::decode::<1>(cursor.as_deref())?.map(|[after]| after);
         let (node, query) = (shared.node.clone(), query.0.clone());
-        // All filters are looked at: beside the HTTP workers.
+        // This scans all filters, so run it on the blocking thread pool.
         let found = web::block(move || {
             first_routes(&RouteTable::of(&*node), &query, after.as_deref(), limit + 1)
         })
@@ -365,7 +369,7 @@ async fn routes(
     Ok(HttpResponse::Ok().json(Paging::of(&paging)?.walk(fetch).await?))
 }
 
-/// At most `limit` routes after `after`, by filter.
+/// The first `limit` matching routes whose filter sorts after `after`, in filter order.
 fn first_routes(
     table: &RouteTable,
     query: &RoutesQuery,
@@ -393,7 +397,7 @@ fn first_routes(
     found.into_iter().map(|(filter, entry)| route(state, filter, &entry)).collect()
 }
 
-/// Nodes by name.
+/// Converts a route entry to its REST form, with sorted node names.
 fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
     let group = |group: &std::sync::Arc<spanmq_state::SharedGroup>| {
         let members = group.members.iter().map(|(node, members)| GroupMembers {
@@ -409,7 +413,8 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
     Route { topic: filter.to_owned(), nodes, groups: entry.groups().iter().map(group).collect() }
 }
 
-/// The name of a member, or its number when it has left.
+/// The name of the member that serves the home of `node`, or the numeric ID if that member has
+/// left.
 pub(crate) fn node_name(state: &State, node: NodeId) -> String {
     let member = state.cluster().member(state.cluster().server_of(node));
     member.map_or_else(|| node.to_string(), |member| member.name.to_string())

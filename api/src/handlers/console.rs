@@ -1,5 +1,6 @@
-//! `/console`: publish and subscribe from the web UI. For logged-in administrators, recorded in the
-//! audit like every POST, and at rates that suit a person. Programs use MQTT or `/publish`.
+//! `/console`: publish and subscribe from the web UI. Only logged-in administrators may use it.
+//! Requests are audited like every POST, and rate-limited for interactive use. Programs should use
+//! MQTT or `/publish`.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -27,24 +28,26 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_ms};
 
-/// Publishes and new subscriptions of one node; more get 429.
+/// Rate limit per node for publishes and new subscriptions. Further requests get 429.
 const REQUESTS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(60).expect("it is not zero");
-/// Messages of one subscription; more are skipped and counted.
+/// Rate limit for the messages of one subscription. Excess messages are skipped and counted.
 const MESSAGES_PER_SECOND: NonZeroU32 = NonZeroU32::new(50).expect("it is not zero");
-/// Messages that wait for a slow browser; more are skipped and counted.
+/// Maximum number of messages queued for a slow browser. Excess messages are skipped and counted.
 const QUEUED_MAX: usize = 100;
-/// Longer payloads are cut.
+/// Longer payloads are truncated to this size.
 const PAYLOAD_BYTES_MAX: usize = 4_096;
-/// Subscriptions of one node; more get 429.
+/// Maximum number of console subscriptions per node. Further requests get 429.
 const STREAMS_MAX: usize = 8;
-/// A forgotten tab does not draw messages from other nodes and clusters for longer.
-const STREAM_LIFE: Duration = Duration::from_secs(15 * 60);
-/// The count of skipped messages is sent so often, which also shows that a browser has gone.
+/// Maximum lifetime of a subscription, so that a forgotten browser tab stops pulling messages from
+/// other nodes and clusters.
+const STREAM_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// Interval for sending the count of skipped messages. The write also detects a disconnected
+/// browser.
 const PERIOD: Duration = Duration::from_secs(1);
-/// For the cluster to confirm a subscription.
-const SUBSCRIBE_LIMIT: Duration = Duration::from_secs(12);
+/// Longest wait for the cluster to confirm a subscription.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The limits of one node.
+/// The console's rate and subscription limits on one node.
 pub(crate) struct Console {
     requests: DefaultDirectRateLimiter,
     streams: Arc<Semaphore>,
@@ -61,7 +64,7 @@ impl Console {
     fn admit(&self) -> ApiResult<()> {
         let refuse = |_| {
             too_many(format!(
-                "The console takes {REQUESTS_PER_MINUTE} requests a minute; wait, or use an MQTT client"
+                "The console allows {REQUESTS_PER_MINUTE} requests a minute; wait, or use an MQTT client"
             ))
         };
         self.requests.check().map_err(refuse)
@@ -75,7 +78,7 @@ fn too_many(message: String) -> ApiError {
 pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/console/publish",
-        op("messages", "Publishes a message for an administrator: audited, 60 a minute.")
+        op("messages", "Publishes as an administrator. Audited, and limited to 60 per minute.")
             .body::<PublishRequest>()
             .json::<PublishResult>(200)
             .json::<PublishResult>(202)
@@ -86,8 +89,8 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/console/subscribe",
         op(
             "messages",
-            "Subscribes for an administrator, for 15 minutes at most. Server-sent events: up to 50 \
-             `message` a second, and `skipped` with the number of the others.",
+            "Subscribes as an administrator, for at most 15 minutes. Streams server-sent events: \
+             up to 50 `message` events per second, and `skipped` with the number of the others.",
         )
         .body::<ConsoleSubscribe>()
         .event_stream(200)
@@ -107,7 +110,8 @@ async fn publish(
     messages::publish(shared, caller, request, body).await
 }
 
-/// A shared subscription would take messages away from its group, and `$LINK/` is the links' own.
+/// Parses a console filter. Of the `$` filters only `$SYS/` is allowed: a shared subscription would
+/// take messages away from its group, and `$LINK/` is reserved for links.
 fn filter(text: &str) -> ApiResult<TopicFilter> {
     if text.starts_with('$') && !text.starts_with("$SYS/") {
         return Err(ApiError::bad_request(
@@ -137,9 +141,9 @@ async fn subscribe(
         peer,
         sink(answer, sender, skipped.clone()),
     );
-    if timeout(SUBSCRIBE_LIMIT, answered.recv()).await != Ok(Some(true)) {
+    if timeout(SUBSCRIBE_TIMEOUT, answered.recv()).await != Ok(Some(true)) {
         let message = "The broker refused the subscription; check that the cluster has a majority, \
-                       this node takes clients, and the mqtt settings allow the filter";
+                       this node accepts clients, and the mqtt settings allow the filter";
         return Err(ApiError::new(503, "SUBSCRIPTION_REFUSED", message));
     }
     let (caller, began) = (caller.into_inner(), Instant::now());
@@ -159,11 +163,11 @@ fn sink(answer: mpsc::Sender<bool>, events: mpsc::Sender<String>, skipped: Arc<A
     let rate = RateLimiter::direct(Quota::per_second(MESSAGES_PER_SECOND));
     Box::new(move |tapped| match tapped {
         Tapped::Subscribed(granted) => {
-            // The caller may have given up.
+            // The request may already have timed out.
             let _ = answer.try_send(granted);
         }
         Tapped::Message { topic, payload, retained } => {
-            let Some(room) = rate.check().ok().and_then(|()| events.try_reserve().ok()) else {
+            let Some(slot) = rate.check().ok().and_then(|()| events.try_reserve().ok()) else {
                 skipped.fetch_add(1, Ordering::Relaxed);
                 return;
             };
@@ -174,7 +178,7 @@ fn sink(answer: mpsc::Sender<bool>, events: mpsc::Sender<String>, skipped: Arc<A
                 "payload": STANDARD.encode(payload.get(..PAYLOAD_BYTES_MAX).unwrap_or(payload)),
                 "payload_bytes": payload.len(),
             });
-            room.send(format!("event: message\ndata: {data}\n\n"));
+            slot.send(format!("event: message\ndata: {data}\n\n"));
         }
     })
 }
@@ -190,7 +194,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// The next event; none when the time is up, or the login or the session has ended.
+    /// The next event, or `None` once the stream's lifetime is over or the login or session has
+    /// ended.
     async fn next(&mut self) -> Option<String> {
         if let Some(left) = self.due.checked_duration_since(Instant::now())
             && let Ok(event) = timeout(left, self.events.recv()).await
@@ -198,9 +203,9 @@ impl Stream {
             return event;
         }
         self.due = Instant::now() + PERIOD;
-        let goes_on = self.began.elapsed() < STREAM_LIFE
+        let continues = self.began.elapsed() < STREAM_LIFETIME
             && logins::is_administrator(&self.shared, &self.caller);
-        goes_on
+        continues
             .then(|| format!("event: skipped\ndata: {}\n\n", self.skipped.load(Ordering::Relaxed)))
     }
 }

@@ -1,6 +1,7 @@
-//! `/debug`: what the chaos suite asks of a node (feature `testing`, never in a release).
+//! `/debug`: endpoints for the chaos suite (feature `testing`, never in a release).
 //!
-//! Not part of the documented API: these paths are not in the table and not in the document.
+//! They are not part of the documented API, so they are in neither the endpoint table nor the
+//! OpenAPI document.
 
 use actix_web::web::{self, ServiceConfig};
 use actix_web::{HttpResponse, Responder};
@@ -22,7 +23,7 @@ pub(crate) fn install(config: &mut ServiceConfig) {
         .route("/debug/fail-points/{name}", web::put().to(set_fail_point));
 }
 
-/// Raft as this node sees it, with the digest of its state at the applied index.
+/// This node's Raft status, with the digest of its state at the applied index.
 async fn state(shared: web::Data<Shared>) -> impl Responder {
     let mut answer = shared.node.debug_state();
     shared.node.read(&mut |state| {
@@ -32,7 +33,7 @@ async fn state(shared: web::Data<Shared>) -> impl Responder {
     HttpResponse::Ok().json(answer)
 }
 
-/// The whole route table of this node: filter, or `$share/group/filter`, to nodes.
+/// This node's whole route table, as a map from filter or `$share/group/filter` to node names.
 async fn routes(shared: web::Data<Shared>) -> impl Responder {
     let mut table = Map::new();
     let routes = RouteTable::of(&*shared.node);
@@ -49,13 +50,13 @@ async fn routes(shared: web::Data<Shared>) -> impl Responder {
     HttpResponse::Ok().json(table)
 }
 
-/// How many sessions the directory of this node holds.
+/// The number of sessions in this node's copy of the session directory.
 async fn sessions(shared: web::Data<Shared>) -> impl Responder {
     let count = shared.node.get(|state| state.sessions().count());
     HttpResponse::Ok().json(json!({ "sessions": count }))
 }
 
-/// Takes a snapshot now and purges the log behind it.
+/// Takes a Raft snapshot and purges the log entries that it covers.
 async fn snapshot(shared: web::Data<Shared>) -> Result<HttpResponse, ApiError> {
     shared.node.debug_snapshot().await?;
     Ok(HttpResponse::NoContent().finish())
@@ -67,7 +68,7 @@ struct Sleep {
     seconds: u64,
 }
 
-/// For this node its machine has just slept for so long.
+/// Advances this node's clock as if the machine had been suspended for the given time.
 async fn sleep(asked: web::Json<Sleep>) -> impl Responder {
     spanmq_clock::sleep(std::time::Duration::from_secs(asked.seconds));
     HttpResponse::NoContent()
@@ -80,7 +81,7 @@ struct FailPoint {
     actions: String,
 }
 
-/// Sets what happens where the code passes a fail point, named `area::step`.
+/// Configures the action of the fail point `name`, which has the form `area::step`.
 async fn set_fail_point(
     name: web::Path<String>,
     point: web::Json<FailPoint>,

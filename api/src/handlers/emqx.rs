@@ -1,4 +1,5 @@
-//! Routes for scripts written for EMQX, on top of what the other handlers do (docs/moving.md).
+//! Endpoints for compatibility with scripts written for EMQX, built on the other handlers
+//! (docs/moving.md).
 
 use std::time::{Duration, Instant};
 
@@ -23,11 +24,11 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 const RATE_TIME: Duration = Duration::from_secs(1);
-/// Of the client ids in one question to the nodes.
+/// Maximum total size of the client IDs in one kick request to the other nodes.
 const KICKED_BYTES_MAX: usize = 512 << 10;
 
 pub(crate) fn endpoints(table: &mut Table) {
-    let listing = op("clients", "Lists each topic filter with each node that wants it.");
+    let listing = op("clients", "Lists each pair of a topic filter and a node with subscribers.");
     table.get(
         "/topics",
         listing.query::<TopicsQuery>().query::<PageQuery>().page::<TopicRoute>().fails(&[400]),
@@ -47,11 +48,11 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.get(path, showing.json::<RetainedMessage>(200).fails(&[404]), retained::retained_one);
     table.delete(
         path,
-        op("messages", "Forgets the retained message of a topic.").empty(204).fails(&[404, 503]),
+        op("messages", "Deletes the retained message of a topic.").empty(204).fails(&[404, 503]),
         retained::forget,
     );
     let kicking =
-        op("clients", "Disconnects clients and ends their sessions. Unknown ones are passed over.");
+        op("clients", "Disconnects clients and ends their sessions. Unknown IDs are skipped.");
     table.post(
         "/clients/kickout/bulk",
         kicking.body_list::<String>().empty(204).fails(&[503]),
@@ -70,7 +71,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         ending.empty(204).fails(&[404, 503]),
         unsubscribe,
     );
-    let monitoring = op("monitoring", "Figures and rates of the cluster now. It takes a second.");
+    let monitoring = op("monitoring", "Shows current cluster totals and rates. Takes one second.");
     table.get("/monitor_current", monitoring.json::<MonitorCurrent>(200), monitor);
 }
 
@@ -139,13 +140,13 @@ async fn kick(
     let longest = ids.iter().map(String::len).max().unwrap_or(0);
     for ids in ids.chunks((KICKED_BYTES_MAX / (longest + 64)).max(1)) {
         let replies = ask_all(&*shared.node, &Question::KickAll(ids.to_vec())).await;
-        let silent = Vec::from_iter(
+        let unreachable = Vec::from_iter(
             replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name),
         );
         if let Some(error) = ids
             .iter()
-            .filter(|_| !silent.is_empty())
-            .map(|id| absent(&shared, id, &silent))
+            .filter(|_| !unreachable.is_empty())
+            .map(|id| absent(&shared, id, &unreachable))
             .find(|it| it.status != 404)
         {
             return Err(error);
@@ -154,15 +155,16 @@ async fn kick(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// The node that has the client, and the reason code of its answer, if that is no failure.
+/// Sends `question` to all nodes, and returns the node that has the client together with its reason
+/// code. A failure code becomes an API error.
 async fn ask_owner(
     shared: &Shared,
     client_id: &str,
     question: Question,
 ) -> ApiResult<(String, u8)> {
-    let (rows, silent) = gather::<Option<u8>>(&*shared.node, &question, None).await;
+    let (rows, unreachable) = gather::<Option<u8>>(&*shared.node, &question, None).await;
     let found = rows.into_iter().find_map(|(node, code)| Some((node, code?)));
-    match found.ok_or_else(|| absent(shared, client_id, &silent))? {
+    match found.ok_or_else(|| absent(shared, client_id, &unreachable))? {
         answer @ (_, ..0x80) => Ok(answer),
         (_, 0x87) => Err(ApiError::new(
             403,
@@ -173,7 +175,7 @@ async fn ask_owner(
             "The session is moving, or the cluster has no majority; try again",
         )),
         (_, code) => Err(ApiError::bad_request(format!(
-            "topic: it is no valid filter, or over a limit (reason code {code:#04x})"
+            "topic: the filter is invalid or exceeds a limit (reason code {code:#04x})"
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! `/livez`, `/readyz`, `/status`: never need a quorum.
+//! `/livez`, `/readyz` and `/status`. They respond even without a quorum.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,14 +9,15 @@ use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// As long as nodes may do without a majority before they count as not ready.
-const ELECTION: Duration = Duration::from_secs(5);
+/// How long a node may be without a majority before it counts as not ready. This covers a normal
+/// election.
+const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) fn endpoints(table: &mut Table) {
-    table.get("/livez", op("health", "Whether the process answers.").open().text(200), live);
+    table.get("/livez", op("health", "Checks that the process is alive.").open().text(200), live);
     table.get(
         "/readyz",
-        op("health", "Whether the node takes new clients; ?verbose says why not.")
+        op("health", "Checks that the node accepts new clients; ?verbose lists each check.")
             .open()
             .query::<ReadyQuery>()
             .text(200)
@@ -27,7 +28,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/status",
-        op("health", "The node and the cluster in short.").json::<NodeStatus>(200),
+        op("health", "Summarises the node and the cluster.").json::<NodeStatus>(200),
         status,
     );
 }
@@ -36,7 +37,8 @@ async fn live() -> &'static str {
     "ok"
 }
 
-/// `?verbose` names states only, nothing that a stranger could use.
+/// This endpoint needs no credentials, so `?verbose` shows only check results and no sensitive
+/// details.
 async fn ready(
     shared: web::Data<Shared>,
     request: HttpRequest,
@@ -45,7 +47,7 @@ async fn ready(
     if let Some(peer) = request.peer_addr() {
         shared.node.health_checks().note(Instant::now(), peer.ip());
     }
-    let ready = shared.node.ready().and_then(|()| takes_clients(&shared));
+    let ready = shared.node.ready().and_then(|()| accepts_clients(&shared));
     let mut response = match &ready {
         Ok(()) => HttpResponse::Ok(),
         Err(_) => HttpResponse::ServiceUnavailable(),
@@ -64,16 +66,17 @@ async fn ready(
     response.content_type("text/plain; charset=utf-8").body(text)
 }
 
-/// A node without a majority keeps its clients and refuses new ones, because it cannot claim their
-/// sessions: whoever spreads connections should send them elsewhere. An election is no reason.
-fn takes_clients(shared: &Shared) -> Result<(), String> {
-    let alone = shared.freshness.age(&*shared.node);
-    match alone < ELECTION {
+/// Fails if the node has been without a majority for longer than an election takes. Such a node
+/// keeps its clients but refuses new ones, because it cannot claim their sessions, so load
+/// balancers should avoid it.
+fn accepts_clients(shared: &Shared) -> Result<(), String> {
+    let without_quorum = shared.freshness.age(&*shared.node);
+    match without_quorum < ELECTION_GRACE {
         true => Ok(()),
         false => Err(format!(
             "no majority of the cluster is reachable for {} s: new clients are refused, connected ones \
              are served",
-            alone.as_secs()
+            without_quorum.as_secs()
         )),
     }
 }

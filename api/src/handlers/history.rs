@@ -14,7 +14,7 @@ use crate::time::now_ms;
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/metrics/history",
-        op("monitoring", "Rates and gauges of the last six hours, of the cluster or one link.")
+        op("monitoring", "Shows up to six hours of rates and gauges of the cluster or one link.")
             .query::<HistoryQuery>()
             .json::<HistoryView>(200)
             .fails(&[400]),

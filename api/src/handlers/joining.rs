@@ -1,4 +1,4 @@
-//! `/cluster/join_token` and `/cluster/secret`: who may become a member.
+//! `/cluster/join_token` and `/cluster/secret`: the credentials that let a node join the cluster.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
@@ -21,7 +21,7 @@ const TOKENS_MAX: usize = 10_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
     let tokens = "/cluster/join_token";
-    let making = op("cluster", "Makes a token with which nodes join.");
+    let making = op("cluster", "Creates a token that lets nodes join the cluster.");
     table.post(
         tokens,
         making.body::<JoinTokenRequest>().json::<JoinTokenAnswer>(200).fails(&[409, 503]),
@@ -34,17 +34,17 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     let revoking = op(
         "cluster",
-        "Revokes all join tokens, also those of older versions, which are not listed.",
+        "Revokes all join tokens, including unlisted ones issued by older versions.",
     );
     table.delete(tokens, revoking.empty(204).fails(&[409, 503]), revoke_all);
     let revoking =
         op("cluster", "Revokes a join token. Nodes that have joined with it stay members.");
     table.delete("/cluster/join_token/{id}", revoking.empty(204).fails(&[404, 409, 503]), revoke);
-    let showing = op("cluster", "Shows how far the replacement of the cluster secret has come.");
+    let showing = op("cluster", "Shows the progress of replacing the cluster secret.");
     table.get("/cluster/secret", showing.json::<SecretState>(200), show_secret);
     let replacing = op(
         "cluster",
-        "Replaces the cluster secret and CA, which voids the old secret and all join tokens.",
+        "Replaces the cluster secret and CA, which invalidates the old secret and all join tokens.",
     );
     table.post(
         "/cluster/secret",
@@ -77,7 +77,7 @@ async fn issue(
     let valid_s = match request.expires_in {
         Some(0) => None,
         Some(long) if long > TOKEN_S_MAX => {
-            let message = format!("expires_in: {long} is not between 1 and {TOKEN_S_MAX}, nor 0");
+            let message = format!("expires_in: {long} is too large; use 1 to {TOKEN_S_MAX}, or 0");
             return Err(ApiError::bad_request(message));
         }
         other => Some(other.unwrap_or(DAY_S)),
@@ -98,7 +98,8 @@ async fn issue(
     }
     commands.push(record.put());
     let stored = apply(&shared, commands).await;
-    // Without a majority the token has no record. It is valid all the same, unless all were once revoked.
+    // Without a majority the token's record cannot be stored. The token is still valid, unless all
+    // tokens were revoked at some point; only then is the failure reported.
     if shared.node.get(|state| TokenRecord::is_void(state, record.serial)) {
         stored?;
     }
@@ -108,14 +109,14 @@ async fn issue(
     Ok(HttpResponse::Ok().json(JoinTokenAnswer { token: made.token, id, seed, expires_at }))
 }
 
-/// Returns when every reachable node has the change.
+/// Commits `commands`, and returns once every reachable node has applied them.
 async fn apply(shared: &Shared, commands: Vec<Command>) -> ApiResult<Vec<Reply>> {
     let applied = shared.node.propose(commands).await?;
     ask_all(&*shared.node, &Question::CatchUp).await;
     Ok(applied.replies)
 }
 
-/// The state after all changes so far, if all members would act on a revocation.
+/// The up-to-date replicated state. Fails if a member is too old to enforce token revocation.
 async fn current(shared: &Shared) -> ApiResult<State> {
     shared.node.barrier().await?;
     let state = shared.node.get(State::clone);
@@ -138,7 +139,7 @@ async fn revoke(shared: web::Data<Shared>, id: web::Path<String>) -> ApiResult<H
     let found = TokenRecord::all(&state).find(|token| !token.is_revoked && info(token).id == *id);
     let unknown = || {
         ApiError::not_found(
-            "Join token not found. One of an older version is not listed; revoke all instead",
+            "Join token not found. To revoke one issued by an older version, revoke all tokens",
         )
     };
     apply(&shared, vec![TokenRecord { is_revoked: true, ..found.ok_or_else(unknown)? }.put()])
@@ -174,7 +175,8 @@ async fn replace(
     shared: web::Data<Shared>,
     Body(request): Body<ReplaceSecret>,
 ) -> ApiResult<HttpResponse> {
-    // Only a cluster with a CA of its own has tokens, and a secret.
+    // Only a cluster with its own CA has join tokens and a secret, so this fails for other
+    // clusters.
     shared.node.join_token(None).map_err(conflict)?;
     let secret = shared.node.cluster_secret(request.secret.as_ref().map(|it| it.reveal()));
     let secret = secret.map_err(|why| ApiError::bad_request(format!("secret: {why}")))?;
@@ -187,7 +189,8 @@ async fn replace(
             "The secret is being replaced already; start or remove the members that it waits for",
         ));
     }
-    // The caller needs the secret whether or not this succeeds: the old tokens end with the old CA anyway.
+    // Ignore a failure: the caller needs the new secret anyway, and the old tokens become invalid
+    // with the old CA.
     let _ = shared.node.propose(TokenRecord::revoke_all(&state)).await;
     let answer = SecretState { secret: Some(secret), ..secret_state(&shared) };
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(answer))

@@ -1,4 +1,4 @@
-//! `/listeners`. They are set in each node's configuration, so the API only shows them.
+//! `/listeners`. It is read-only, because listeners are set in each node's configuration.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! `/events`: what changes, as server-sent events (HTML Living Standard, section 9.2). The web UI
-//! listens instead of asking every few seconds; scripts may too.
+//! `/events`: streams state changes as server-sent events (HTML Living Standard, section 9.2). The
+//! web UI uses it instead of polling, and scripts may too.
 //!
-//! What is told is gathered once a second at most, whatever the number of listeners, and by nobody
-//! when there are none.
+//! The state is collected at most once a second, regardless of the number of open streams, and not
+//! at all if there are none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +23,15 @@ use crate::question;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// How often what is told is compared.
+/// How often the state is checked for changes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A stream without news carries a comment so often: whoever is between keeps it open, and a listener
-/// that has gone is noticed.
+/// Interval of keep-alive comments on an idle stream. They keep proxies from closing it, and detect
+/// a disconnected client.
 const COMMENT_PERIOD: Duration = Duration::from_secs(5);
-/// A stream ends after this, so that rights are looked at again; listeners come back by themselves.
-const STREAM_LIFE: Duration = Duration::from_secs(15 * 60);
-/// Streams of one node.
+/// A stream ends after this time, so that the client's permissions are checked again. Clients
+/// reconnect automatically.
+const STREAM_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// Maximum number of open streams per node.
 const STREAMS_MAX: usize = 200;
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -38,8 +39,8 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/events",
         op(
             "monitoring",
-            "Tells changes as server-sent events: `cluster`, `links` and `alarms`, each with its whole \
-             new value, first at once and then within a second or two of a change.",
+            "Streams the server-sent events `cluster`, `links` and `alarms`, each with its complete \
+             value: once at the start, and then within a second or two of each change.",
         )
         .event_stream(200)
         .fails(&[503]),
@@ -47,13 +48,13 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
 }
 
-/// What was gathered last, and who listens.
+/// State shared by all event streams: the cached values and the stream limit.
 pub(crate) struct Live {
     gathered: Mutex<Option<(Instant, Arc<Topics>)>>,
     streams: Arc<Semaphore>,
 }
 
-/// JSON by topic.
+/// The JSON value of each event type.
 type Topics = BTreeMap<&'static str, String>;
 
 impl Default for Live {
@@ -63,7 +64,7 @@ impl Default for Live {
 }
 
 impl Live {
-    /// The present values; at most a period old.
+    /// The current values, cached for at most `PERIOD`.
     async fn topics(&self, node: &dyn Node) -> Arc<Topics> {
         let mut gathered = self.gathered.lock().await;
         if let Some((at, topics)) = &*gathered
@@ -93,7 +94,7 @@ async fn gather(node: &dyn Node) -> Topics {
         let list = state.links().list();
         list.map(|link| (link.name.to_string(), link.revision, link.paused)).collect()
     });
-    // Not how long each lasts: that changes all the time.
+    // Omit each alarm's duration, because it changes constantly.
     let row = |alarm: AlarmView| {
         json!({
             "node": alarm.node,
@@ -140,11 +141,11 @@ fn link(
     })
 }
 
-/// One listener.
+/// The state of one client's event stream.
 struct Stream {
     shared: web::Data<Shared>,
     live: web::Data<Live>,
-    told: Topics,
+    sent: Topics,
     began: Instant,
     last_sent: Instant,
     _permit: OwnedSemaphorePermit,
@@ -157,8 +158,8 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
         ))
     })?;
     let now = Instant::now();
-    let (told, began, last_sent) = (Topics::new(), now, now);
-    let stream = Stream { shared, live, told, began, last_sent, _permit: permit };
+    let (sent, began, last_sent) = (Topics::new(), now, now);
+    let stream = Stream { shared, live, sent, began, last_sent, _permit: permit };
     let events = stream::unfold(stream, |mut stream| async move {
         let text = stream.next().await?;
         Some((Ok::<_, Error>(Bytes::from(text)), stream))
@@ -171,17 +172,17 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
 }
 
 impl Stream {
-    /// The next piece of the stream; none at its end.
+    /// The next chunk of the stream, or `None` when its lifetime is over.
     async fn next(&mut self) -> Option<String> {
         loop {
-            if self.began.elapsed() >= STREAM_LIFE {
+            if self.began.elapsed() >= STREAM_LIFETIME {
                 return None;
             }
             let topics = self.live.topics(&*self.shared.node).await;
-            let news = news(&mut self.told, &topics);
-            if !news.is_empty() {
+            let changes = changes(&mut self.sent, &topics);
+            if !changes.is_empty() {
                 self.last_sent = Instant::now();
-                return Some(news);
+                return Some(changes);
             }
             if self.last_sent.elapsed() >= COMMENT_PERIOD {
                 self.last_sent = Instant::now();
@@ -192,14 +193,14 @@ impl Stream {
     }
 }
 
-/// The events for what differs from what was told. JSON has no line breaks, so each value is one
-/// line.
-fn news(told: &mut Topics, topics: &Topics) -> String {
+/// Formats an event for each value that differs from the one last sent, and updates `sent`. Compact
+/// JSON has no line breaks, so each value fits on one `data:` line.
+fn changes(sent: &mut Topics, topics: &Topics) -> String {
     let mut text = String::new();
     for (topic, value) in topics {
-        if told.get(topic) != Some(value) {
+        if sent.get(topic) != Some(value) {
             text.push_str(&format!("event: {topic}\ndata: {value}\n\n"));
-            told.insert(topic, value.clone());
+            sent.insert(topic, value.clone());
         }
     }
     text
@@ -210,13 +211,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changed_is_told() {
-        let mut told = Topics::new();
+    fn only_changed_values_are_sent() {
+        let mut sent = Topics::new();
         let mut topics: Topics = [("alarms", "[]".to_owned()), ("links", "[1]".to_owned())].into();
         let first = "event: alarms\ndata: []\n\nevent: links\ndata: [1]\n\n";
-        assert_eq!(news(&mut told, &topics), first);
-        assert_eq!(news(&mut told, &topics), "");
+        assert_eq!(changes(&mut sent, &topics), first);
+        assert_eq!(changes(&mut sent, &topics), "");
         topics.insert("links", "[2]".to_owned());
-        assert_eq!(news(&mut told, &topics), "event: links\ndata: [2]\n\n");
+        assert_eq!(changes(&mut sent, &topics), "event: links\ndata: [2]\n\n");
     }
 }

@@ -14,7 +14,7 @@ const REFERENCE_BYTES_MAX: usize = 1_024;
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/nodes/{name}/drain",
-        op("cluster", "Shows how far a node that is drained has come.")
+        op("cluster", "Shows the progress of draining a node.")
             .json::<DrainState>(200)
             .fails(&[404, 503]),
         show,
@@ -23,8 +23,8 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/nodes/{name}/drain",
         op(
             "cluster",
-            "Sends the clients of a node elsewhere (0x9C), takes no new ones, and lets another lead, \
-             until the node restarts or this is deleted.",
+            "Drains a node: redirects its clients (0x9C), refuses new ones and transfers leadership. \
+             The drain lasts until the node restarts or DELETE ends it.",
         )
         .body::<DrainNode>()
         .json::<DrainState>(200)
@@ -33,7 +33,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.delete(
         "/nodes/{name}/drain",
-        op("cluster", "Lets a drained node take clients again.")
+        op("cluster", "Ends a drain, so that the node accepts clients again.")
             .json::<DrainState>(200)
             .fails(&[404, 503]),
         end,
@@ -52,7 +52,7 @@ async fn begin(
     let reference = wanted.redirect_to.as_deref().unwrap_or_default();
     if reference.len() > REFERENCE_BYTES_MAX || reference.chars().any(char::is_control) {
         let message =
-            format!("Field redirect_to: use up to {REFERENCE_BYTES_MAX} plain characters");
+            format!("Field redirect_to: use up to {REFERENCE_BYTES_MAX} printable characters");
         return Err(ApiError::bad_request(message));
     }
     ask(&shared, &name, &Question::Drain(wanted)).await

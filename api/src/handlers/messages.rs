@@ -19,17 +19,18 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::now_ms;
 
-/// Messages in one bulk; the body has at most 1 MiB anyway.
+/// Maximum number of messages in one bulk request. The body size limit, 1 MiB by default, applies
+/// too.
 const BULK_MAX: usize = 10_000;
-/// How long a publish may take until every destination holds it.
-const HELD_LIMIT: Duration = Duration::from_secs(10);
+/// Longest wait for every destination to accept a published message.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// MQTT 5 reason code: no matching subscribers.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/publish",
-        op("messages", "Publishes a message; the answer comes when every destination holds it.")
+        op("messages", "Publishes a message, and responds once every destination accepts it.")
             .body::<PublishRequest>()
             .json::<PublishResult>(200)
             .json::<PublishResult>(202)
@@ -118,13 +119,13 @@ async fn send(shared: &Shared, messages: Vec<Arc<Message>>) -> ApiResult<Outcome
         let _ = sender.send(outcomes);
     });
     shared.node.broker().publish(messages, done);
-    let late = || ApiError::unavailable("The message is not held everywhere yet; it may arrive");
-    let answered = tokio::time::timeout(HELD_LIMIT, receiver).await.map_err(|_| late())?;
+    let late = || ApiError::unavailable("Not all destinations confirmed; delivery is uncertain");
+    let answered = tokio::time::timeout(PUBLISH_TIMEOUT, receiver).await.map_err(|_| late())?;
     answered.ok().flatten().ok_or_else(late)
 }
 
 /// # Errors
-/// The field and what is wrong with it.
+/// A message that names the invalid field and the problem.
 fn message(
     shared: &Shared,
     caller: &Caller,
@@ -134,13 +135,13 @@ fn message(
     let topic = TopicName::new(body.topic.as_str())
         .map_err(|error| format!("topic: {:?} is not a topic name: {error}", body.topic))?;
     if body.topic.starts_with('$') {
-        return Err("topic: topics that begin with $ are the broker's own".to_owned());
+        return Err("topic: topics that begin with $ are reserved for the broker".to_owned());
     }
     let payload = match body.payload_encoding {
         PayloadEncoding::Plain => body.payload.into_bytes(),
         PayloadEncoding::Base64 => STANDARD
             .decode(body.payload.as_bytes())
-            .map_err(|error| format!("payload: it is not base64: {error}"))?,
+            .map_err(|error| format!("payload: invalid base64: {error}"))?,
     };
     let qos = QoS::from_u8(body.qos).ok_or_else(|| "qos: use 0, 1 or 2".to_owned())?;
     Ok(Arc::new(Message {

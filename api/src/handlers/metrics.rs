@@ -1,4 +1,4 @@
-//! `/metrics` and `/stats`: the numbers of all nodes as JSON. Metrics only grow, stats go up and down.
+//! `/metrics` (counters) and `/stats` (gauges) of all nodes, as JSON.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{AggregateQuery, NodeNumbers};
@@ -10,7 +10,7 @@ use crate::question::{Question, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// Numbers of the broker that go up and down; the rest only grows.
+/// The broker metrics that are gauges. All others are counters.
 pub(crate) const GAUGES: [&str; 9] = [
     "bans",
     "connections",
@@ -32,7 +32,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/metrics",
         op(
             "monitoring",
-            "Counters of the MQTT side since the start of each node, and of all its links.",
+            "Shows each node's MQTT counters and link totals since the node started.",
         )
         .query::<AggregateQuery>()
         .list::<NodeNumbers>(200)
@@ -41,7 +41,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/stats",
-        op("monitoring", "Numbers of the present moment, of each node.")
+        op("monitoring", "Shows each node's current gauges.")
             .query::<AggregateQuery>()
             .list::<NodeNumbers>(200)
             .fails(&[400]),
@@ -62,7 +62,7 @@ async fn stats(
     query: web::Query<AggregateQuery>,
 ) -> ApiResult<HttpResponse> {
     let mut rows = rows(&shared, is_gauge).await;
-    // The replicated numbers are the same everywhere: with a sum they would count several times.
+    // The replicated values are the same on every node, so add them once instead of summing them.
     let replicated = replicated(&*shared.node);
     if query.aggregate == Some(true) {
         let mut sum = sum(rows);
@@ -76,17 +76,17 @@ async fn stats(
 }
 
 async fn rows(shared: &Shared, wanted: impl Fn(&str) -> bool) -> Vec<NodeNumbers> {
-    let (found, silent) = gather::<Numbers>(&*shared.node, &Question::Numbers, None).await;
+    let (found, unreachable) = gather::<Numbers>(&*shared.node, &Question::Numbers, None).await;
     let reachable = found.into_iter().map(|(node, mut numbers)| {
         numbers.retain(|name, _| wanted(name));
         NodeNumbers { node: Some(node), reachable: true, numbers }
     });
-    let silent = silent.into_iter().map(|node| NodeNumbers {
+    let unreachable = unreachable.into_iter().map(|node| NodeNumbers {
         node: Some(node),
         reachable: false,
         numbers: Numbers::new(),
     });
-    let mut rows: Vec<NodeNumbers> = reachable.chain(silent).collect();
+    let mut rows: Vec<NodeNumbers> = reachable.chain(unreachable).collect();
     rows.sort_by(|a, b| a.node.cmp(&b.node));
     rows
 }
@@ -109,7 +109,7 @@ fn sum(rows: Vec<NodeNumbers>) -> NodeNumbers {
     sum
 }
 
-/// Sizes of the replicated state, as this node has it.
+/// Sizes of this node's copy of the replicated state.
 pub(crate) fn replicated(node: &dyn Node) -> Numbers {
     let withheld = node.broker().withheld_route_count() as u64;
     node.get(|state| {

@@ -1,4 +1,5 @@
-//! The endpoints, by resource. Each module declares its own in `endpoints`; only `server` uses them.
+//! The REST handlers, by resource. Each module declares its routes in `endpoints`, which only
+//! `server` calls.
 
 pub(crate) mod about;
 pub(crate) mod access;

@@ -1,4 +1,4 @@
-//! `/cluster` and `/nodes`. What only shows never needs a quorum.
+//! `/cluster` and `/nodes`. The read-only endpoints work without a quorum.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
@@ -15,7 +15,7 @@ use crate::question::{Facts, facts};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// Setting of the replicated state.
+/// Key of the cluster's description among the replicated settings.
 const DESCRIPTION: &str = "cluster.description";
 const DESCRIPTION_BYTES_MAX: usize = 1_024;
 
@@ -33,7 +33,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/cluster/{node}/invite",
         op(
             "cluster",
-            "Answers 200 for a member; others join by themselves, and the refusal says how.",
+            "Returns 200 for a member. For any other node, the error explains how to join.",
         )
         .json::<ClusterInfo>(200)
         .fails(&[409]),
@@ -58,13 +58,13 @@ async fn homes(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::Ok().json(shared.node.homes().await))
 }
 
-/// What changes who belongs to the cluster, and who leads it.
+/// Registers the endpoints that change membership or leadership.
 fn membership(table: &mut Table) {
     table.post(
         "/cluster/init",
         op(
             "cluster",
-            "Makes a new cluster of a node that waits for one; a member answers that it has one.",
+            "Creates a new cluster on a node that has none. On a member, it does nothing.",
         )
         .body::<InitCluster>()
         .json::<InitClusterAnswer>(200)
@@ -73,7 +73,7 @@ fn membership(table: &mut Table) {
     );
     table.post(
         "/cluster/join",
-        op("cluster", "Lets a node that waits for a cluster join one; a member refuses.")
+        op("cluster", "Joins a node that has no cluster to an existing one. Fails on a member.")
             .body::<JoinCluster>()
             .empty(204)
             .fails(&[409]),
@@ -81,14 +81,14 @@ fn membership(table: &mut Table) {
     );
     table.delete(
         "/cluster/{node}/force_leave",
-        op("cluster", "Removes a member, dead or alive; its data stays on its disk.")
+        op("cluster", "Removes a member, running or not. Its data stays on its disk.")
             .empty(204)
             .fails(&[404, 409, 503]),
         force_leave,
     );
     table.post(
         "/cluster/transfer_leader",
-        op("cluster", "Hands leadership to another voter, such as before maintenance.")
+        op("cluster", "Transfers leadership to another voter, as needed before maintenance.")
             .body::<TransferLeaderRequest>()
             .empty(204)
             .fails(&[404, 409, 503]),
@@ -96,7 +96,8 @@ fn membership(table: &mut Table) {
     );
 }
 
-/// Asked again, as installers do, it changes nothing. `waiting` answers on a node without a cluster.
+/// On a member, init is a no-op, so that installers can repeat it. The `waiting` module handles
+/// init on a node without a cluster.
 async fn init(shared: web::Data<Shared>, _: Body<InitCluster>) -> HttpResponse {
     let cluster = shared.node.cluster_name().to_string();
     HttpResponse::Ok().json(InitClusterAnswer { cluster, founded: false })
@@ -116,7 +117,7 @@ async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
     HttpResponse::Ok().json(info(&shared))
 }
 
-/// What PUT `/cluster` set.
+/// The cluster's description, as set with PUT `/cluster`.
 pub(crate) fn description(shared: &Shared) -> String {
     let read = |state: &spanmq_state::State| {
         serde_json::from_str(&state.cluster().setting(DESCRIPTION)?.value).ok()
@@ -148,8 +149,8 @@ async fn change_cluster(
     let own = shared.node.cluster_name();
     if let Some(name) = change.name.filter(|name| **name != *own) {
         let message = format!(
-            "Field name: {name:?} is not {own:?}; the name of a cluster is fixed, because links of \
-             others go by it"
+            "Field name: {name:?} is not {own:?}; the name of a cluster is fixed, because links from \
+             other clusters refer to it"
         );
         return Err(ApiError::bad_request(message));
     }
@@ -165,7 +166,8 @@ async fn change_cluster(
     Ok(HttpResponse::Ok().json(info(&shared)))
 }
 
-/// A node that belongs to no cluster does not listen for one: it asks to join, with a token.
+/// Succeeds only for an existing member. Nodes cannot be invited; a new node must request to join,
+/// with a token.
 async fn invite(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
     let view = shared.node.cluster();
     if member(&view, &name).is_ok() {
@@ -174,7 +176,7 @@ async fn invite(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult
     let own = view.members.iter().find(|member| member.id == shared.node.id());
     let seed = own.map_or("HOST:PORT", |member| &member.cluster_addr);
     let message = format!(
-        "{} is no member, and nodes join by themselves: make a token (POST /cluster/join_token, or \
+        "{} is not a member, and nodes cannot be invited: create a token (POST /cluster/join_token, or \
          `spanmq cluster token`), and start that node with --join {seed} --join-token TOKEN",
         &**name
     );

@@ -18,7 +18,7 @@ const AUDIT_MAX: usize = 1_000;
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/alarms",
-        op("monitoring", "Lists alarms that stand, or with activated=false those that ended.")
+        op("monitoring", "Lists active alarms, or deactivated ones with activated=false.")
             .query::<AlarmsQuery>()
             .list::<AlarmView>(200)
             .fails(&[400]),
@@ -26,12 +26,12 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.delete(
         "/alarms",
-        op("monitoring", "Forgets the alarms that ended.").empty(204).fails(&[503]),
+        op("monitoring", "Deletes all deactivated alarms.").empty(204).fails(&[503]),
         clear_alarms,
     );
     table.get(
         "/audit",
-        op("monitoring", "Lists the newest changes that were made or tried, of all nodes.")
+        op("monitoring", "Lists the newest audit records of all nodes.")
             .query::<AuditQuery>()
             .list::<AuditEntry>(200)
             .fails(&[400]),
@@ -39,7 +39,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/features",
-        op("monitoring", "Names what this build can do.").json::<Features>(200),
+        op("monitoring", "Lists the features of this build.").json::<Features>(200),
         features,
     );
 }
@@ -50,13 +50,13 @@ async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> Ht
     }
     let mut rows: Vec<AlarmView> =
         shared.node.get(|state| state.alarms().history().map(|alarm| view(state, alarm)).collect());
-    // They are kept oldest first.
+    // The history is stored oldest first.
     rows.reverse();
     HttpResponse::Ok().json(rows)
 }
 
-/// The alarms that stand now: those of the cluster, and what each node keeps to itself, as far as it
-/// answers.
+/// The active alarms: those in the replicated state, plus the local alarms of each node that
+/// responds.
 pub(crate) async fn standing_alarms(node: &dyn Node) -> Vec<AlarmView> {
     let mut rows: Vec<_> =
         node.get(|state| state.alarms().standing().map(|alarm| view(state, alarm)).collect());
@@ -83,7 +83,7 @@ async fn clear_alarms(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Nodes that do not answer are left out; the header names them.
+/// Nodes that do not respond are omitted, and listed in the `x-spanmq-unreachable` header.
 async fn audit(
     shared: web::Data<Shared>,
     query: web::Query<AuditQuery>,
@@ -94,13 +94,13 @@ async fn audit(
     }
     let question = Question::Audit { limit, source: query.source.clone() };
     let node = query.node.as_deref();
-    let (rows, silent) = gather::<Vec<AuditEntry>>(&*shared.node, &question, node).await;
+    let (rows, unreachable) = gather::<Vec<AuditEntry>>(&*shared.node, &question, node).await;
     let mut rows: Vec<AuditEntry> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
     rows.sort_by(|a, b| b.created_at.cmp(&a.created_at));
     rows.truncate(limit);
     let mut response = HttpResponse::Ok();
-    if !silent.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", silent.join(",")));
+    if !unreachable.is_empty() {
+        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
     }
     Ok(response.json(rows))
 }

@@ -1,5 +1,6 @@
-//! `/prometheus/stats`: this node's numbers in the text format 0.0.4. Prefix `spanmq_`, counters end
-//! in `_total`, base units; no client ids or topics as labels, so their number stays small.
+//! `/prometheus/stats`: this node's metrics in text format 0.0.4. Names have the prefix `spanmq_`,
+//! counters end in `_total`, and values use base units. Client IDs and topics are never labels,
+//! which keeps cardinality low.
 
 mod auth_services;
 mod links;
@@ -17,7 +18,8 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use text::{Kind, Text};
 
-/// Numbers of the broker that are one metric with a label: (prefix, metric, label, help).
+/// Groups of broker counters that are exported as one labelled metric: (name prefix, metric, label,
+/// help).
 const FAMILIES: [(&str, &str, &str, &str); 4] = [
     (
         "messages_dropped_",
@@ -27,27 +29,28 @@ const FAMILIES: [(&str, &str, &str, &str); 4] = [
     ),
     ("refused_", "connections_refused_total", "reason", "Connections refused before CONNECT."),
     ("closed_", "connections_closed_total", "reason", "Connections closed by the broker."),
-    ("connects_", "connects_total", "result", "CONNECT packets by their answer."),
+    ("connects_", "connects_total", "result", "CONNECT packets by result."),
 ];
 
-/// Sizes of the replicated state, which are the same on all nodes: take the maximum.
+/// Help texts for the sizes of the replicated state. These are the same on all nodes, so aggregate
+/// them with max, not sum.
 const SIZES: [(&str, &str); 7] = [
     ("routes", "Topic filters with subscribers somewhere in the cluster; the same on all nodes."),
     (
         "cluster_sessions",
-        "Sessions that the cluster knows; the same on all nodes. One that is alone leaves out those that end with their connection.",
+        "Sessions in the cluster; the same on all nodes. A single-node cluster omits sessions that end with their connection.",
     ),
     ("retained_messages", "Retained messages; the same on all nodes."),
     ("retained_bytes", "Bytes of retained messages; the same on all nodes."),
-    ("links", "Links that are configured; the same on all nodes."),
+    ("links", "Configured links; the same on all nodes."),
     ("learnt_routes", "Routes learnt from all remotes; the same on all nodes."),
-    ("alarms", "Alarms that stand; the same on all nodes."),
+    ("alarms", "Active alarms; the same on all nodes."),
 ];
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/prometheus/stats",
-        op("monitoring", "Numbers of this node for Prometheus.").text(200),
+        op("monitoring", "Exports this node's metrics for Prometheus.").text(200),
         stats,
     );
 }
@@ -90,7 +93,7 @@ fn cluster(text: &mut Text, shared: &Shared) {
         text.add(Kind::Gauge, name, help, &[], value);
     };
     let build = [("version", env!("CARGO_PKG_VERSION")), ("commit", shared.node.commit())];
-    text.add(Kind::Gauge, "build_info", "The build; always 1.", &build, 1.0);
+    text.add(Kind::Gauge, "build_info", "Version and commit; always 1.", &build, 1.0);
     let help = "The cluster of this node, to group its other series by; always 1.";
     text.add(
         Kind::Gauge,
@@ -100,9 +103,9 @@ fn cluster(text: &mut Text, shared: &Shared) {
         1.0,
     );
     let up = shared.started.elapsed().as_secs_f64();
-    gauge(text, "uptime_seconds", "Since the API of this node started.", up);
+    gauge(text, "uptime_seconds", "Time since this node's API started.", up);
     let ahead = spanmq_mqtt::ahead_of_wall_ms() as f64 / 1_000.0;
-    let help = "How far the clock by which sessions, wills and retained messages end is ahead of the wall clock.";
+    let help = "How far the expiry clock for sessions, wills and retained messages is ahead of the wall clock.";
     gauge(text, "expiry_clock_offset_seconds", help, ahead);
     let quorum = f64::from(u8::from(view.quorum));
     gauge(text, "cluster_quorum", "1 while a majority is reachable.", quorum);
@@ -110,7 +113,7 @@ fn cluster(text: &mut Text, shared: &Shared) {
     gauge(text, "cluster_failures_tolerated", "How many further members may fail.", tolerated);
     for (state, running) in [("running", true), ("stopped", false)] {
         let count = view.members.iter().filter(|member| member.running == running).count();
-        let help = "Members by what this node sees of them.";
+        let help = "Members by state, as seen from this node.";
         text.add(Kind::Gauge, "cluster_members", help, &[("state", state)], count as f64);
     }
     let sites = shared.node.get(|state| spanmq_sites::Site::names(state).count());
@@ -118,7 +121,7 @@ fn cluster(text: &mut Text, shared: &Shared) {
     let leads = f64::from(u8::from(view.leader == Some(shared.node.id())));
     gauge(text, "raft_leader", "1 on the leader.", leads);
     gauge(text, "raft_term", "Raft term; grows with each election.", view.term as f64);
-    gauge(text, "raft_applied_index", "Raft index applied here.", view.applied as f64);
+    gauge(text, "raft_applied_index", "Last Raft index applied here.", view.applied as f64);
     for (name, value) in replicated(&*shared.node) {
         let help = SIZES.iter().find(|(size, _)| *size == name).map(|(_, help)| *help);
         let help = help.unwrap_or("Size of the replicated state; the same on all nodes.");

@@ -20,10 +20,10 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
 
-/// Messages read at a time where few of them may be wanted.
-const PORTION: usize = 10_000;
-/// Messages read at a time in order to forget them.
-const FORGOTTEN_AT_ONCE: usize = 1_000;
+/// Batch size for scanning retained messages when only a few may match.
+const SCAN_BATCH: usize = 10_000;
+/// Batch size for deleting retained messages.
+const DELETE_BATCH: usize = 1_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
@@ -43,12 +43,12 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.delete(
         "/retainer/message/{topic}",
-        op("messages", "Forgets the retained message of a topic.").empty(204).fails(&[404, 503]),
+        op("messages", "Deletes the retained message of a topic.").empty(204).fails(&[404, 503]),
         forget,
     );
     table.delete(
         "/retainer/messages",
-        op("messages", "Forgets the retained messages that came over a link.")
+        op("messages", "Deletes the retained messages that were received over a link.")
             .query::<RetainedOfLinkQuery>()
             .json::<RemovedMessages>(200)
             .fails(&[400, 503]),
@@ -75,7 +75,7 @@ async fn retained(
     Ok(HttpResponse::Ok().json(Page { data, meta }))
 }
 
-/// A page, and where the next one begins.
+/// A page of messages, and the cursor of the next page.
 type Found = (Vec<RetainedMessage>, Option<usize>);
 
 fn read(
@@ -91,7 +91,7 @@ fn read(
     (views.filter(wanted).collect(), next)
 }
 
-/// Those that a former release has stored from a link; messages of links are not retained any more.
+/// Finds the retained messages that were received over `link`.
 async fn of_link(
     shared: &Shared,
     link: &str,
@@ -100,10 +100,10 @@ async fn of_link(
     let (mut found, mut next) = (Vec::new(), Some(cursor));
     while let Some(cursor) = next.filter(|_| found.len() < limit) {
         let page =
-            read(shared, filter, cursor, PORTION, |message| message.link.as_deref() == Some(link));
+            read(shared, filter, cursor, SCAN_BATCH, |message| message.link.as_deref() == Some(link));
         found.extend(page.0);
         next = page.1;
-        // Others want this thread, too.
+        // Yield, so that a long scan does not starve other requests on this thread.
         tokio::task::yield_now().await;
     }
     (found, next)
@@ -111,7 +111,7 @@ async fn of_link(
 
 pub(super) fn view(
     retained: &spanmq_state::RetainedMessage,
-    whole: bool,
+    with_payload: bool,
 ) -> Option<RetainedMessage> {
     let (bytes, now) = (&retained.message.0, Instant::now());
     let message = spanmq_session::codec::decode_message(bytes, now, Duration::ZERO).ok()?;
@@ -128,7 +128,7 @@ pub(super) fn view(
         },
         expiry_at: retained.expiry_at_ms.map(rfc3339_ms),
         payload_bytes: message.payload.len(),
-        payload: whole.then(|| STANDARD.encode(&message.payload)),
+        payload: with_payload.then(|| STANDARD.encode(&message.payload)),
     })
 }
 
@@ -165,7 +165,7 @@ async fn forget_of_link(
 ) -> ApiResult<HttpResponse> {
     let (mut removed, mut next) = (0, Some(0));
     while let Some(cursor) = next {
-        let (found, after) = of_link(&shared, &query.link, ("#", cursor, FORGOTTEN_AT_ONCE)).await;
+        let (found, after) = of_link(&shared, &query.link, ("#", cursor, DELETE_BATCH)).await;
         next = after;
         let clear = |message: &RetainedMessage| {
             Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })

@@ -1,5 +1,5 @@
-//! `/metrics/history`: each node samples its own numbers into two rings in memory, and the node that is
-//! asked adds them up (decision 15).
+//! Data for `/metrics/history`. Each node samples its own metrics into two ring buffers in memory,
+//! and the node that receives the request merges them (decision 15).
 
 pub(crate) mod ring;
 
@@ -13,7 +13,7 @@ pub(crate) const FINE_STEP_MS: u64 = 5_000;
 pub(crate) const FINE_MINUTES: u64 = 15;
 pub(crate) const MINUTES_MAX: u64 = 360;
 
-/// The recent numbers of one node.
+/// The recent metric samples of one node, at a fine and a coarse resolution.
 #[derive(Debug)]
 pub struct History {
     pub(crate) fine: Mutex<Ring>,

@@ -1,4 +1,5 @@
-//! From counters to rates at fixed steps, and from the rates of nodes to those of a cluster. Pure.
+//! Converts counters to rates at fixed time steps, and merges the samples of all nodes. This module
+//! does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use spanmq_api_model::HistoryView;
 
-/// Links in one sample. Idle links take no room; beyond this the least busy ones get a gap.
+/// Maximum number of links in one sample, not counting idle links. Beyond it, the least busy links
+/// are omitted and show a gap.
 const LINKS_MAX: usize = 64;
 
 /// The name of a series, and how the values of two nodes combine.
@@ -29,7 +31,8 @@ pub(crate) const OF_LINK: [Column; 7] = [
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reading {
     pub(crate) unix_ms: u64,
-    /// Rates go by this: nobody sets it.
+    /// Rates are computed from this monotonic time, so that changes of the wall clock do not affect
+    /// them.
     pub(crate) uptime: Duration,
     pub(crate) published: u64,
     pub(crate) clients: usize,
@@ -43,7 +46,8 @@ pub(crate) struct LinkReading {
     pub(crate) buffered: u64,
     pub(crate) lag_ms: u64,
     pub(crate) latency_us: Option<[u64; 3]>,
-    /// Further series by name. Those that end in `_per_s` are given as counters.
+    /// Additional series by name. Names that end in `_per_s` hold counters, which are converted to
+    /// rates.
     pub(crate) named: BTreeMap<Arc<str>, u64>,
 }
 
@@ -54,7 +58,7 @@ struct LinkSample {
     buffered: f32,
     lag_ms: f32,
     latency_us: Option<[f32; 3]>,
-    /// Without the zeros.
+    /// Additional series by name, omitting zero values.
     named: Box<[(Arc<str>, f32)]>,
 }
 
@@ -63,7 +67,7 @@ impl LinkSample {
         self.sent + self.received + self.buffered
     }
 
-    /// In the order of [`OF_LINK`].
+    /// The sample's values in the column order of [`OF_LINK`].
     fn values(&self) -> Vec<f32> {
         let always = [self.sent, self.received, self.buffered, self.lag_ms];
         always.into_iter().chain(self.latency_us.into_iter().flatten()).collect()
@@ -80,7 +84,7 @@ struct Sample {
 impl Sample {
     fn between(before: &Reading, now: &Reading, at_ms: u64) -> Self {
         let seconds = now.uptime.saturating_sub(before.uptime).as_secs_f32().max(0.001);
-        // A link's counter that fell was reset, and has counted from zero since.
+        // If a link's counter decreased, it was reset and has counted from zero since then.
         let rate = |old: u64, new: u64| new.checked_sub(old).unwrap_or(new) as f32 / seconds;
         let link = |(name, new): (&Arc<str>, &LinkReading)| {
             let old = before.links.get(name).cloned().unwrap_or_default();
@@ -121,17 +125,18 @@ impl Sample {
     }
 }
 
-/// One node's answer. Values that were not measured are missing at the end of their row.
+/// One node's history, as sent to the requesting node. A row omits trailing values that were not
+/// measured.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Points {
     now_ms: u64,
     rows: Vec<(u64, Vec<f32>)>,
-    /// Times and values of further series. A time that is left out has zero.
+    /// Times and values of additional series. A missing time means zero.
     #[serde(default)]
     named: BTreeMap<String, Vec<(u64, f32)>>,
 }
 
-/// At most one sample per step, for a span of time.
+/// A ring buffer with at most one sample per `step_ms`, covering the last `span_ms`.
 #[derive(Debug)]
 pub(crate) struct Ring {
     step_ms: u64,
@@ -152,7 +157,7 @@ impl Ring {
         }
         let Some(before) = self.last.replace(reading.clone()) else { return };
         let at_ms = step * self.step_ms;
-        // Samples from the future go too: the clock was set back.
+        // Also drop samples that lie in the future, which happens when the clock is set back.
         self.samples.retain(|old| old.at_ms < at_ms && at_ms - old.at_ms < self.span_ms);
         self.samples.push_back(Sample::between(&before, reading, at_ms));
     }
@@ -171,8 +176,8 @@ impl Ring {
     }
 }
 
-/// Adds nodes up by the clock of the one that asked. Ends at the last step that all have sampled: a sum
-/// over some of them would look like a drop in traffic.
+/// Merges the nodes' samples, aligned to the requesting node's clock. The result ends at the last
+/// step that all nodes have sampled, because a partial sum would look like a drop in traffic.
 pub(crate) fn merge(
     nodes: impl Iterator<Item = Points>,
     columns: &[Column],
@@ -220,7 +225,8 @@ pub(crate) fn merge(
 mod tests {
     use super::*;
 
-    /// One reading a second, with the wall clock in seconds and the value of all counters.
+    /// Builds a ring from readings taken one second apart, each given as (wall clock in seconds,
+    /// value of all counters).
     fn ring(readings: impl IntoIterator<Item = (u64, u64)>) -> Ring {
         let mut ring = Ring::new(1_000, 10_000);
         for (uptime, (wall, count)) in (0..).zip(readings) {
@@ -239,19 +245,19 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_holds_its_span_and_no_more() {
+    fn ring_drops_samples_older_than_its_span() {
         assert_eq!(ring((0..100).map(|n| (n, n))).samples.len(), 10);
     }
 
     #[test]
-    fn neither_a_reset_nor_a_clock_that_is_set_back_makes_a_spike() {
+    fn counter_reset_or_clock_step_back_causes_no_spike() {
         let rows = ring([(1, 0), (2, 500), (3, 4), (9, 8), (4, 12)]).points(0, Some("eu")).rows;
         let sent: Vec<_> = rows.iter().map(|(at, values)| (*at, values[0])).collect();
         assert_eq!(sent, [(2_000, 500.0), (3_000, 4.0), (4_000, 4.0)]);
     }
 
     #[test]
-    fn nodes_add_up_whatever_their_clocks_say_and_a_half_sampled_step_is_left_out() {
+    fn merge_aligns_skewed_clocks_and_omits_partly_sampled_steps() {
         let here = ring([(1, 0), (2, 5), (3, 10), (4, 15)]).points(4_000, Some("eu"));
         let ahead = ring([(61, 0), (62, 1), (63, 2)]).points(64_000, Some("eu"));
         let view = merge([here, ahead].into_iter(), &OF_LINK, 4_000, 1_000, 10_000);
@@ -263,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn with_many_busy_links_the_total_is_whole_and_the_quietest_have_a_gap() {
+    fn links_over_the_limit_show_a_gap_but_count_in_the_total() {
         let link =
             |sent: u64| (sent.to_string().into(), LinkReading { sent, ..LinkReading::default() });
         let (uptime, links) = (Duration::from_secs(1), (1..=100).map(link).collect());

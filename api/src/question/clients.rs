@@ -1,4 +1,4 @@
-//! Clients and subscriptions of one node, in the order of their pages.
+//! Lists the clients and subscriptions of this node, in pagination order.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
 use crate::ports::Node;
 use crate::time::rfc3339_ms;
 
-/// Which clients of a node: at most `limit` after `after`, by client id.
+/// Selects clients of a node: at most `limit` whose client ID sorts after `after`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClientFilter {
     pub(crate) client_id: Option<String>,
@@ -22,18 +22,19 @@ pub(crate) struct ClientFilter {
     pub(crate) connected: Option<bool>,
     pub(crate) after: Option<String>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this and what follows.
+    /// Version 0.1.0 ignores this field and the following ones.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
-    /// Version 0.2.0 ignores this and what follows.
+    /// Version 0.2.0 ignores this field and the following ones.
     pub(crate) sort: Option<ClientSort>,
     pub(crate) more: Option<MoreConditions>,
 }
 
-/// Conditions that the broker's own query does not have.
+/// Client filter conditions that the broker's query does not support, and that are applied to its
+/// results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoreConditions {
-    /// Empty: any.
+    /// An empty list matches any client.
     pub(crate) client_ids: Vec<String>,
     pub(crate) usernames: Vec<String>,
     pub(crate) address: Option<IpAddr>,
@@ -44,7 +45,7 @@ pub(crate) struct MoreConditions {
 }
 
 impl MoreConditions {
-    fn hold_for(&self, info: &ClientInfo) -> bool {
+    fn accepts(&self, info: &ClientInfo) -> bool {
         let is_among = |all: &[String], name: Option<&str>| {
             all.is_empty() || all.iter().any(|it| Some(&**it) == name)
         };
@@ -61,10 +62,10 @@ impl MoreConditions {
     }
 }
 
-/// Rows that are read at a time where few of them may be wanted.
-const PORTION: usize = 10_000;
+/// Batch size for scanning rows when only a few may match.
+const SCAN_BATCH: usize = 10_000;
 
-/// Which subscriptions of a node: at most `limit` after `after`, by client id and filter.
+/// Selects subscriptions of a node: at most `limit` whose client ID and filter sort after `after`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubscriptionFilter {
     pub(crate) client_id: Option<String>,
@@ -72,9 +73,9 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) matches: Option<String>,
     pub(crate) after: Option<(String, String)>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this.
+    /// Version 0.1.0 ignores this field.
     pub(crate) links: Option<bool>,
-    /// Version 0.2.0 ignores this and what follows.
+    /// Version 0.2.0 ignores this field and the following ones.
     pub(crate) qos: Option<u8>,
     pub(crate) group: Option<String>,
 }
@@ -95,18 +96,18 @@ pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec
             ClientSort::Reconnects => Ranking::Reconnects,
         }),
         after: filter.after.as_deref().map(Into::into),
-        limit: if filter.more.is_some() { PORTION } else { filter.limit },
+        limit: if filter.more.is_some() { SCAN_BATCH } else { filter.limit },
     };
     let mut found = Vec::new();
     loop {
         let rows = node.broker().clients(query.clone()).await;
-        let goes_on = filter.more.is_some() && filter.sort.is_none() && rows.len() == PORTION;
+        let may_have_more = filter.more.is_some() && filter.sort.is_none() && rows.len() == SCAN_BATCH;
         query.after = rows.last().map(|last| last.client_id.clone());
         found.extend(
             rows.into_iter()
-                .filter(|info| filter.more.as_ref().is_none_or(|more| more.hold_for(info))),
+                .filter(|info| filter.more.as_ref().is_none_or(|more| more.accepts(info))),
         );
-        if !goes_on || found.len() >= filter.limit {
+        if !may_have_more || found.len() >= filter.limit {
             break;
         }
     }
@@ -176,7 +177,7 @@ pub(super) async fn local_subscriptions(
             .after
             .as_ref()
             .map(|(id, filter)| (id.as_str().into(), filter.as_str().into())),
-        limit: if has_more { PORTION } else { filter.limit },
+        limit: if has_more { SCAN_BATCH } else { filter.limit },
     };
     let is_wanted = |info: &SubscriptionInfo| {
         filter.qos.is_none_or(|qos| qos == info.qos)
@@ -185,10 +186,10 @@ pub(super) async fn local_subscriptions(
     let mut found = Vec::new();
     loop {
         let rows = node.broker().subscriptions(query.clone()).await;
-        let goes_on = has_more && rows.len() == PORTION;
+        let may_have_more = has_more && rows.len() == SCAN_BATCH;
         query.after = rows.last().map(|last| (last.client_id.clone(), last.filter.as_str().into()));
         found.extend(rows.into_iter().filter(is_wanted));
-        if !goes_on || found.len() >= filter.limit {
+        if !may_have_more || found.len() >= filter.limit {
             break;
         }
     }
@@ -203,7 +204,8 @@ fn group_of(filter: &str) -> Option<&str> {
     }
 }
 
-/// The code of a SUBACK; `None` if the session is not on this node.
+/// Subscribes a client and returns the SUBACK reason code, or `None` if the session is not on this
+/// node.
 pub(super) async fn subscribe(
     node: &dyn Node,
     client_id: &str,

@@ -9,29 +9,31 @@ use crate::ports::Node;
 
 const PER_SECOND: u32 = 1_000;
 
-/// On the node that is meant.
+/// Starts draining this node.
 pub(crate) fn drain(node: &dyn Node, wanted: &DrainNode) -> DrainState {
     let broker = node.broker();
     let redirect_to = wanted.redirect_to.as_deref().filter(|text| !text.is_empty()).map(Arc::from);
     let per_second = wanted.per_second.unwrap_or(PER_SECOND).max(1);
     let wait = wanted.wait_health_check.map(|seconds| Duration::from_secs(seconds.into()));
     let wait = wait.unwrap_or_else(|| node.health_checks().wait(Instant::now()));
-    tracing::info!(?redirect_to, per_second, ?wait, "clients are sent to other nodes");
-    let handing_over = leads_others(node).then(|| node.transfer_leader(None));
-    let sending_away = broker.drain(redirect_to, per_second, wait);
+    tracing::info!(?redirect_to, per_second, ?wait, "draining: redirecting clients");
+    let transfer = leads_others(node).then(|| node.transfer_leader(None));
+    let disconnecting = broker.drain(redirect_to, per_second, wait);
     tokio::spawn(async move {
-        // First, since no client can connect anywhere during an election.
-        if let Some(handing_over) = handing_over
-            && let Err(why) = handing_over.await
+        // Transfer leadership before disconnecting clients, because no client can connect to any
+        // node during an election.
+        if let Some(transfer) = transfer
+            && let Err(why) = transfer.await
         {
-            tracing::warn!(?why, "this node is drained and still leads");
+            tracing::warn!(?why, "draining: the leadership transfer failed");
         }
-        sending_away.await;
+        disconnecting.await;
     });
     DrainState { draining: true, ..state(node) }
 }
 
-/// Alone it leads on: nobody else can.
+/// Whether this node is the leader and has a peer that could take over. A single node stays the
+/// leader.
 fn leads_others(node: &dyn Node) -> bool {
     let view = node.cluster();
     view.leader == Some(node.id()) && view.members.len() > 1
@@ -39,7 +41,7 @@ fn leads_others(node: &dyn Node) -> bool {
 
 pub(crate) fn end_drain(node: &dyn Node) -> DrainState {
     node.broker().end_drain();
-    tracing::info!("clients are taken again");
+    tracing::info!("drain ended; accepting clients again");
     state(node)
 }
 

@@ -1,4 +1,4 @@
-//! Links on one node: their state, their metrics.
+//! Reports the state and metrics of links on this node, and collects them from all nodes.
 
 use spanmq_api_model::LinkEvent;
 use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_stored};
@@ -15,7 +15,7 @@ use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
 use crate::time::{now_ms, rfc3339};
 
-/// States of `links` on every member, in the order of the names.
+/// The state of each of `links` on every member, in the order of `links`.
 pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<NodeLinkState>> {
     let replies = ask_all(node, &Question::LinkStates(links.to_vec())).await;
     let of_link = |position: usize| {
@@ -34,7 +34,7 @@ pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<No
     (0..links.len()).map(of_link).collect()
 }
 
-/// State and metrics of each link on this node, as JSON objects of R-5 and R-7 (O-2).
+/// The state and metrics of each link on this node, as the JSON objects of R-5 and R-7 (O-2).
 #[must_use]
 pub fn link_values(node: &dyn Node, with_metrics: bool) -> Vec<LinkValues> {
     let linking = node.linking();
@@ -52,18 +52,18 @@ pub fn link_values(node: &dyn Node, with_metrics: bool) -> Vec<LinkValues> {
     values.collect()
 }
 
-/// What `$SYS` tells about one link.
+/// The values that `$SYS` publishes about one link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkValues {
-    /// Its name.
+    /// Name of the link.
     pub link: String,
-    /// JSON of its state on this node.
+    /// The link's state on this node, as JSON.
     pub status: String,
-    /// JSON of its metrics on this node, if they were wanted.
+    /// The link's metrics on this node, as JSON, if requested.
     pub metrics: Option<String>,
 }
 
-/// A node that has the link in its list, but no actors for it yet.
+/// The report for a node that knows the link but has not started its actors yet.
 fn starting() -> NodeReport {
     NodeReport {
         pool: PoolState::Connecting,
@@ -77,7 +77,8 @@ fn starting() -> NodeReport {
     }
 }
 
-/// Metrics of a link on every member; those that do not answer count as zeros and say so.
+/// The metrics of a link on every member. A member that does not respond has all zeros and
+/// the reason "unreachable".
 pub(crate) async fn link_metrics(node: &dyn Node, link: &str) -> Vec<NodeMetrics> {
     let replies = ask_all(node, &Question::LinkMetrics(link.to_owned())).await;
     let row = |(node, reply)| {
@@ -105,21 +106,21 @@ pub(super) fn local_metrics(node: &dyn Node, link: &str) -> Reply {
     Reply::LinkMetrics(metrics.and_then(|m| serde_json::to_string(&m).ok()))
 }
 
-/// The last state changes of a link here; none when it is not here.
+/// The recent state changes of a link on this node; null if the node does not have the link.
 pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
     let found = node.linking().status(link);
     let rows = found.map(|(LinkEntry { config, .. }, status, _)| {
         let row = |event: spanmq_linking::Event| {
-            let told = event.reason.as_ref().map(|reason| explain(node, &config, reason, None));
+            let explained = event.reason.as_ref().map(|reason| explain(node, &config, reason, None));
             LinkEvent {
                 node: node.name().to_string(),
                 at: rfc3339(event.at),
                 part: event.part.to_owned(),
                 who: event.who,
                 state: event.state.to_owned(),
-                reason: told.as_ref().map(|told| told.code.clone()),
-                message: told.as_ref().map(|told| told.message.clone()),
-                advice: told.map(|told| told.advice).filter(|advice| !advice.is_empty()),
+                reason: explained.as_ref().map(|explained| explained.code.clone()),
+                message: explained.as_ref().map(|explained| explained.message.clone()),
+                advice: explained.map(|explained| explained.advice).filter(|advice| !advice.is_empty()),
             }
         };
         status.events().into_iter().map(row).collect::<Vec<_>>()
@@ -127,7 +128,7 @@ pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
     Reply::rows(&rows)
 }
 
-/// The last state changes of a link on all nodes, oldest first.
+/// The recent state changes of a link on all nodes, oldest first.
 pub(crate) async fn link_events(node: &dyn Node, link: &str) -> Vec<LinkEvent> {
     let replies = ask_all(node, &Question::LinkEvents(link.to_owned())).await;
     let rows = |reply: Option<Reply>| reply?.into_rows::<Option<Vec<LinkEvent>>>()?;
@@ -137,19 +138,21 @@ pub(crate) async fn link_events(node: &dyn Node, link: &str) -> Vec<LinkEvent> {
     all
 }
 
-/// What is wrong with the certificate files of a link here; null when nothing is.
+/// Checks the certificate files of a link on this node. The reply is the problem, or null if there
+/// is none.
 pub(super) fn local_files(node: &dyn Node, link: &str) -> Reply {
     let local_cluster = node.cluster_name();
     let link = serde_json::from_str(link)
         .ok()
         .and_then(|link| parse_stored(&link, ParseContext { local_cluster: &local_cluster }).ok());
-    // One that this build cannot read is of a newer one, which has checked it.
+    // A configuration that this build cannot parse comes from a newer node, which has already
+    // checked it.
     let wrong = link.and_then(|link| Linking::check_tls(&link).err());
     Reply::rows(&wrong.map(|reason| reason.to_string()))
 }
 
-/// The first member on which the certificate files of a link cannot be used, and why (C-10). Members
-/// that are away find out when they are back (C-16).
+/// The first peer on which a link's certificate files are unusable, and why (C-10). Peers that are
+/// down detect the problem when they restart (C-16).
 pub(crate) async fn unusable_files(node: &dyn Node, link: &LinkConfig) -> Option<(String, String)> {
     let question = Question::LinkFiles(link.to_json(Reveal::Stored).to_string());
     let others = |member: &str| link.ssl.names_files() && member != &*node.name();
@@ -160,18 +163,19 @@ pub(crate) async fn unusable_files(node: &dyn Node, link: &LinkConfig) -> Option
     })
 }
 
-/// Zeroes the counters of a link here.
+/// Resets the counters of a link on this node.
 pub(super) fn local_reset(node: &dyn Node, link: &str) -> Reply {
     Reply::Done(node.linking().reset(link))
 }
 
-/// Nodes on which the counters could not be zeroed.
+/// Resets the counters of a link on all running nodes, and returns the nodes on which that failed.
 pub(crate) async fn reset_link_metrics(node: &dyn Node, link: &str) -> Vec<String> {
     let replies = ask_all(node, &Question::ResetLinkMetrics(link.to_owned())).await;
     let running = node.cluster().members.into_iter().filter(|member| member.running);
     let running: Vec<_> = running.map(|member| member.name.to_string()).collect();
     let failed = replies.into_iter().filter(|(name, reply)| {
-        // Only running nodes are asked; one without the link has nothing to reset.
+        // Only running nodes can fail. A node without the link has nothing to reset and counts as
+        // done.
         running.contains(name) && !matches!(reply, Some(Reply::Done(_)))
     });
     failed.map(|(name, _)| name).collect()
@@ -193,27 +197,29 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
         });
     }
     let view = status.view();
-    let actors = view.replication.values().map(|(standing, _)| standing).chain(&view.fault);
-    // An actor that is up does not hide that the link does not work.
+    let actors = view.replication.values().map(|(health, _)| health).chain(&view.fault);
+    // Prefer an actor that is not online, so that a healthy actor does not hide a failure.
     let replication = actors.clone().find(|of| of.state != Phase::Online).or(actors.clone().next());
-    let pool = PoolState::of(view.connections.values().map(|(standing, ..)| standing.state));
-    let phase = replication.map_or(Phase::Connecting, |standing| standing.state);
-    let troubled = view.connections.values().map(|(standing, ..)| standing);
-    let troubled = troubled.filter(|s| s.state != ConnectionState::Connected);
+    let pool = PoolState::of(view.connections.values().map(|(health, ..)| health.state));
+    let phase = replication.map_or(Phase::Connecting, |health| health.state);
+    let failing = view.connections.values().map(|(health, ..)| health);
+    let failing = failing.filter(|s| s.state != ConnectionState::Connected);
     let paused = paused.then(|| Reason::new(ReasonWord::Paused));
     let refused = replication.filter(|_| phase != Phase::Online);
-    let causes = refused.map(|standing| &standing.reason).into_iter();
-    let causes = causes.chain(troubled.clone().map(|standing| &standing.reason)).flatten();
-    // One part that has only begun does not hide what another has found.
-    let telling = causes.clone().find(|reason| reason.word != ReasonWord::Starting);
+    let causes = refused.map(|health| &health.reason).into_iter();
+    let causes = causes.chain(failing.clone().map(|health| &health.reason)).flatten();
+    // Prefer any reason over `Starting`, so that a part that is still starting does not hide
+    // another part's failure.
+    let specific = causes.clone().find(|reason| reason.word != ReasonWord::Starting);
     let reason = view
         .trouble
         .clone()
-        .or_else(|| telling.or(causes.clone().next()).cloned())
+        .or_else(|| specific.or(causes.clone().next()).cloned())
         .or(paused)
         .or(view.backlog.stalled.clone());
-    // Since when it does not work, whatever was tried meanwhile; or since when it does.
-    let down = troubled.map(|s| s.down_since).chain(refused.map(|s| s.down_since)).min();
+    // For a failing link, the start of the outage, regardless of retries. Otherwise the time when
+    // it came up.
+    let down = failing.map(|s| s.down_since).chain(refused.map(|s| s.down_since)).min();
     let since = down.or_else(|| replication.map(|s| s.since));
     Some(NodeReport {
         pool,
@@ -279,7 +285,8 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
 }
 
 fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) -> ForwardingMetrics {
-    // Of all pools since start or reset, not only of the present connections.
+    // Totals of all pools since the start or the last reset, not only of the current connections
+    //
     let total = view.forwarded;
     let inflight: u64 = view.connections.values().map(|(_, _, inflight)| *inflight as u64).sum();
     let [rate, rate_last5m, rate_max] = view.rates;

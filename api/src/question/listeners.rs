@@ -6,7 +6,7 @@ use spanmq_mqtt::rate::{Rate, Rates};
 
 use crate::ports::Node;
 
-/// Each with its `TYPE:NAME`.
+/// This node's listeners, each with its `TYPE:NAME` ID.
 pub(super) fn local(node: &dyn Node) -> Vec<(String, NodeListener)> {
     let broker = node.broker();
     let view = |(config, connections): (&ListenerConfig, usize)| {

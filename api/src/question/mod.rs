@@ -1,4 +1,5 @@
-//! What only a node itself knows, asked by the API of any node and answered by the API of that one.
+//! Node-to-node requests ("questions") for data that only the target node has. Any node's API can
+//! send them, and the target's API replies.
 
 pub(crate) mod clients;
 pub(crate) mod drain;
@@ -16,55 +17,57 @@ use crate::time::{now_ms, rfc3339_ms};
 use clients::{ClientFilter, SubscriptionFilter};
 use spanmq_api_model::{AccessRules, AlarmView, RuleFile};
 
-/// A node that has not answered by then counts as unreachable.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// Version of questions and answers.
+/// A node that has not replied within this time counts as unreachable.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Version of the wire format of questions and replies.
 const VERSION: u8 = 1;
 
-/// A question to one node. New ones go to the end: the number of a question is its format.
+/// A request to one node. Add new variants only at the end, because the variant index is part of
+/// the wire format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// State of some links.
+    /// Get the state of these links.
     LinkStates(Vec<String>),
-    /// Metrics of one link.
+    /// Get the metrics of one link.
     LinkMetrics(String),
-    /// Zero the metrics of one link.
+    /// Reset the metrics of one link.
     ResetLinkMetrics(String),
-    /// Clients, by client id.
+    /// List clients, sorted by client ID.
     Clients(ClientFilter),
-    /// Subscriptions, by client id and filter.
+    /// List subscriptions, sorted by client ID and filter.
     Subscriptions(SubscriptionFilter),
-    /// Disconnect a client, and end its session.
+    /// Disconnect a client, and end its session if `purge` is set.
     Kick { client_id: String, purge: bool },
-    /// Counters and gauges of the MQTT side.
+    /// Get the node's counters and gauges.
     Numbers,
-    /// Newest audit records.
+    /// Get the newest audit records.
     Audit { limit: usize, source: Option<String> },
-    /// State changes of one link.
+    /// Get the recent state changes of one link.
     LinkEvents(String),
-    /// What a node says about itself.
+    /// Get the node's version, Raft position, load and clock.
     Facts,
-    /// The rules in force.
+    /// Get the access rules in force on the node.
     Rules,
-    /// Whether the certificate files of a link can be used there; the link as it is stored.
+    /// Check whether the node can use a link's certificate files. The argument is the link's stored
+    /// JSON.
     LinkFiles(String),
-    /// How far it is drained.
+    /// Get the progress of the node's drain.
     DrainState,
-    /// Give up clients and leadership.
+    /// Start a drain: redirect clients and transfer leadership.
     Drain(spanmq_api_model::DrainNode),
-    /// Take clients again.
+    /// End a drain, and accept clients again.
     EndDrain,
-    /// Alarms that the node keeps to itself.
+    /// Get the node's alarms that are not in the replicated state.
     OwnAlarms,
-    /// Its recent numbers, or those of one link.
+    /// Get the node's metric history, in total or for one link.
     History { minutes: u64, link: Option<String> },
-    /// The certificates that it presents or trusts.
+    /// List the certificates that the node presents or trusts.
     Certificates,
-    /// Apply all that is committed.
+    /// Wait until the node has applied all committed entries.
     CatchUp,
-    /// The same, and then act on one ban, or on all.
+    /// Catch up with the leader, then enforce the named ban, or all bans.
     UpdateBans(Option<String>),
-    /// Its MQTT listeners.
+    /// List the node's MQTT listeners.
     Listeners,
     /// Subscribe a client.
     Subscribe(String, spanmq_api_model::NewSubscription),
@@ -74,11 +77,11 @@ pub(crate) enum Question {
     KickAll(Vec<String>),
 }
 
-/// What a node says about itself.
+/// The version, Raft position, load and clock that a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) version: String,
-    /// Absent from nodes before 0.3.0.
+    /// Absent in replies from nodes older than 0.3.0.
     #[serde(default)]
     pub(crate) commit: Option<String>,
     pub(crate) term: u64,
@@ -86,13 +89,14 @@ pub(crate) struct Facts {
     pub(crate) connections: u64,
     pub(crate) memory_used: Option<u64>,
     pub(crate) uptime_ms: u64,
-    /// Its clock; absent from older nodes.
+    /// The node's wall clock. Absent in replies from older nodes.
     #[serde(default)]
     pub(crate) unix_ms: Option<u64>,
-    /// How far the clock of its sessions, wills and retained messages is ahead of that.
+    /// How far the node's expiry clock, used for sessions, wills and retained messages, is ahead of
+    /// its wall clock.
     #[serde(default)]
     pub(crate) expiry_offset_ms: Option<i64>,
-    /// How far its clock is from that of the node that asked. Worked out there.
+    /// How far the node's clock is ahead of the requesting node's. The requesting node computes it.
     #[serde(skip)]
     pub(crate) clock_offset_ms: Option<i64>,
 }
@@ -115,8 +119,9 @@ impl Facts {
         }
     }
 
-    /// It was half-way between question and answer when the node looked at its clock.
-    fn compared(mut self, asked_ms: u64, answered_ms: u64) -> Self {
+    /// Computes `clock_offset_ms`, assuming that the node read its clock halfway between request
+    /// and reply.
+    fn with_clock_offset(mut self, asked_ms: u64, answered_ms: u64) -> Self {
         let middle = asked_ms / 2 + answered_ms / 2;
         let offset = |theirs: u64| {
             let (theirs, ours) = (i64::try_from(theirs).ok()?, i64::try_from(middle).ok()?);
@@ -127,30 +132,31 @@ impl Facts {
     }
 }
 
-/// What the members whose name `wanted` takes say about themselves, as far as they answer.
+/// Collects the `Facts` of the members whose name passes `wanted`. Members that do not respond are
+/// omitted.
 pub(crate) async fn facts(
     node: &dyn Node,
     wanted: impl Fn(&str) -> bool,
 ) -> std::collections::BTreeMap<String, Facts> {
     let known = |(name, reply, [asked_ms, answered_ms]): Timed| {
         let facts: Facts = reply?.into_rows()?;
-        Some((name, facts.compared(asked_ms, answered_ms)))
+        Some((name, facts.with_clock_offset(asked_ms, answered_ms)))
     };
     let replies = ask_timed(node, &Question::Facts, wanted).await;
     replies.into_iter().filter_map(known).collect()
 }
 
-/// Its answer.
+/// A node's reply to a `Question`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// In the order of the names; none for a link the node does not have (yet). JSON of
-    /// `NodeReport`, because it has fields that are left out when empty.
+    /// One `NodeReport` per requested link, in request order; `None` for a link that the node does
+    /// not have yet. Reports are JSON, because bincode cannot handle their omitted empty fields.
     LinkStates(Vec<Option<String>>),
-    /// JSON of `LinkMetrics`.
+    /// A `LinkMetrics` as JSON.
     LinkMetrics(Option<String>),
-    /// Whether there was something to do.
+    /// Whether the action had an effect or succeeded.
     Done(bool),
-    /// JSON of a list.
+    /// Any other result as JSON, usually a list of rows.
     Rows(String),
 }
 
@@ -167,13 +173,15 @@ impl Reply {
     }
 }
 
-/// Answers another node's question; nothing for bytes that are no question of this version.
+/// Handles an encoded question from a peer. Returns `None` if it is malformed or has another
+/// version.
 pub async fn answer(node: &dyn Node, question: &[u8]) -> Option<Vec<u8>> {
     pack(&local(node, &read(question)?).await)
 }
 
-/// A question may grow by optional fields at its end. Older nodes ignore the extra bytes, and the zeros
-/// that are added here read as `None` for what older nodes do not send.
+/// Decodes a question. Newer versions may append optional fields: older nodes ignore the extra
+/// bytes, and the zero padding added here decodes as `None` for fields that older nodes do not
+/// send.
 fn read(question: &[u8]) -> Option<Question> {
     let (version, body) = question.split_first().filter(|(_, body)| !body.is_empty())?;
     let config = bincode::config::standard().with_limit::<{ 1 << 20 }>();
@@ -250,13 +258,13 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
     }
 }
 
-/// Asks all running members at once. Members that are known to be down are not asked; they and
-/// those that do not answer in time have no reply.
+/// Sends `question` to all running members in parallel. The reply is `None` for members that are
+/// known to be down or do not respond in time.
 pub(crate) async fn ask_all(node: &dyn Node, question: &Question) -> Vec<(String, Option<Reply>)> {
     ask_some(node, question, |_| true).await
 }
 
-/// The same for the members whose name `wanted` takes.
+/// Like `ask_all`, but only for the members whose name passes `wanted`.
 pub(crate) async fn ask_some(
     node: &dyn Node,
     question: &Question,
@@ -266,7 +274,8 @@ pub(crate) async fn ask_some(
     replies.into_iter().map(|(name, reply, _)| (name, reply)).collect()
 }
 
-/// A node's name, its reply, and when it was asked and had answered by our clock.
+/// A node's name, its reply, and the local times at which the request was sent and the reply
+/// arrived.
 type Timed = (String, Option<Reply>, [u64; 2]);
 
 async fn ask_timed(
@@ -283,7 +292,7 @@ async fn ask_timed(
             let reply = if member.id == node.id() {
                 Some(local(node, question).await)
             } else if member.running {
-                let asking = tokio::time::timeout(ANSWER_LIMIT, node.ask(member.id, bytes));
+                let asking = tokio::time::timeout(REPLY_TIMEOUT, node.ask(member.id, bytes));
                 asking.await.ok().flatten().and_then(|bytes| unpack(&bytes))
             } else {
                 None
@@ -294,7 +303,8 @@ async fn ask_timed(
     join_all(asked).await
 }
 
-/// Rows of all nodes with their node's name, and the nodes that did not answer.
+/// Sends `question` to all nodes, or only to the node `only`. Returns each node's name with its
+/// decoded reply, and the nodes that did not respond.
 pub(crate) async fn gather<T: serde::de::DeserializeOwned>(
     node: &dyn Node,
     question: &Question,
@@ -324,7 +334,7 @@ pub(crate) fn own_alarms(node: &dyn Node) -> Vec<AlarmView> {
     node.own_alarms().into_iter().map(view).collect()
 }
 
-/// The rules of this node; asked by others too.
+/// The access rules in force on this node, in their REST form.
 pub(crate) fn rules(node: &dyn Node) -> AccessRules {
     let view = node.access_rules();
     let file =
@@ -342,7 +352,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_about_clients_are_understood_from_and_by_version_0_1_0() {
+    fn client_queries_are_wire_compatible_with_version_0_1_0() {
         let released = [1, 3, 0, 0, 0, 0, 0, 0, 7];
         let filter = ClientFilter { limit: 7, ..ClientFilter::default() };
         assert!(matches!(read(&released), Some(Question::Clients(found)) if found == filter));

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::ports::Node;
 
-/// The share of `clients`, `sessions` and `subscriptions` that belongs to the links of other clusters.
+/// Gauges for the part of `clients`, `sessions` and `subscriptions` that belongs to links from
+/// other clusters.
 pub(crate) const LINK_GAUGES: [&str; 3] =
     ["link_connections", "link_sessions", "link_subscriptions"];
 
 pub(crate) type Numbers = BTreeMap<String, i64>;
 
-/// Numbers of the MQTT side of this node.
+/// The counters and gauges of this node's MQTT broker.
 pub(crate) fn of_broker(node: &dyn Node) -> Numbers {
     let mut numbers = Numbers::new();
     node.broker().metrics().visit(|name, value| {
@@ -19,7 +20,8 @@ pub(crate) fn of_broker(node: &dyn Node) -> Numbers {
     numbers
 }
 
-/// All numbers of this node; asked by others too. Prometheus has those of each link instead of sums.
+/// The broker's metrics plus totals over all links. The Prometheus endpoint exports per-link
+/// metrics instead of these totals.
 pub(crate) async fn local(node: &dyn Node) -> Numbers {
     let mut numbers = of_broker(node);
     let share = node.broker().link_share().await;

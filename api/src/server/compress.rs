@@ -1,5 +1,5 @@
-//! Gzip for the files of the web UI. Answers of the API are left alone: they mix secrets with text that
-//! others choose.
+//! Gzip compression for the web UI's files. API responses are not compressed, because they mix
+//! secrets with attacker-controlled text, which compression could leak.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -9,14 +9,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use parking_lot::Mutex;
 
-/// Smaller files fit into one packet anyway.
+/// Minimum size of a file to compress. Smaller files fit into one packet anyway.
 pub(crate) const FROM_BYTES: usize = 1_400;
-/// Only a folder under development has more versions of files; then all are forgotten.
-const KEPT_MAX: usize = 32;
+/// Maximum number of cached files; the cache is cleared when it is full. That only happens when a
+/// development folder keeps changing.
+const CACHE_MAX: usize = 32;
 
-static KEPT: Mutex<BTreeMap<String, Bytes>> = Mutex::new(BTreeMap::new());
+static CACHE: Mutex<BTreeMap<String, Bytes>> = Mutex::new(BTreeMap::new());
 
-/// Whether an `Accept-Encoding` header names gzip without ruling it out.
+/// Whether an `Accept-Encoding` header lists gzip with a non-zero weight.
 pub(crate) fn accepts_gzip(header: &str) -> bool {
     header.split(',').any(|offer| {
         let (name, weight) = offer.split_once(';').unwrap_or((offer, ""));
@@ -25,16 +26,16 @@ pub(crate) fn accepts_gzip(header: &str) -> bool {
     })
 }
 
-/// Compresses each content once; `etag` names it.
+/// Compresses `data`, and caches the result under `etag`.
 pub(crate) fn gzip(etag: &str, data: &[u8]) -> Bytes {
-    let mut kept = KEPT.lock();
-    if kept.len() >= KEPT_MAX {
-        kept.clear();
+    let mut cache = CACHE.lock();
+    if cache.len() >= CACHE_MAX {
+        cache.clear();
     }
     let compress = || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
         let written = encoder.write_all(data).and_then(|()| encoder.finish());
         written.expect("writing to memory cannot fail").into()
     };
-    kept.entry(etag.to_owned()).or_insert_with(compress).clone()
+    cache.entry(etag.to_owned()).or_insert_with(compress).clone()
 }

@@ -1,8 +1,8 @@
-//! The web UI: the built files of `dashboard/dist`, embedded, so that cargo alone builds the
-//! product. Every path that is no file of it belongs to the page's own routing.
+//! Serves the web UI. The built files of `dashboard/dist` are embedded, so that cargo alone builds
+//! the product. Any path that is not a file gets `index.html`, for client-side routing.
 //!
-//! A proxy may have put all of it below a path of its own, such as `/mq/`, which it takes off before it
-//! asks us. So the pages name their files from where they are.
+//! A reverse proxy may serve the UI under a prefix such as `/mq/` and strip it before forwarding.
+//! Pages therefore refer to their files by relative URLs.
 
 use std::borrow::Cow;
 use std::path::{Component, Path};
@@ -22,12 +22,12 @@ use crate::shared::Shared;
 #[folder = "../dashboard/dist"]
 struct Files;
 
-/// No other origin, no inline script, no frame around us.
+/// Forbids other origins, inline scripts and embedding in a frame.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'self'; \
     frame-ancestors 'none'";
 
-/// Answers what no endpoint answered.
+/// The fallback handler: serves the web UI, or 404 for an unknown API path.
 pub(crate) async fn page_or_unknown(request: HttpRequest) -> Result<HttpResponse, ApiError> {
     let path = request.path();
     if !is_page(path) || !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -37,7 +37,7 @@ pub(crate) async fn page_or_unknown(request: HttpRequest) -> Result<HttpResponse
     let (name, data) =
         file(path, shared.and_then(|shared| shared.config.dashboard_dir.as_deref()))?;
     let data = match content_type(name) {
-        HTML => seen_from(request.uri().path(), &data).into_bytes().into(),
+        HTML => with_relative_urls(request.uri().path(), &data).into_bytes().into(),
         _ => data,
     };
     let hash = Sha256::digest(&data);
@@ -47,7 +47,7 @@ pub(crate) async fn page_or_unknown(request: HttpRequest) -> Result<HttpResponse
         && data.len() >= compress::FROM_BYTES
         && sent(header::ACCEPT_ENCODING).is_some_and(compress::accepts_gzip);
     let etag = format!("\"{etag}{}\"", if gzip { "-gzip" } else { "" });
-    // A proxy may have made it weak, or one of a list.
+    // Match by substring, because a proxy may have made the ETag weak or put it into a list.
     let unchanged = sent(header::IF_NONE_MATCH).is_some_and(|known| known.contains(&etag));
     let mut response = if unchanged { HttpResponse::NotModified() } else { HttpResponse::Ok() };
     response
@@ -65,9 +65,9 @@ pub(crate) async fn page_or_unknown(request: HttpRequest) -> Result<HttpResponse
     Ok(if unchanged { response.finish() } else { response.body(data.into_owned()) })
 }
 
-/// A page as it is served at `path`. It names files from the root, by `./`, and the browser looks for
-/// them in the folder of `path`.
-fn seen_from(path: &str, page: &[u8]) -> String {
+/// Adjusts a page's relative URLs for serving it at `path`. The page's `./` URLs are meant relative
+/// to the root, but the browser resolves them against the folder of `path`.
+fn with_relative_urls(path: &str, page: &[u8]) -> String {
     let up = "../".repeat(path.matches('/').count().saturating_sub(1));
     String::from_utf8_lossy(page).replace("=\"./", &format!("=\"./{up}"))
 }
@@ -78,7 +78,8 @@ fn file<'a>(path: &'a str, dir: Option<&Path>) -> Result<(&'a str, Cow<'static, 
     }
     let read = |name: &str| match dir {
         None => Files::get(name).map(|found| found.data),
-        // For development only: whoever asks waits for the disk, and gets nothing from elsewhere.
+        // For development only: the read blocks the worker, and files outside `dir` are never
+        // served.
         Some(dir) => {
             let inside = Path::new(name).components().all(|c| matches!(c, Component::Normal(_)));
             std::fs::read(dir.join(name)).ok().filter(|_| inside).map(Cow::Owned)
@@ -114,7 +115,7 @@ mod tests {
     use actix_web::{App, test};
 
     #[actix_web::test]
-    async fn scripts_are_compressed_for_those_who_ask_and_revalidate_through_a_proxy() {
+    async fn scripts_are_gzipped_on_request_and_revalidate_with_a_weak_etag() {
         let app = test::init_service(App::new().default_service(web::to(page_or_unknown))).await;
         for (accepted, gzip) in [("br, GZIP;q=0.5", true), ("gzip; q=0", false), ("", false)] {
             let ask = || {
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn every_path_outside_of_the_api_is_the_page_and_nothing_else_is() {
+    async fn non_api_paths_serve_the_ui_and_unknown_api_paths_are_404() {
         let app = test::init_service(App::new().default_service(web::to(page_or_unknown))).await;
         for (path, kind) in [
             ("/", "text/html; charset=utf-8"),
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn a_page_finds_its_files_below_whatever_path_the_browser_sees() {
+    async fn page_uses_relative_asset_urls_at_any_path_depth() {
         let app = test::init_service(App::new().default_service(web::to(page_or_unknown))).await;
         for (path, script) in [
             ("/", "\"./assets/app.js\""),
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn a_folder_takes_the_place_of_the_embedded_files_and_opens_nothing_else() {
+    async fn dashboard_dir_replaces_embedded_files_and_blocks_path_traversal() {
         let outside = tempfile::tempdir().unwrap();
         let dir = outside.path().join("dist");
         std::fs::create_dir(&dir).unwrap();

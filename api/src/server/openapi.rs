@@ -1,4 +1,4 @@
-//! All endpoints in one table, and the OpenAPI 3.1 document made from it.
+//! The table of all endpoints, and the OpenAPI 3.1 document that is generated from it.
 
 use actix_web::HttpResponse;
 
@@ -8,7 +8,7 @@ use crate::handlers::{
 };
 use crate::table::{Table, op};
 
-/// Every endpoint; each worker makes its own.
+/// Builds the table of all endpoints. Each HTTP worker builds its own copy.
 pub(crate) fn table() -> Table {
     let mut table = Table::default();
     health::endpoints(&mut table);
@@ -31,11 +31,11 @@ pub(crate) fn table() -> Table {
     console::endpoints(&mut table);
     history::endpoints(&mut table);
     about::endpoints(&mut table);
-    table.get("/openapi.json", op("health", "This document.").any_json(200), document);
+    table.get("/openapi.json", op("health", "Returns this document.").any_json(200), document);
     table
 }
 
-/// The document as it is checked in under `docs/openapi.json`.
+/// The OpenAPI document, exactly as it is checked in at `docs/openapi.json`.
 #[must_use]
 pub fn openapi_json() -> String {
     let mut text = table().document().to_pretty_json().unwrap_or_default();

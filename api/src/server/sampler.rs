@@ -1,4 +1,4 @@
-//! Samples this node's numbers into its history.
+//! Samples this node's metrics into its history.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -13,12 +13,14 @@ use crate::ports::Node;
 use crate::question;
 use crate::time::now_ms;
 
-/// Samples for as long as the node lives, at the same moments on all nodes.
+/// Takes samples until the node is dropped. Sample times are aligned to the wall clock, so that
+/// they match on all nodes.
 pub(crate) async fn record(node: Weak<dyn Node>) {
     let (began, mut names) = (Instant::now(), HashSet::new());
     while let Some(node) = node.upgrade() {
         let link_connections = node.broker().link_share().await.connections;
-        // The buffer of a link may be locked while its disk is busy.
+        // Sample on the blocking thread pool, because a link's buffer may be locked while its disk
+        // is busy.
         let sampled = tokio::task::spawn_blocking(move || {
             let (reading, history) =
                 (read(&*node, began, link_connections, &mut names), node.history());
@@ -26,13 +28,14 @@ pub(crate) async fn record(node: Weak<dyn Node>) {
             history.coarse.lock().note(&reading);
             names
         });
-        // A sample that failed is a gap in the charts.
+        // A failed sample only leaves a gap in the charts.
         names = sampled.await.unwrap_or_default();
         tokio::time::sleep(Duration::from_millis(FINE_STEP_MS - now_ms() % FINE_STEP_MS)).await;
     }
 }
 
-/// The bytes of a link, and the numbers of its classes. `names` lets all samples share these texts.
+/// The additional series of a link and its traffic classes. `names` interns the series names, so
+/// that all samples share them.
 fn named(link: &LinkMetrics, names: &mut HashSet<Arc<str>>) -> BTreeMap<Arc<str>, u64> {
     let of_link = [
         ("line_bytes_per_s", link.line.sent),
@@ -97,7 +100,7 @@ fn read(
     Reading {
         unix_ms: now_ms(),
         uptime: began.elapsed(),
-        // Links deliver by PUBLISH too.
+        // Exclude link traffic, which also arrives as PUBLISH packets.
         published: metrics.publishes_received.get().saturating_sub(metrics.publishes_control.get()),
         clients: usize::try_from(metrics.clients.get())
             .unwrap_or(0)

@@ -1,4 +1,5 @@
-//! The sockets on which the API listens. They can outlive a server, so that the next finds its ports.
+//! The API's listening sockets. They can outlive a server, so that the next server keeps the same
+//! ports.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -7,10 +8,10 @@ use tokio::net::TcpSocket;
 
 use crate::config::ApiConfig;
 
-/// Connections that wait to be accepted, also while no server runs.
+/// The listen backlog. It also holds connections while no server is running.
 const BACKLOG: u32 = 1_024;
 
-/// One for each listener that is on.
+/// The listening socket of each enabled listener.
 #[derive(Debug)]
 pub struct Sockets {
     pub(crate) http: Option<TcpListener>,
@@ -18,10 +19,10 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Listens where the configuration says. Call it on an actix system.
+    /// Binds the configured addresses. Call it within an actix system.
     ///
     /// # Errors
-    /// When an address cannot be bound.
+    /// If an address cannot be bound.
     pub fn bind(config: &ApiConfig) -> io::Result<Self> {
         Ok(Self {
             http: config.bind.map(listen).transpose()?,

@@ -1,6 +1,7 @@
-//! `/api-docs`: a page that shows the OpenAPI document, for people. Its files are embedded and small;
-//! it loads nothing from other origins and works under the strict policy of [`super::dashboard`].
-//! Like the web UI it works below the path of a proxy, and is no secret: the document is that of the source.
+//! `/api-docs`: a web page that displays the OpenAPI document. Its files are small and embedded. It
+//! loads nothing from other origins, and works under the strict content security policy of
+//! [`super::dashboard`]. Like the web UI, it works under a proxy's path prefix. It needs no
+//! credentials, because the document is part of the public source.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -13,10 +14,10 @@ use super::openapi::openapi_json;
 #[folder = "viewer"]
 struct Files;
 
-/// Where it is.
+/// The URL path of the viewer.
 const PATH: &str = "/api-docs";
 
-/// A file of the viewer with its name, when the path is one.
+/// The name and content of the viewer's file at `path`, if there is one.
 pub(crate) fn file(path: &str) -> Option<(&str, Cow<'static, [u8]>)> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let rest = path.strip_prefix(PATH)?;
@@ -40,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_refers_only_to_files_that_are_embedded_and_has_no_inline_code() {
+    fn page_uses_only_embedded_files_and_no_inline_code() {
         let page = text("/api-docs");
         assert_eq!(page, text("/api-docs/"));
         let referred: Vec<&str> = ["href=\"", "src=\""]
@@ -63,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_names_another_origin_or_makes_markup_of_text() {
+    fn viewer_files_use_no_other_origin_inner_html_or_eval() {
         for name in ["/api-docs", "/api-docs/viewer.js", "/api-docs/viewer.css"] {
             let text = text(name);
             for forbidden in ["http://", "https://", "//cdn", "innerHTML", "eval(", "@import"] {
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_of_it_is_left_to_others() {
+    fn paths_outside_the_viewer_are_not_matched() {
         for path in ["/", "/api-docs-of-others", "/api-docs/nothing", "/cluster-linking"] {
             assert!(file(path).is_none(), "{path}");
         }

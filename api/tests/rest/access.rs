@@ -14,7 +14,7 @@ use crate::rig::{Rig, eventually};
 
 const PASSWORD: &str = "correct horse";
 
-/// The first administrator, logged in.
+/// Creates the first administrator and returns a client that is logged in as that user.
 pub fn with_admin(rig: &Rig) -> Http {
     let made = rig.block_on(bootstrap_admin(&*rig.nodes[0], "admin", Some(PASSWORD.into())));
     assert_eq!(made, Ok(FirstAdmin::Configured));
@@ -23,12 +23,12 @@ pub fn with_admin(rig: &Rig) -> Http {
 
 fn login(rig: &Rig, username: &str, password: &str) -> Http {
     let body = json!({ "username": username, "password": password });
-    let answer = rig.stranger().post("/login", &body).expect(200).json();
-    rig.stranger().bearer(answer["token"].as_str().unwrap())
+    let answer = rig.anonymous().post("/login", &body).expect(200).json();
+    rig.anonymous().bearer(answer["token"].as_str().unwrap())
 }
 
 #[test]
-fn the_first_administrator_is_made_once_with_a_random_or_the_configured_password_a1() {
+fn first_admin_is_created_once_and_has_no_default_password_a1() {
     let rig = Rig::start();
     let FirstAdmin::Generated(password) =
         rig.block_on(bootstrap_admin(&*rig.nodes[0], "admin", None)).unwrap()
@@ -44,32 +44,32 @@ fn the_first_administrator_is_made_once_with_a_random_or_the_configured_password
     assert_eq!(settled, Ok(FirstAdmin::AlreadyThere), "also without a quorum");
     for guess in ["public", "admin", ""] {
         let body = json!({ "username": "admin", "password": guess });
-        rig.stranger().post("/login", &body).refused(401, "BAD_USERNAME_OR_PWD");
+        rig.anonymous().post("/login", &body).refused(401, "BAD_USERNAME_OR_PWD");
     }
 }
 
 #[test]
-fn a_login_gives_a_token_that_a_logout_ends_on_every_node_a2() {
+fn logout_revokes_the_token_on_every_node_a2() {
     let rig = Rig::with(2, |_| {});
     with_admin(&rig);
     let body = json!({ "username": "admin", "password": PASSWORD });
-    let answer = rig.stranger().post("/login", &body).expect(200).json();
+    let answer = rig.anonymous().post("/login", &body).expect(200).json();
     assert_eq!(answer["role"], "administrator");
     assert_eq!(answer["license"]["edition"], "opensource");
     assert!(answer["version"].is_string() && answer["password_expire_in_seconds"].is_number());
     let token = answer["token"].as_str().unwrap();
     let there = rig.admin_of(1).bearer(token);
     there.get("/users").expect(200);
-    let here = rig.stranger().bearer(token);
+    let here = rig.anonymous().bearer(token);
     here.post("/logout", &json!({ "username": "bob" })).refused(400, "BAD_REQUEST");
     here.post("/logout", &json!({ "username": "admin" })).expect(204);
     there.get("/users").refused(401, "BAD_TOKEN");
     let mut forged = token.to_owned();
     forged.replace_range(token.len() - 2.., "AA");
-    rig.stranger().bearer(&forged).get("/nodes").refused(401, "BAD_TOKEN");
+    rig.anonymous().bearer(&forged).get("/nodes").refused(401, "BAD_TOKEN");
 }
 
-/// The stored logins, by the names of their records.
+/// The stored logins, each with its record name.
 fn stored_logins(rig: &Rig) -> Vec<(Arc<str>, Value)> {
     let mut logins = Vec::new();
     rig.nodes[0].read(&mut |state| {
@@ -81,7 +81,7 @@ fn stored_logins(rig: &Rig) -> Vec<(Arc<str>, Value)> {
     logins
 }
 
-/// Dates all logins back, as if that much time had passed.
+/// Backdates all logins, as if `minutes` had passed.
 fn pass_minutes(rig: &Rig, minutes: u64) {
     for (name, mut login) in stored_logins(rig) {
         for time in ["issued_ms", "expires_ms", "until_ms"] {
@@ -101,7 +101,7 @@ fn use_and_renew(rig: &Rig, caller: &Http) {
 }
 
 #[test]
-fn a_token_expires_when_idle_for_its_lifetime_and_each_use_restarts_that_a2() {
+fn idle_token_expires_and_each_use_renews_it_a2() {
     let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(30 * 60));
     let (used, idle) = (with_admin(&rig), login(&rig, "admin", PASSWORD));
     pass_minutes(&rig, 20);
@@ -114,7 +114,7 @@ fn a_token_expires_when_idle_for_its_lifetime_and_each_use_restarts_that_a2() {
 }
 
 #[test]
-fn a_token_that_is_in_use_expires_after_a_day_a2() {
+fn token_in_constant_use_expires_after_a_day_a2() {
     let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(10 * 3_600));
     let used = with_admin(&rig);
     for _ in 0..2 {
@@ -126,31 +126,32 @@ fn a_token_that_is_in_use_expires_after_a_day_a2() {
 }
 
 #[test]
-fn without_a_quorum_an_operator_still_gets_in_on_this_node() {
+fn login_without_quorum_is_valid_on_that_node_only() {
     let rig = Rig::with(2, |_| {});
     with_admin(&rig);
     rig.lose_quorum();
     let body = json!({ "username": "admin", "password": PASSWORD });
-    let token = rig.stranger().post("/login", &body).expect(200).json()["token"].clone();
+    let token = rig.anonymous().post("/login", &body).expect(200).json()["token"].clone();
     let token = token.as_str().unwrap();
-    rig.stranger().bearer(token).get("/status").expect(200);
+    rig.anonymous().bearer(token).get("/status").expect(200);
     rig.admin_of(1).bearer(token).get("/status").refused(401, "BAD_TOKEN");
-    rig.stranger().bearer(token).post("/logout", &json!({ "username": "admin" })).expect(204);
-    rig.stranger().bearer(token).get("/status").refused(401, "BAD_TOKEN");
+    rig.anonymous().bearer(token).post("/logout", &json!({ "username": "admin" })).expect(204);
+    rig.anonymous().bearer(token).get("/status").refused(401, "BAD_TOKEN");
 }
 
 #[test]
-fn wrong_logins_are_slowed_down_a2() {
+fn failed_logins_are_throttled_a2() {
     let rig = Rig::start();
     with_admin(&rig);
     let wrong = |name: &str| {
         let body = json!({ "username": name, "password": "guess" });
-        rig.stranger().post("/login", &body)
+        rig.anonymous().post("/login", &body)
     };
-    // Also a user that does not exist, so that the answer does not tell who does.
+    // An unknown user is throttled too, so that the response does not reveal which users exist.
     for name in ["admin", "nobody"] {
         assert_eq!(wrong(name).status, 401);
-        // Each failure doubles the pause, which becomes longer than an answer of any machine takes.
+        // Each failure doubles the lockout, so it soon exceeds the response time of even a slow
+        // machine.
         let slowed = (0..20).map(|_| wrong(name)).find(|answer| answer.status == 429).unwrap();
         assert_eq!(slowed.code(), "TOO_MANY_REQUESTS");
         assert!(slowed.header("retry-after").unwrap().parse::<u64>().unwrap() >= 1);
@@ -180,7 +181,7 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
-fn a_new_password_ends_all_logins_and_only_its_owner_sets_it() {
+fn only_the_user_can_change_its_password_which_ends_its_logins() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     admin
@@ -197,7 +198,7 @@ fn a_new_password_ends_all_logins_and_only_its_owner_sets_it() {
 }
 
 #[test]
-fn bad_users_are_refused_one_by_one() {
+fn invalid_user_fields_are_refused_by_name() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let good = json!({ "username": "bob", "password": "bobs secret" });
@@ -218,14 +219,14 @@ fn bad_users_are_refused_one_by_one() {
 }
 
 #[test]
-fn keys_are_made_with_a_secret_that_is_shown_once_a1() {
+fn api_key_secret_is_shown_only_at_creation_a1() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let new = json!({ "name": "ci", "desc": "d", "role": "viewer" });
     let made = admin.post("/api_key", &new).expect(200).json();
     let (key, secret) =
         (made["api_key"].as_str().unwrap(), made["api_secret"].as_str().unwrap().to_owned());
-    let http = rig.stranger().basic(key, &secret);
+    let http = rig.anonymous().basic(key, &secret);
     http.get("/nodes").expect(200);
     http.delete("/alarms").refused(403, "UNAUTHORIZED_ROLE");
     http.get("/users").refused(401, "API_KEY_NOT_ALLOW");
@@ -249,13 +250,13 @@ fn keys_are_made_with_a_secret_that_is_shown_once_a1() {
 }
 
 #[test]
-fn scopes_confine_a_key_and_bad_keys_are_refused_a4() {
+fn scopes_restrict_a_key_and_invalid_keys_are_refused_a4() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let new = json!({ "name": "links", "scopes": ["cluster_operations"] });
     let made = admin.post("/api_key", &new).expect(200).json();
     let http = rig
-        .stranger()
+        .anonymous()
         .basic(made["api_key"].as_str().unwrap(), made["api_secret"].as_str().unwrap());
     http.get("/cluster/links").expect(200);
     http.get("/clients").refused(403, "UNAUTHORIZED_ROLE");
@@ -275,7 +276,7 @@ fn scopes_confine_a_key_and_bad_keys_are_refused_a4() {
 }
 
 #[test]
-fn mqtt_users_are_kept_apart_from_users_of_the_web_ui() {
+fn mqtt_users_are_managed_separately_from_web_ui_users() {
     let rig = Rig::start();
     with_admin(&rig);
     let http = rig.admin();
@@ -308,7 +309,7 @@ fn mqtt_users_are_kept_apart_from_users_of_the_web_ui() {
 }
 
 #[test]
-fn the_rules_explain_their_decision() {
+fn access_check_reports_the_decision_and_its_cause() {
     let rig = Rig::start();
     let check = |query: &str| rig.admin().get(&format!("/authorization/check?{query}")).expect(200);
     let allowed = check("clientid=c&username=ann&action=publish&topic=a/x").json();
@@ -328,7 +329,7 @@ fn every_change_is_in_the_audit_log_without_its_secrets_o5() {
     admin.post("/users", &json!({ "username": "bob", "password": "planted-2" })).expect(200);
     let made = admin.post("/api_key", &json!({ "name": "ci" })).expect(200).json();
     admin.post("/publish", &json!({ "topic": "t", "payload": "planted-3" })).expect(202);
-    rig.stranger().delete("/cluster/links/link/eu").expect(401);
+    rig.anonymous().delete("/cluster/links/link/eu").expect(401);
     rig.viewer().delete("/cluster/links/link/eu").expect(403);
     let records = rig.admin().get("/audit").expect(200);
     for secret in ["planted-", PASSWORD, made["api_secret"].as_str().unwrap()] {
@@ -359,7 +360,7 @@ fn every_change_is_in_the_audit_log_without_its_secrets_o5() {
 }
 
 #[test]
-fn the_rules_of_all_nodes_are_shown() {
+fn access_rules_of_all_nodes_are_listed() {
     let rig = Rig::with(2, |_| {});
     let rules = rig.admin_of(1).get("/authorization/rules").expect(200).json();
     assert_eq!(rules.as_array().map(Vec::len), Some(2));
@@ -374,7 +375,7 @@ fn the_rules_of_all_nodes_are_shown() {
 }
 
 #[test]
-fn a_backup_is_for_administrators_who_log_in_and_comes_back_all_or_none() {
+fn backup_needs_an_admin_login_and_import_is_atomic() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let bob = json!({ "username": "bob", "password": "bobs secret", "role": "viewer" });
@@ -400,7 +401,7 @@ fn a_backup_is_for_administrators_who_log_in_and_comes_back_all_or_none() {
     let body = json!({ "version": 1, "records": [record], "more": 1 });
     admin.post("/backup/import", &body).refused(400, "BAD_REQUEST");
     let body = json!({ "username": "bob", "password": "bobs secret" });
-    rig.stranger().post("/login", &body).refused(401, "BAD_USERNAME_OR_PWD");
+    rig.anonymous().post("/login", &body).refused(401, "BAD_USERNAME_OR_PWD");
     import(1, json!([record])).expect(204);
     login(&rig, "bob", "bobs secret").get("/nodes").expect(200);
     rig.lose_quorum();
@@ -408,7 +409,7 @@ fn a_backup_is_for_administrators_who_log_in_and_comes_back_all_or_none() {
 }
 
 #[test]
-fn rules_of_the_cluster_are_replaced_and_removed_with_a_revision_r3() {
+fn cluster_rules_can_be_replaced_and_removed_and_honour_if_match_r3() {
     let rig = Rig::with(2, |_| {});
     let path = "/authorization/rules";
     rig.admin().delete(path).refused(404, "NOT_FOUND");

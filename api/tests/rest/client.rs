@@ -1,4 +1,4 @@
-//! HTTP with JSON, and just enough MQTT 3.1.1 to be a client.
+//! Test clients: HTTP with JSON, and a minimal MQTT 3.1.1 client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -7,15 +7,15 @@ use std::time::Duration;
 use base64::Engine as _;
 use serde_json::Value;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct RestResponse {
     pub status: u16,
     pub text: String,
     pub headers: Vec<(String, String)>,
 }
 
-impl Answer {
+impl RestResponse {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
     }
@@ -28,7 +28,7 @@ impl Answer {
         self.json()["message"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// the message is JSON text.
+    /// Parses the error's `message` field, which holds JSON text for link validation errors.
     pub fn inner(&self) -> Value {
         serde_json::from_str(&self.message()).unwrap_or_else(|_| panic!("no inner JSON: {self:?}"))
     }
@@ -52,7 +52,7 @@ impl Answer {
     }
 }
 
-/// A caller of one node's API.
+/// An HTTP client for one node's API.
 #[derive(Clone)]
 pub struct Http {
     pub address: SocketAddr,
@@ -82,23 +82,23 @@ impl Http {
         self.with(&format!("Bearer {token}"))
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> RestResponse {
         self.call("GET", path, None, &[])
     }
 
-    pub fn delete(&self, path: &str) -> Answer {
+    pub fn delete(&self, path: &str) -> RestResponse {
         self.call("DELETE", path, None, &[])
     }
 
-    pub fn post(&self, path: &str, body: &Value) -> Answer {
+    pub fn post(&self, path: &str, body: &Value) -> RestResponse {
         self.send("POST", path, body)
     }
 
-    pub fn put(&self, path: &str, body: &Value) -> Answer {
+    pub fn put(&self, path: &str, body: &Value) -> RestResponse {
         self.send("PUT", path, body)
     }
 
-    fn send(&self, method: &str, path: &str, body: &Value) -> Answer {
+    fn send(&self, method: &str, path: &str, body: &Value) -> RestResponse {
         self.call(method, path, Some(body.to_string()), &[("content-type", "application/json")])
     }
 
@@ -108,18 +108,18 @@ impl Http {
         path: &str,
         body: Option<String>,
         headers: &[(&str, &str)],
-    ) -> Answer {
-        self.whole(method, &format!("/api/v5{path}"), body, headers)
+    ) -> RestResponse {
+        self.call_full_path(method, &format!("/api/v5{path}"), body, headers)
     }
 
-    /// With a path that need not begin as those of the API do.
-    pub fn whole(
+    /// Sends a request to a full path, without prepending `/api/v5`.
+    pub fn call_full_path(
         &self,
         method: &str,
         path: &str,
         body: Option<String>,
         headers: &[(&str, &str)],
-    ) -> Answer {
+    ) -> RestResponse {
         let uri = format!("http://{}{path}", self.address);
         let mut request = ureq::http::Request::builder().method(method).uri(uri);
         if let Some(authorization) = &self.authorization {
@@ -134,11 +134,11 @@ impl Http {
         let headers = answer.headers().iter().map(|(name, v)| (name.to_string(), text(v)));
         let headers = headers.collect();
         let status = answer.status().as_u16();
-        Answer { status, text: answer.body_mut().read_to_string().unwrap(), headers }
+        RestResponse { status, text: answer.body_mut().read_to_string().unwrap(), headers }
     }
 }
 
-/// A 3.1.1 client with a clean session.
+/// An MQTT 3.1.1 client with a clean session.
 pub struct Mqtt(TcpStream);
 
 impl Mqtt {

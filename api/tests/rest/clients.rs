@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::client::{Http, Mqtt};
 use crate::rig::{Rig, eventually};
 
-/// `a`, `c` on the first node, `b` on the second.
+/// Connects clients `a` and `c` to the first node, and `b` to the second.
 fn three_clients(rig: &Rig) -> Vec<Mqtt> {
     let mut clients = vec![
         Mqtt::connect(rig.mqtt(0), "a", Some("ann")),
@@ -27,7 +27,7 @@ fn get(http: &Http, path: &str) -> Value {
 }
 
 #[test]
-fn clients_of_all_nodes_are_one_list_in_pages() {
+fn clients_of_all_nodes_form_one_paginated_list() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
     let http = rig.admin();
@@ -60,7 +60,7 @@ fn clients_of_all_nodes_are_one_list_in_pages() {
 }
 
 #[test]
-fn a_node_that_is_away_is_named_and_its_clients_are_not_called_unknown() {
+fn unreachable_node_is_reported_and_its_clients_are_503_not_404() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
     rig.nodes[1].running.store(false, std::sync::atomic::Ordering::SeqCst);
@@ -116,7 +116,7 @@ fn subscriptions_are_listed_by_client_and_filter() {
 }
 
 #[test]
-fn routes_name_the_nodes_that_want_a_filter() {
+fn routes_list_the_nodes_with_subscribers_for_each_filter() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
     clients[2].subscribe("t/1", 0);
@@ -144,7 +144,7 @@ fn routes_name_the_nodes_that_want_a_filter() {
 }
 
 #[test]
-fn connections_of_links_are_listed_and_counted_apart() {
+fn link_connections_are_listed_and_counted_separately() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
     let mut link = Mqtt::connect(rig.mqtt(1), "a:routesync:e6dfd187", None);
@@ -157,18 +157,18 @@ fn connections_of_links_are_listed_and_counted_apart() {
     let stat = |name: &str| get(&http, "/stats?aggregate=true")[0][name].clone();
     assert_eq!(["clients", "link_connections", "link_subscriptions"].map(stat), [4, 1, 1]);
     drop(link);
-    eventually("the link has gone", || stat("link_sessions") == 0);
+    eventually("the end of the link's session", || stat("link_sessions") == 0);
 }
 
 #[test]
-fn a_client_that_does_not_keep_up_comes_first_and_on_no_later_page() {
+fn congested_client_is_listed_first_and_only_once() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
     clients[2].subscribe("flood", 1);
     let http = rig.admin();
     http.post("/publish/bulk", &json!(vec![json!({ "topic": "flood", "qos": 1 }); 300]))
         .expect(200);
-    eventually("it is slow", || get(&http, "/clients/c")["congestion"] == "slow");
+    eventually("congestion", || get(&http, "/clients/c")["congestion"] == "slow");
     let mut cursor = String::new();
     for expected in ["c", "a", "b"] {
         let page = get(&http, &format!("/clients?congested_first=true&limit=1&cursor={cursor}"));

@@ -6,7 +6,7 @@ use crate::access::with_admin;
 use crate::rig::{Rig, eventually};
 
 #[test]
-fn publishing_is_audited_without_its_payload_and_limited() {
+fn console_publish_is_rate_limited_and_audited_without_payload() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let publish = || admin.post("/console/publish", &json!({ "topic": "t", "payload": "private" }));
@@ -17,7 +17,7 @@ fn publishing_is_audited_without_its_payload_and_limited() {
 }
 
 #[test]
-fn a_subscription_takes_nothing_from_groups_or_links() {
+fn console_refuses_shared_link_and_invalid_filters() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     for topic in ["$share/g/t", "$queue/t", "$LINK/#", "a/#/b", ""] {
@@ -26,14 +26,14 @@ fn a_subscription_takes_nothing_from_groups_or_links() {
 }
 
 #[test]
-fn a_subscription_ends_with_its_login_and_leaves_no_session() {
+fn console_subscription_ends_at_logout_and_leaves_no_session() {
     let rig = Rig::start();
     let (admin, key) = (with_admin(&rig), rig.admin());
     std::thread::scope(|scope| {
         let stream = scope.spawn(|| admin.post("/console/subscribe", &json!({ "topic": "t/#" })));
-        eventually("it is subscribed", || key.get("/subscriptions").text.contains("t/#"));
+        eventually("the subscription", || key.get("/subscriptions").text.contains("t/#"));
         admin.post("/logout", &json!({ "username": "admin" })).expect(204);
         stream.join().unwrap().expect(200);
     });
-    eventually("its session has gone", || key.get("/clients").json()["data"] == json!([]));
+    eventually("the session's end", || key.get("/clients").json()["data"] == json!([]));
 }

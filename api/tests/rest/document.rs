@@ -1,4 +1,4 @@
-//! The OpenAPI document: as checked in, and true to what the server answers.
+//! Checks that the OpenAPI document matches the checked-in file and the server's responses.
 
 use std::path::Path;
 
@@ -7,20 +7,20 @@ use serde_json::Value;
 use crate::refusals::operations;
 use crate::rig::Rig;
 
-/// `UPDATE=1 cargo test -p spanmq-api --test rest document` writes the file.
+/// Run `UPDATE=1 cargo test -p spanmq-api --test rest document` to regenerate the file.
 #[test]
-fn the_checked_in_document_is_the_present_one() {
+fn checked_in_openapi_document_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json");
     let document = spanmq_api::openapi_json();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &document).unwrap();
     }
     let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(kept == document, "docs/openapi.json is old; run this test with UPDATE=1");
+    assert!(kept == document, "docs/openapi.json is outdated; run this test with UPDATE=1");
 }
 
 #[test]
-fn the_document_is_served_and_every_reference_leads_somewhere() {
+fn openapi_document_is_served_and_all_references_resolve() {
     let rig = Rig::start();
     let served = rig.admin().get("/openapi.json").expect(200).text;
     assert_eq!(served, spanmq_api::openapi_json());
@@ -31,7 +31,7 @@ fn the_document_is_served_and_every_reference_leads_somewhere() {
     assert!(references.len() > 100);
     for reference in references {
         let pointer = reference.strip_prefix('#').unwrap();
-        assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
+        assert!(document.pointer(pointer).is_some(), "{reference} does not resolve");
     }
     let ids: Vec<_> =
         operations().into_iter().map(|(_, _, op)| op["operationId"].clone()).collect();
@@ -51,20 +51,20 @@ fn collect(value: &Value, into: &mut Vec<String>) {
 }
 
 #[test]
-fn every_read_answers_a_status_and_a_content_type_that_the_document_names() {
+fn every_get_returns_a_documented_status_and_content_type() {
     let rig = Rig::start();
     for (method, path, operation) in operations() {
-        // A stream has no end.
-        let apart = ["/users", "/api_key", "/events"].iter().any(|start| path.starts_with(start));
-        if method != "GET" || apart {
+        // Skip `/events`, which streams indefinitely, and the paths that API keys may not use.
+        let skipped = ["/users", "/api_key", "/events"].iter().any(|start| path.starts_with(start));
+        if method != "GET" || skipped {
             continue;
         }
         let answer = rig.admin().get(&path);
         let status = answer.status.to_string();
         let named = operation["responses"].as_object().unwrap();
-        assert!(named.contains_key(&status), "{path} answers {status}");
-        assert!(!status.starts_with('5'), "{path} answers {status}");
+        assert!(named.contains_key(&status), "{path} returned {status}");
+        assert!(!status.starts_with('5'), "{path} returned {status}");
         let kind = answer.header("content-type").unwrap().split(';').next().unwrap().to_owned();
-        assert!(named[&status]["content"].get(&kind).is_some(), "{path} answers {kind}");
+        assert!(named[&status]["content"].get(&kind).is_some(), "{path} returned {kind}");
     }
 }

@@ -1,4 +1,4 @@
-//! `/events`: what changes, as server-sent events.
+//! `/events`: state changes as server-sent events.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::rig::Rig;
 
-/// A stream of a caller, and its status line.
+/// Opens an event stream with `credentials`, and returns it with the HTTP status line.
 fn open(rig: &Rig, credentials: &str) -> (BufReader<TcpStream>, String) {
     let mut stream = TcpStream::connect(rig.apis[0].address.unwrap()).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -25,7 +25,7 @@ fn open(rig: &Rig, credentials: &str) -> (BufReader<TcpStream>, String) {
     (reader, status)
 }
 
-/// The next event of a topic.
+/// Reads up to the next event named `topic`, and returns its data.
 fn next(reader: &mut BufReader<TcpStream>, topic: &str) -> Value {
     let mut line = String::new();
     loop {
@@ -40,7 +40,7 @@ fn next(reader: &mut BufReader<TcpStream>, topic: &str) -> Value {
 }
 
 #[test]
-fn changes_are_told_to_whoever_listens_and_to_nobody_else() {
+fn event_stream_needs_credentials_and_reports_changes() {
     let rig = Rig::start();
     let (_, refused) = open(&rig, "nobody:wrong");
     assert!(refused.starts_with("HTTP/1.1 401"), "{refused}");

@@ -11,7 +11,7 @@ use spanmq_api::HttpsConfig;
 use crate::rig::Rig;
 
 #[test]
-fn https_answers_beside_http_and_plain_text_gets_nothing_from_it() {
+fn https_works_alongside_http_and_rejects_plain_text() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();
@@ -29,7 +29,7 @@ fn https_answers_beside_http_and_plain_text_gets_nothing_from_it() {
             handshake_timeout: std::time::Duration::from_secs(5),
         });
     });
-    rig.stranger().get("/livez").expect(200);
+    rig.anonymous().get("/livez").expect(200);
     let mut roots = RootCertStore::empty();
     roots.add(certificate).unwrap();
     let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();

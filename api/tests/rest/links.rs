@@ -1,4 +1,4 @@
-//! Links in both dialects (docs/dev/link-protocol.md#rest).
+//! The link endpoints in both REST dialects (docs/dev/link-protocol.md#rest).
 
 use std::thread;
 
@@ -6,13 +6,14 @@ use serde_json::{Value, json};
 use spanmq_state::Command;
 use spanmq_state::command::{RemoteCommand, RemoteOp};
 
-use crate::client::{Answer, Http, Mqtt};
+use crate::client::{RestResponse, Http, Mqtt};
 use crate::rig::{Rig, eventually};
 
 const LIST: &str = "/cluster/links";
 const EU: &str = "/cluster/links/link/eu";
 
-/// Nothing listens on port 1: the link stays "disconnected" or "connecting".
+/// The body of a link that never connects. Nothing listens on port 1, so it stays "disconnected" or
+/// "connecting".
 pub fn link(name: &str) -> Value {
     json!({ "name": name, "server": "127.0.0.1:1", "clientid": name, "topics": ["t/#"] })
 }
@@ -58,7 +59,7 @@ fn both_dialects_create_show_change_and_delete_the_same_link() {
 }
 
 #[test]
-fn the_short_list_has_what_a_long_list_shows() {
+fn short_link_list_keeps_summary_fields_and_omits_the_rest() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -76,7 +77,7 @@ fn the_short_list_has_what_a_long_list_shows() {
 }
 
 #[test]
-fn an_array_replaces_the_whole_list_or_nothing_of_it() {
+fn put_of_an_array_replaces_all_links_atomically() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -103,7 +104,7 @@ fn a_link_called_link_is_reachable_in_both_dialects_r9() {
 }
 
 #[test]
-fn status_words_are_those_of_the_dialect_r10() {
+fn status_values_follow_the_selected_dialect_r10() {
     let rig = Rig::start();
     let http = rig.admin();
     let mut off = link("eu");
@@ -122,11 +123,11 @@ fn status_words_are_those_of_the_dialect_r10() {
     assert_eq!(status(&http, EU), both("disconnected"));
     let setting = Rig::with(1, |config| config.links_style_emqx = true);
     setting.admin().post(LIST, &off).expect(201);
-    eventually("the setting's words", || status(&setting.admin(), LIST) == both("disconnected"));
+    eventually("the EMQX status", || status(&setting.admin(), LIST) == both("disconnected"));
 }
 
 #[test]
-fn a_node_that_is_away_makes_the_link_inconsistent_with_a_reason_r5() {
+fn unreachable_node_makes_the_link_inconsistent_with_a_reason_r5() {
     let rig = Rig::with(2, |_| {});
     rig.admin().post(LIST, &link("eu")).expect(201);
     rig.nodes[1].running.store(false, std::sync::atomic::Ordering::SeqCst);
@@ -140,7 +141,7 @@ fn a_node_that_is_away_makes_the_link_inconsistent_with_a_reason_r5() {
 }
 
 #[test]
-fn what_was_read_can_be_sent_back_and_secrets_stay_r2_r6() {
+fn get_response_can_be_put_back_and_keeps_secrets_r2_r6() {
     let rig = Rig::start();
     let http = rig.admin();
     let mut secret = link("eu");
@@ -168,14 +169,14 @@ fn what_was_read_can_be_sent_back_and_secrets_stay_r2_r6() {
     assert!(!list.text.contains("planted") && stored().contains("\"planted\""));
     http.delete(EU).expect(204);
     http.post(LIST, &read).expect(201);
-    assert!(!stored().contains("planted") && !stored().contains("******"), "a create drops it");
+    assert!(!stored().contains("planted") && !stored().contains("******"), "create drops ******");
     assert_eq!(http.get(EU).json().get("password"), None);
 }
 
 #[test]
 fn concurrent_creates_and_deletes_have_one_winner_r3() {
     let rig = Rig::with(2, |_| {});
-    let all = |call: fn(&Http) -> Answer| -> Vec<u16> {
+    let all = |call: fn(&Http) -> RestResponse| -> Vec<u16> {
         let callers: Vec<_> = (0..8).map(|n| rig.admin_of(n % 2)).collect();
         thread::scope(|scope| {
             let running: Vec<_> =
@@ -194,7 +195,7 @@ fn concurrent_creates_and_deletes_have_one_winner_r3() {
 }
 
 #[test]
-fn if_match_lets_a_change_through_only_at_its_revision() {
+fn change_with_a_stale_if_match_is_refused() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -216,7 +217,7 @@ fn if_match_lets_a_change_through_only_at_its_revision() {
 }
 
 #[test]
-fn pause_and_resume_survive_changes() {
+fn paused_link_stays_paused_after_an_update_until_resumed() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -229,7 +230,7 @@ fn pause_and_resume_survive_changes() {
 }
 
 #[test]
-fn metrics_have_both_spellings_and_can_be_reset_r7_r11() {
+fn link_metrics_exist_in_both_dialects_and_can_be_reset_r7_r11() {
     let rig = Rig::with(2, |_| {});
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -306,7 +307,7 @@ fn the_routes_of_a_link_are_shown_in_both_directions() {
 }
 
 #[test]
-fn explain_says_where_a_topic_goes_and_why() {
+fn explain_reports_whether_and_why_a_topic_is_forwarded() {
     let rig = Rig::start();
     let http = rig.admin();
     let explain = |topic: &str| {
@@ -320,13 +321,14 @@ fn explain_says_where_a_topic_goes_and_why() {
         "name": "eu", "forwarded": true, "matching": ["a/+"], "wanted": [],
         "because": "the remote asked for it; the link is down, so it is kept",
     });
-    let mut told = explain("a/1");
-    // Nothing listens at the link's server, and its first attempt may still be under way.
-    let fields = told.as_object_mut().unwrap();
+    let mut explanation = explain("a/1");
+    // Nothing listens at the link's server, and the first connection attempt may still be in
+    // progress.
+    let fields = explanation.as_object_mut().unwrap();
     let status = fields.remove("status").unwrap();
     assert!(status == "disconnected" || status == "connecting", "{status}");
     fields.remove("reason");
-    assert_eq!(told, yes);
+    assert_eq!(explanation, yes);
     let no = explain("t/1");
     assert_eq!((&no["forwarded"], &no["wanted"]), (&json!(false), &json!(["t/#"])));
     assert_eq!(no["because"], "no filter that the remote asked for matches");
@@ -348,7 +350,7 @@ fn explain_says_where_a_topic_goes_and_why() {
 }
 
 #[test]
-fn a_test_says_which_step_failed_and_stores_nothing() {
+fn link_test_reports_the_failed_step_and_stores_nothing() {
     let rig = Rig::start();
     let http = rig.admin();
     let test = |body: &Value| http.post("/cluster/links/test", body).expect(200).json();
@@ -362,7 +364,7 @@ fn a_test_says_which_step_failed_and_stores_nothing() {
     assert_eq!(test(&unknown)["reached"], "dns");
     let mut broker = link("eu");
     broker["server"] = rig.mqtt(0).to_string().into();
-    // The rig's broker has no linking behind it that would answer the handshake.
+    // The rig's broker is not wired to linking, so nothing responds to the link handshake.
     let late = test(&broker);
     assert_eq!((&late["reached"], &late["ok"]), (&json!("handshake"), &json!(false)), "{late}");
     assert!(late["connack"]["maximum_qos"] == 2, "{late}");
@@ -373,7 +375,7 @@ fn a_test_says_which_step_failed_and_stores_nothing() {
 }
 
 #[test]
-fn events_of_a_link_are_told_with_their_cause() {
+fn link_events_are_listed_with_their_cause() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);

@@ -1,8 +1,8 @@
-//! Refusals of link bodies, in the peer's words.
+//! Validation errors for link bodies, in EMQX's wording.
 
 use serde_json::{Value, json};
 
-use crate::client::Answer;
+use crate::client::RestResponse;
 use crate::links::link;
 use crate::rig::Rig;
 
@@ -19,7 +19,8 @@ fn nested(outer: &str, field: &str, value: Value) -> Value {
     with(outer, json!({ field: value }))
 }
 
-/// (body, path on POST without `root.`, other inner fields)
+/// Invalid bodies, each as (body, error path on POST without `root.`, other expected fields of the
+/// error).
 fn table() -> Vec<(Value, &'static str, Value)> {
     let validation = |fields: Value| {
         let mut fields = fields;
@@ -100,8 +101,9 @@ fn table() -> Vec<(Value, &'static str, Value)> {
     ]
 }
 
-/// Every expected field is there; the peer's value of a bad input may stand beside it.
-fn holds(answer: &Answer, path: &str, expected: &Value) {
+/// Asserts that the error has `path` and all `expected` fields. Extra fields, such as the invalid
+/// value, are allowed.
+fn assert_error(answer: &RestResponse, path: &str, expected: &Value) {
     let inner = answer.inner();
     assert_eq!(inner["path"], path, "{inner}");
     for (field, value) in expected.as_object().unwrap() {
@@ -110,16 +112,16 @@ fn holds(answer: &Answer, path: &str, expected: &Value) {
 }
 
 #[test]
-fn each_violation_has_the_peers_words_on_post_r1() {
+fn post_reports_each_violation_in_emqx_wording_r1() {
     let rig = Rig::start();
     for (body, path, expected) in table() {
         let answer = rig.admin().post(LIST, &body).refused(400, "BAD_REQUEST");
-        holds(&answer, &format!("root.{path}"), &expected);
+        assert_error(&answer, &format!("root.{path}"), &expected);
     }
 }
 
 #[test]
-fn each_violation_has_the_peers_words_on_put_r1() {
+fn put_reports_each_violation_in_emqx_wording_r1() {
     let rig = Rig::start();
     rig.admin().post(LIST, &link("eu")).expect(201);
     for (body, path, expected) in table() {
@@ -128,7 +130,7 @@ fn each_violation_has_the_peers_words_on_put_r1() {
         let saving = format!("cluster.links.0.{path}");
         let shown = inner["path"].as_str().unwrap();
         assert!(shown == path || shown == saving, "{shown}");
-        holds(&answer, shown, &expected);
+        assert_error(&answer, shown, &expected);
     }
     assert_eq!(rig.admin().get(EU).json()["pool_size"], 8, "nothing was changed");
 }
@@ -162,7 +164,7 @@ fn missing_and_unknown_fields_are_named_r1_r2() {
 }
 
 #[test]
-fn post_tells_all_violations_and_put_the_first_r1() {
+fn post_reports_all_violations_and_put_only_the_first_r1() {
     let rig = Rig::start();
     let mut body = with("pool_size", json!(0));
     body["server"] = "h:99999".into();
@@ -174,7 +176,7 @@ fn post_tells_all_violations_and_put_the_first_r1() {
 }
 
 #[test]
-fn names_and_shapes_are_refused_in_words_r1() {
+fn invalid_link_names_and_body_shapes_get_specific_errors_r1() {
     let rig = Rig::start();
     let http = rig.admin();
     let name = |name: &str| {
@@ -196,7 +198,7 @@ fn names_and_shapes_are_refused_in_words_r1() {
 }
 
 #[test]
-fn a_link_to_ourselves_or_over_the_same_connection_is_refused() {
+fn link_to_self_or_with_duplicate_server_and_clientid_is_refused() {
     let rig = Rig::start();
     let own = rig.admin().post(LIST, &link(crate::rig::CLUSTER)).refused(400, "BAD_REQUEST");
     assert!(own.message().contains("cluster_link_to_self"), "{own:?}");
@@ -208,7 +210,7 @@ fn a_link_to_ourselves_or_over_the_same_connection_is_refused() {
 }
 
 #[test]
-fn a_refusal_never_quotes_a_secret_r6() {
+fn validation_error_never_contains_a_secret_r6() {
     let rig = Rig::start();
     let mut body = with("password", json!("planted"));
     body["pool_size"] = 0.into();
@@ -219,9 +221,9 @@ fn a_refusal_never_quotes_a_secret_r6() {
     }
 }
 
-// C-10
+// Covers rule C-10.
 #[test]
-fn certificates_of_a_link_that_is_to_run_must_be_usable() {
+fn enabled_link_with_unusable_certificates_is_refused() {
     let rig = Rig::start();
     let http = rig.admin();
     let body = |enable: bool| {
@@ -230,7 +232,7 @@ fn certificates_of_a_link_that_is_to_run_must_be_usable() {
         body["enable"] = enable.into();
         body
     };
-    let refused = |answer: &Answer, path: &str| {
+    let refused = |answer: &RestResponse, path: &str| {
         assert_eq!(answer.status, 400, "{answer:?}");
         let inner: Value =
             serde_json::from_str(answer.json()["message"].as_str().unwrap()).unwrap();
@@ -246,7 +248,7 @@ fn certificates_of_a_link_that_is_to_run_must_be_usable() {
 
 #[test]
 fn settings_that_an_older_member_would_ignore_are_refused() {
-    // The members of a rig report feature level 0.
+    // The rig's members report feature level 0.
     let rig = Rig::start();
     for (field, value) in
         [("protocol", "mqtt"), ("local_prefix", "p/"), ("retained", "sync"), ("transit", "true")]

@@ -1,5 +1,5 @@
-//! The API over HTTP, on one or two nodes with the real state machine, broker and linking, without
-//! Raft: commands are applied to one shared state.
+//! Tests the API over HTTP, on one or two nodes with the real state machine, broker and linking.
+//! There is no Raft: commands are applied directly to one shared state.
 #![allow(clippy::unwrap_used, clippy::panic, unreachable_pub)]
 
 mod access;

@@ -6,7 +6,7 @@ use crate::client::Mqtt;
 use crate::rig::{Rig, eventually};
 
 #[test]
-fn a_message_reaches_its_subscribers_and_nobody_is_told_apart() {
+fn publish_reaches_subscribers_and_is_202_without_any() {
     let rig = Rig::start();
     let mut client = Mqtt::connect(rig.mqtt(0), "c", None);
     client.subscribe("t/#", 0);
@@ -23,7 +23,7 @@ fn a_message_reaches_its_subscribers_and_nobody_is_told_apart() {
 }
 
 #[test]
-fn a_bulk_keeps_its_order_and_answers_one_by_one() {
+fn bulk_publish_keeps_order_and_returns_a_result_per_message() {
     let rig = Rig::start();
     let mut client = Mqtt::connect(rig.mqtt(0), "c", None);
     client.subscribe("t/#", 0);
@@ -45,7 +45,7 @@ fn a_bulk_keeps_its_order_and_answers_one_by_one() {
 }
 
 #[test]
-fn bad_messages_are_refused_one_by_one() {
+fn invalid_publish_fields_are_refused_by_name() {
     let rig = Rig::start();
     let table = [
         (json!({ "payload": "x" }), "topic"),
@@ -68,7 +68,7 @@ fn bad_messages_are_refused_one_by_one() {
 }
 
 #[test]
-fn retained_messages_are_listed_shown_and_forgotten() {
+fn retained_messages_are_listed_shown_and_deleted() {
     let rig = Rig::start();
     let http = rig.admin();
     for topic in ["a/1", "a/2", "b"] {

@@ -9,11 +9,11 @@ use crate::client::Mqtt;
 use crate::rig::{CLUSTER, Rig};
 
 #[test]
-fn health_cluster_and_nodes_answer() {
+fn health_cluster_and_node_endpoints_report_the_current_state() {
     let rig = Rig::with(2, |_| {});
-    assert_eq!(rig.stranger().get("/livez").expect(200).text, "ok");
-    assert_eq!(rig.stranger().get("/readyz").expect(200).text, "ok");
-    let verbose = rig.stranger().get("/readyz?verbose").expect(200).json();
+    assert_eq!(rig.anonymous().get("/livez").expect(200).text, "ok");
+    assert_eq!(rig.anonymous().get("/readyz").expect(200).text, "ok");
+    let verbose = rig.anonymous().get("/readyz?verbose").expect(200).json();
     assert_eq!((&verbose["ready"], &verbose["checks"]["quorum"]), (&json!(true), &json!("ok")));
     let http = rig.admin_of(1);
     let status = http.get("/status").expect(200).json();
@@ -37,7 +37,7 @@ fn health_cluster_and_nodes_answer() {
 }
 
 #[test]
-fn the_description_of_the_cluster_is_that_of_all_nodes_and_its_name_is_fixed() {
+fn cluster_description_is_replicated_and_name_cannot_change() {
     let rig = Rig::with(2, |_| {});
     let (one, other) = (rig.admin_of(0), rig.admin_of(1));
     assert_eq!(one.get("/cluster").expect(200).json()["description"], "");
@@ -54,7 +54,7 @@ fn the_description_of_the_cluster_is_that_of_all_nodes_and_its_name_is_fixed() {
 }
 
 #[test]
-fn who_is_no_member_is_told_how_nodes_join() {
+fn inviting_a_non_member_explains_how_to_join() {
     let rig = Rig::with(2, |_| {});
     let http = rig.admin_of(0);
     let member = http.put("/cluster/n2@127.0.0.1/invite", &json!({})).expect(200).json();
@@ -67,7 +67,7 @@ fn who_is_no_member_is_told_how_nodes_join() {
 }
 
 #[test]
-fn membership_is_refused_with_what_the_cluster_says() {
+fn membership_endpoints_validate_input_and_pass_on_cluster_errors() {
     let rig = Rig::with(2, |_| {});
     let http = rig.admin();
     let token = http.post("/cluster/join_token", &json!({})).expect(200).json();
@@ -85,7 +85,7 @@ fn membership_is_refused_with_what_the_cluster_says() {
     let transfer = |body| http.post("/cluster/transfer_leader", &body);
     transfer(json!({})).refused(503, "SERVICE_UNAVAILABLE");
     transfer(json!({ "node": "n9@127.0.0.1" })).refused(404, "NOT_FOUND");
-    rig.stranger().post("/cluster/join_token", &json!({})).expect(401);
+    rig.anonymous().post("/cluster/join_token", &json!({})).expect(401);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn metrics_and_stats_are_per_node_or_summed() {
 }
 
 #[test]
-fn prometheus_names_follow_the_practice_and_name_no_client() {
+fn prometheus_output_follows_naming_conventions_and_omits_client_data() {
     let rig = Rig::start();
     let mut client = Mqtt::connect(rig.mqtt(0), "secret-client", Some("secret-user"));
     client.subscribe("secret/topic", 0);
@@ -151,7 +151,7 @@ fn prometheus_names_follow_the_practice_and_name_no_client() {
 }
 
 #[test]
-fn alarms_stand_end_and_are_forgotten_o3() {
+fn alarms_are_activated_deactivated_and_cleared_o3() {
     let rig = Rig::start();
     let alarm = |at_ms| {
         Command::Alarm(AlarmCommand::Activate {
@@ -163,11 +163,11 @@ fn alarms_stand_end_and_are_forgotten_o3() {
         })
     };
     rig.replicated.apply(vec![alarm(1_000)]).unwrap();
-    let standing = rig.admin().get("/alarms").expect(200).json();
-    assert_eq!(standing[0]["node"], "n1@127.0.0.1");
-    assert_eq!(standing[0]["details"]["reason"], "resource_down");
-    assert_eq!(standing[0]["activate_at"], "1970-01-01T00:00:01.000Z");
-    assert_eq!(standing[0]["deactivate_at"], "infinity");
+    let active = rig.admin().get("/alarms").expect(200).json();
+    assert_eq!(active[0]["node"], "n1@127.0.0.1");
+    assert_eq!(active[0]["details"]["reason"], "resource_down");
+    assert_eq!(active[0]["activate_at"], "1970-01-01T00:00:01.000Z");
+    assert_eq!(active[0]["deactivate_at"], "infinity");
     let end = |at_ms| AlarmCommand::Deactivate { name: "cluster_link:eu".into(), node: 1, at_ms };
     rig.replicated.apply(vec![Command::Alarm(end(3_000))]).unwrap();
     assert_eq!(rig.admin().get("/alarms").json(), json!([]));
@@ -181,15 +181,15 @@ fn alarms_stand_end_and_are_forgotten_o3() {
 }
 
 #[test]
-fn what_a_node_cannot_store_in_the_cluster_is_an_alarm_on_every_node() {
+fn node_local_alarm_is_listed_on_every_node_without_quorum() {
     let rig = Rig::with(2, |_| {});
     rig.lose_quorum();
     let alarm = OwnAlarm { name: "disk_full", message: "full", since_ms: 1_000 };
     rig.nodes[1].own_alarms.lock().push(alarm);
     for node in 0..2 {
-        let standing = rig.admin_of(node).get("/alarms").expect(200).json();
-        assert_eq!(standing[0]["node"], "n2@127.0.0.1");
-        assert_eq!(standing[0]["name"], "disk_full");
-        assert_eq!(standing[0]["activate_at"], "1970-01-01T00:00:01.000Z");
+        let active = rig.admin_of(node).get("/alarms").expect(200).json();
+        assert_eq!(active[0]["node"], "n2@127.0.0.1");
+        assert_eq!(active[0]["name"], "disk_full");
+        assert_eq!(active[0]["activate_at"], "1970-01-01T00:00:01.000Z");
     }
 }

@@ -1,4 +1,4 @@
-//! What every endpoint refuses in the same way (A-3, A1, A2).
+//! Errors that all endpoints report in the same way (A-3, A1, A2).
 
 use serde_json::{Value, json};
 
@@ -6,11 +6,11 @@ use crate::access::with_admin;
 use crate::client::Http;
 use crate::rig::Rig;
 
-/// Keys may not use these.
+/// Paths that API keys may not use.
 const USERS_ONLY: [&str; 5] = ["/users", "/api_key", "/logout", "/backup", "/console"];
 const OPEN: [&str; 5] = ["/livez", "/readyz", "/login", "/login/oidc", "/login/oidc/start"];
 
-/// Every operation of the document, with its path parameters filled in.
+/// Every operation in the OpenAPI document, with its path parameters filled in.
 pub fn operations() -> Vec<(String, String, Value)> {
     let document: Value = serde_json::from_str(&spanmq_api::openapi_json()).unwrap();
     let paths = document["paths"].as_object().unwrap().clone();
@@ -28,7 +28,7 @@ pub fn operations() -> Vec<(String, String, Value)> {
     operations.collect()
 }
 
-fn call(http: &Http, method: &str, path: &str) -> crate::client::Answer {
+fn call(http: &Http, method: &str, path: &str) -> crate::client::RestResponse {
     http.call(method, path, None, &[("content-type", "application/json")])
 }
 
@@ -37,7 +37,7 @@ fn without_credentials_everything_but_health_and_login_is_401_a1() {
     let rig = Rig::start();
     let mut tried = 0;
     for (method, path, _) in operations() {
-        let answer = call(&rig.stranger(), &method, &path);
+        let answer = call(&rig.anonymous(), &method, &path);
         if OPEN.contains(&path.as_str()) {
             assert_ne!(answer.status, 401, "{method} {path}");
             continue;
@@ -47,12 +47,13 @@ fn without_credentials_everything_but_health_and_login_is_401_a1() {
         tried += 1;
     }
     assert!(tried > 50, "{tried}");
-    rig.stranger().get("/no/such/path").refused(401, "AUTHORIZATION_HEADER_ERROR");
+    rig.anonymous().get("/no/such/path").refused(401, "AUTHORIZATION_HEADER_ERROR");
 }
 
-// The router decodes a path before it looks for a handler; so must whoever guards it.
+// The router percent-decodes a path before matching it, so the authentication middleware must do
+// the same.
 #[test]
-fn a_path_in_other_letters_is_guarded_like_the_plain_one_a1_a3() {
+fn percent_encoded_paths_cannot_bypass_authentication_a1_a3() {
     let rig = Rig::start();
     let encoded = |letter: char| format!("%{:02x}", u32::from(letter));
     for (method, path, _) in operations() {
@@ -61,29 +62,29 @@ fn a_path_in_other_letters_is_guarded_like_the_plain_one_a1_a3() {
         }
         let (first, rest) = path[1..].split_at(1);
         let first = encoded(first.chars().next().unwrap());
-        for whole in [format!("/%61pi/v5{path}"), format!("/api/v5/{first}{rest}")] {
-            let answer = rig.stranger().whole(&method, &whole, None, &[]);
-            assert_eq!(answer.status, 401, "{method} {whole}");
+        for full_path in [format!("/%61pi/v5{path}"), format!("/api/v5/{first}{rest}")] {
+            let answer = rig.anonymous().call_full_path(&method, &full_path, None, &[]);
+            assert_eq!(answer.status, 401, "{method} {full_path}");
         }
     }
     for path in ["//api/v5/nodes", "/api//v5/nodes"] {
-        assert_eq!(rig.stranger().whole("GET", path, None, &[]).status, 401, "{path}");
-        assert_eq!(rig.admin().whole("GET", path, None, &[]).status, 200, "{path}");
+        assert_eq!(rig.anonymous().call_full_path("GET", path, None, &[]).status, 401, "{path}");
+        assert_eq!(rig.admin().call_full_path("GET", path, None, &[]).status, 200, "{path}");
     }
     for path in ["/api/v5/%75sers", "/api/v5/%61pi_key", "/%61pi/v5/users", "//api/v5/users"] {
-        rig.admin().whole("GET", path, None, &[]).refused(401, "API_KEY_NOT_ALLOW");
+        rig.admin().call_full_path("GET", path, None, &[]).refused(401, "API_KEY_NOT_ALLOW");
     }
 }
 
 #[test]
-fn bad_credentials_are_told_apart_a3() {
+fn each_kind_of_bad_credentials_has_its_own_error_code_a3() {
     let rig = Rig::start();
-    let with = |header: &str| rig.stranger().with(header).get("/nodes");
+    let with = |header: &str| rig.anonymous().with(header).get("/nodes");
     with("Basic").refused(401, "AUTHORIZATION_HEADER_ERROR");
     with("Digest x").refused(401, "AUTHORIZATION_HEADER_ERROR");
     with("Basic %%%").refused(401, "AUTHORIZATION_HEADER_ERROR");
-    rig.stranger().basic("admin", "wrong").get("/nodes").refused(401, "BAD_API_KEY_OR_SECRET");
-    rig.stranger().basic("nobody", "x").get("/nodes").refused(401, "BAD_API_KEY_OR_SECRET");
+    rig.anonymous().basic("admin", "wrong").get("/nodes").refused(401, "BAD_API_KEY_OR_SECRET");
+    rig.anonymous().basic("nobody", "x").get("/nodes").refused(401, "BAD_API_KEY_OR_SECRET");
     with("Bearer a.b.c").refused(401, "BAD_TOKEN");
 }
 
@@ -92,7 +93,7 @@ fn a_viewer_reads_everything_and_changes_nothing_a4() {
     let rig = Rig::start();
     for (method, path, _) in operations() {
         if path == "/events" {
-            // A stream has no end; see `events`.
+            // This endpoint streams indefinitely; the `events` module tests it.
             continue;
         }
         let answer = call(&rig.viewer(), &method, &path);
@@ -108,7 +109,7 @@ fn a_viewer_reads_everything_and_changes_nothing_a4() {
 }
 
 #[test]
-fn a_publisher_publishes_only_a4() {
+fn publisher_role_can_only_publish_a4() {
     let rig = Rig::start();
     let publisher = rig.publisher();
     publisher.post("/publish", &json!({ "topic": "t", "payload": "x" })).expect(202);
@@ -116,13 +117,13 @@ fn a_publisher_publishes_only_a4() {
     publisher.get("/cluster/links").refused(403, "UNAUTHORIZED_ROLE");
 }
 
-/// Keys where these are enough, else a login.
+/// The client to use for `path`: the API key, or the logged-in user if keys are not allowed.
 fn caller<'a>(path: &str, key: &'a Http, user: &'a Http) -> &'a Http {
     if USERS_ONLY.iter().any(|start| path.starts_with(start)) { user } else { key }
 }
 
 #[test]
-fn bodies_that_are_too_large_broken_or_no_json_are_refused_one_by_one() {
+fn every_endpoint_refuses_oversized_malformed_and_non_json_bodies() {
     let rig = Rig::start();
     let (key, user) = (rig.admin(), with_admin(&rig));
     let json = [("content-type", "application/json")];
@@ -139,7 +140,8 @@ fn bodies_that_are_too_large_broken_or_no_json_are_refused_one_by_one() {
         send("{", &json).refused(400, "BAD_REQUEST");
         send("", &json).refused(400, "BAD_REQUEST");
         send("x=1", &[("content-type", "text/plain")]).refused(415, "UNSUPPORTED_MEDIA_TYPE");
-        // A list of fields in their order is no object, nor is it a row of a list.
+        // A JSON array must not be accepted in place of an object, either as the body or as a row
+        // of a list.
         for body in ["{\"no_such_field\":1}", "[null, null]", "[[\"t\", \"p\"]]", "1"] {
             let wrong = send(body, &json);
             assert!([400, 404].contains(&wrong.status), "{method} {path} {body}: {wrong:?}");
@@ -173,7 +175,7 @@ fn unknown_fields_are_refused_by_name_on_every_endpoint() {
 }
 
 #[test]
-fn several_faults_are_told_at_once_each_with_its_field() {
+fn all_invalid_fields_are_reported_in_one_response() {
     let rig = Rig::start();
     let user = with_admin(&rig);
     let body = json!({ "username": 7, "role": "king", "pwd": "x" });
@@ -195,7 +197,7 @@ fn several_faults_are_told_at_once_each_with_its_field() {
 }
 
 #[test]
-fn an_unknown_link_is_404_on_every_path_of_a_link() {
+fn unknown_link_is_404_on_every_link_endpoint() {
     let rig = Rig::start();
     let mut tried = 0;
     for (method, path, operation) in operations() {
@@ -213,7 +215,7 @@ fn an_unknown_link_is_404_on_every_path_of_a_link() {
 }
 
 #[test]
-fn another_method_is_405_and_another_path_404() {
+fn unsupported_method_is_405_and_unknown_path_is_404() {
     let rig = Rig::start();
     let refusal = rig.admin().delete("/cluster").refused(405, "METHOD_NOT_ALLOWED");
     assert_eq!(refusal.header("allow"), Some("GET, PUT"));
@@ -222,7 +224,7 @@ fn another_method_is_405_and_another_path_404() {
 }
 
 #[test]
-fn bad_queries_are_400_with_the_field() {
+fn invalid_query_parameters_are_400() {
     let rig = Rig::start();
     for path in [
         "/clients?limit=0",
@@ -243,14 +245,14 @@ fn bad_queries_are_400_with_the_field() {
 }
 
 #[test]
-fn without_a_quorum_writes_are_503_with_retry_after_and_reads_go_on() {
+fn without_quorum_writes_are_503_and_reads_are_marked_stale() {
     let rig = Rig::start();
     let link = json!({ "name": "eu", "server": "127.0.0.1:1", "topics": ["t"] });
     rig.admin().post("/cluster/links", &link).expect(201);
     let fresh = rig.admin().get("/status").expect(200);
     assert!(fresh.header("x-spanmq-stale").is_none(), "{fresh:?}");
     rig.lose_quorum();
-    let refused = |answer: crate::client::Answer| {
+    let refused = |answer: crate::client::RestResponse| {
         let answer = answer.refused(503, "SERVICE_UNAVAILABLE");
         assert!(answer.header("retry-after").is_some(), "{answer:?}");
     };
@@ -274,15 +276,15 @@ fn without_a_quorum_writes_are_503_with_retry_after_and_reads_go_on() {
             assert!(value.is_some(), "{header} of {path}: {answer:?}");
         }
     }
-    rig.stranger().get("/livez").expect(200);
-    rig.stranger().get("/readyz").expect(503);
-    let verbose = rig.stranger().get("/readyz?verbose").expect(503).json();
+    rig.anonymous().get("/livez").expect(200);
+    rig.anonymous().get("/readyz").expect(503);
+    let verbose = rig.anonymous().get("/readyz?verbose").expect(503).json();
     assert_eq!(verbose["ready"], false);
     assert_ne!(verbose["checks"]["quorum"], "ok");
 }
 
 #[test]
-fn the_size_of_a_body_has_the_limit_that_is_set() {
+fn configured_body_size_limit_is_enforced() {
     let rig = Rig::with(1, |config| config.body_bytes_max = 100);
     let send = |bytes: usize| {
         let body = format!("{{\"x\":\"{}\"}}", "y".repeat(bytes));

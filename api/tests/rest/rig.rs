@@ -1,4 +1,4 @@
-//! One or two nodes that share a state, each with its broker, its linking and its API.
+//! The test rig: one or two nodes that share one state, each with its own broker, linking and API.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +49,7 @@ impl TestNode {
         self.peers.get().into_iter().flatten().filter_map(Weak::upgrade)
     }
 
-    /// What wiring does after each change of the links.
+    /// Passes the stored links to linking, as the real node does after each link change.
     fn follow_links(&self) {
         let context = ParseContext { local_cluster: CLUSTER };
         let entries = self.replicated.look(|state| {
@@ -222,7 +222,7 @@ impl Node for TestNode {
     }
 }
 
-/// The rig. Ends when dropped.
+/// A running test cluster. Dropping it stops all nodes.
 pub struct Rig {
     pub replicated: Arc<Replicated>,
     pub nodes: Vec<Arc<TestNode>>,
@@ -252,13 +252,13 @@ impl Rig {
         Self { replicated, nodes, apis, runtime, system }
     }
 
-    /// Without credentials.
-    pub fn stranger(&self) -> Http {
+    /// A client without credentials.
+    pub fn anonymous(&self) -> Http {
         Http::new(self.apis[0].address.unwrap())
     }
 
     pub fn admin(&self) -> Http {
-        self.stranger().basic("admin", "admin-secret")
+        self.anonymous().basic("admin", "admin-secret")
     }
 
     pub fn admin_of(&self, node: usize) -> Http {
@@ -266,18 +266,18 @@ impl Rig {
     }
 
     pub fn viewer(&self) -> Http {
-        self.stranger().basic("viewer", "viewer-secret")
+        self.anonymous().basic("viewer", "viewer-secret")
     }
 
     pub fn publisher(&self) -> Http {
-        self.stranger().basic("pub", "pub-secret")
+        self.anonymous().basic("pub", "pub-secret")
     }
 
     pub fn mqtt(&self, node: usize) -> SocketAddr {
         self.nodes[node].broker.bound()[0].address
     }
 
-    /// Where HTTPS listens.
+    /// The first node's HTTPS address.
     pub fn https(&self) -> SocketAddr {
         self.apis[0].https_address.unwrap()
     }
@@ -390,7 +390,7 @@ fn put_key(replicated: &Replicated, key: &str, role: Role) {
     replicated.apply(vec![Command::Access(put)]).unwrap();
 }
 
-/// The APIs on an actix system of their own thread.
+/// Starts the nodes' API servers on an actix system in a new thread.
 fn serve(
     nodes: Vec<Arc<TestNode>>,
     change: impl Fn(&mut ApiConfig) + Send + 'static,
@@ -414,7 +414,8 @@ fn serve(
     receiver.recv().unwrap()
 }
 
-/// Waits until something holds; a busy machine needs many times what a free one does.
+/// Waits until `holds` returns true. The timeout is generous, because a busy machine can be many
+/// times slower.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let until = std::time::Instant::now() + Duration::from_secs(60);
     while !holds() {

@@ -1,4 +1,4 @@
-//! What broker and linking need of a node, answered from the shared state.
+//! Test implementations of the ports that the broker and linking need, backed by the shared state.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use spanmq_state::view::{ViewReaderFactory, ViewWriter};
 use spanmq_state::{Batch, Changes, Command, Epoch, NodeId, Reply, State};
 use spanmq_topic::TopicFilter;
 
-/// The state of the cluster, and whether it can be changed.
+/// The cluster's shared state, and a flag that simulates having a quorum.
 pub struct Replicated {
     inner: Mutex<(State, ViewWriter, u64)>,
     readers: ViewReaderFactory,
@@ -55,7 +55,7 @@ impl Replicated {
     }
 }
 
-/// One port for everything the broker asks.
+/// Implements all of the broker's ports.
 pub struct BrokerPort(pub Arc<Replicated>);
 
 impl Directory for BrokerPort {
@@ -190,7 +190,8 @@ impl Authorize for BrokerPort {
     }
 }
 
-/// Linking with nobody who subscribes: the API's own matter is what is asked and shown.
+/// Implements linking's ports for a cluster without subscribers. These tests cover only the API's
+/// requests and responses.
 pub struct LinkingPort(pub Arc<Replicated>);
 
 impl LinkingPort {
@@ -206,7 +207,7 @@ impl LinkingPort {
     }
 }
 
-/// One event, then silence.
+/// A stream that yields one event and then stays pending forever.
 struct Once<T>(Option<T>);
 
 impl linking::InterestStream for Once<linking::InterestEvent> {
@@ -269,7 +270,8 @@ impl linking::Learnt for LinkingPort {
     }
 }
 
-/// Nobody runs MQTT links here; `cluster-tests/tests/mqtt_links` has real nodes for that.
+/// No node runs MQTT links in this rig. `cluster-tests/tests/mqtt_links` tests them with real
+/// nodes.
 impl linking::Cluster for LinkingPort {
     fn read(&self, look: &mut dyn FnMut(&State)) {
         self.0.look(look);

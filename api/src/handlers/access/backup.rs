@@ -1,6 +1,7 @@
-//! `/backup`: links with their secrets and certificates, users, API keys, the cluster's access rules
-//! and description, and retained messages, to be kept elsewhere and brought back.
-//! Only users of the web UI who are administrators: whoever may restore can become anybody.
+//! `/backup`: exports and restores links with their secrets and certificates, users, API keys, the
+//! cluster's access rules and description, and retained messages.
+//!
+//! Only web UI administrators may use it, because a restore can create credentials for any user.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -24,69 +25,72 @@ use crate::records::{ClusterRules, DashboardUser, StoredKey};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// Format of a backup.
+/// Version of the backup format.
 const VERSION: u32 = 1;
-/// Records of one request; all of them are one entry of the log.
+/// Maximum number of records in one import request. They are committed as one Raft entry.
 const RECORDS_MAX: usize = 500;
-/// How PEM begins.
+/// The prefix of PEM text.
 const PEM: &str = "-----BEGIN ";
 const PEM_BYTES_MAX: u64 = 1 << 20;
 const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";
 
-/// A user, an API key or the cluster's rules as they are stored.
+/// A user, an API key or the cluster's access rules, in stored form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BackupRecord {
     /// `user`, `api_key` or `acl`.
     kind: String,
-    /// Name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the key, or `rules`.
+    /// The record's name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the API key, or
+    /// `rules`.
     name: String,
-    /// Its stored form, with the hash of its secret. Never in the audit log.
+    /// The stored record, including the hash of its secret. It never appears in the audit log.
     secret_record: String,
 }
 
-/// A file that a link names, as the answering node has it.
+/// A certificate or key file that a link refers to, as read on the responding node.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct LinkCertificate {
     /// Name of the link.
     link: String,
     /// `cacertfile`, `certfile` or `keyfile`.
     field: String,
-    /// Where it is on the nodes.
+    /// Path of the file on the nodes.
     path: String,
-    /// Its text; absent when this node cannot read it or it is no PEM.
+    /// The file's content. Absent if this node cannot read it or it is not PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     secret_pem: Option<String>,
 }
 
-/// Everything that a backup holds, but for retained messages.
+/// The content of a backup, except for retained messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Backup {
-    /// Format: 1.
+    /// Version of the backup format: 1.
     version: u32,
-    /// The cluster that it is of.
+    /// Name of the cluster that was backed up.
     cluster: String,
-    /// What PUT `/cluster` set.
+    /// The cluster's description, as set with PUT `/cluster`.
     description: String,
-    /// Links as they are created, with their secrets, and `paused`.
+    /// The configuration of each link as used to create it, including secrets and the `paused`
+    /// flag.
     links: Vec<Value>,
-    /// What links name by path. Certificates that were given as text are in `links`.
+    /// The files that links refer to by path. Inline certificates are part of `links`.
     certificates: Vec<LinkCertificate>,
     /// Users, bans, API keys and access rules.
     records: Vec<BackupRecord>,
 }
 
-/// Records to bring back. Links are brought back by creating them.
+/// Records and retained messages to restore. To restore links, create them through the links
+/// endpoint.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Restore {
-    /// Format: 1.
+    /// Version of the backup format: 1.
     version: u32,
-    /// At most 500. Those that exist are replaced; logins of replaced users end.
+    /// At most 500 records. Existing records are replaced, and replaced users are logged out.
     #[serde(default)]
     records: Vec<BackupRecord>,
-    /// At most 500. Those of the same topics are replaced.
+    /// At most 500 retained messages. They replace existing messages with the same topic.
     #[serde(default)]
     retained: Vec<BackupMessage>,
 }
@@ -96,8 +100,8 @@ pub(super) fn endpoints(table: &mut Table) {
         "/backup/export",
         op(
             "backup",
-            "Gives links with their secrets, users and API keys with hashed ones, and access rules. \
-             Users only, no keys.",
+            "Exports links with their secrets, users and API keys with hashed secrets, and access \
+             rules. Needs a login, not an API key.",
         )
         .json::<Backup>(200)
         .fails(&[503]),
@@ -105,7 +109,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.post(
         "/backup/retained",
-        op("backup", "Gives retained messages, a part at a time. Users only, no keys.")
+        op("backup", "Exports retained messages in pages. Needs a login, not an API key.")
             .body::<MessagesRequest>()
             .json::<MessagesPage>(200),
         backup_messages::export,
@@ -114,7 +118,8 @@ pub(super) fn endpoints(table: &mut Table) {
         "/backup/import",
         op(
             "backup",
-            "Brings users, API keys, access rules and retained messages back. Users only, no keys.",
+            "Restores users, API keys, access rules and retained messages. Needs a login, not an \
+             API key.",
         )
         .body::<Restore>()
         .empty(204)
@@ -131,7 +136,7 @@ async fn export(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     });
     let links = links?;
     let named: Vec<_> = links.iter().flat_map(named_files).collect();
-    // Disks may be slow; workers are few.
+    // Read the files on the blocking pool, so that a slow disk does not stall an HTTP worker.
     let own = shared.config.own_secrets.clone();
     let certificates = web::block(move || read_all(named, &own)).await;
     let certificates = certificates.map_err(|error| ApiError::internal(error.to_string()))?;
@@ -169,7 +174,7 @@ fn stored_records(state: &State) -> Vec<BackupRecord> {
     rows.collect()
 }
 
-/// The files of a link that are named by path.
+/// The certificate and key files that a link refers to by path.
 fn named_files(link: &Value) -> Vec<LinkCertificate> {
     let file = |field: &&str| {
         let path = link["ssl"][*field].as_str().filter(|text| !text.contains(PEM))?;
@@ -184,7 +189,8 @@ fn named_files(link: &Value) -> Vec<LinkCertificate> {
     ["cacertfile", "certfile", "keyfile"].iter().filter_map(file).collect()
 }
 
-/// Only what is PEM, and no key of the node's `own`: whoever may make a link can name any file.
+/// Reads the files, but skips non-PEM content and the node's own keys (`own`), because anyone who
+/// may create a link can point it at any file.
 fn read_all(mut files: Vec<LinkCertificate>, own: &[PathBuf]) -> Vec<LinkCertificate> {
     let own: Vec<_> = own.iter().filter_map(|path| path.canonicalize().ok()).collect();
     let is_own = |path: &str| {
@@ -207,7 +213,7 @@ fn read_all(mut files: Vec<LinkCertificate>, own: &[PathBuf]) -> Vec<LinkCertifi
 async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<HttpResponse> {
     let Restore { version, records, retained } = body.0;
     if version != VERSION {
-        let message = format!("version: {version} is not known; this node reads {VERSION}");
+        let message = format!("version: {version} is not supported; this node reads {VERSION}");
         return Err(ApiError::bad_request(message));
     }
     for (field, count) in [("records", records.len()), ("retained", retained.len())] {
@@ -219,8 +225,8 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     let mut commands = Vec::with_capacity(records.len() + retained.len());
     let mut users = Vec::new();
     for (index, record) in records.into_iter().enumerate() {
-        let kind = understood(&record).ok_or_else(|| {
-            ApiError::bad_request(format!("records[{index}]: this is no user, API key or rule"))
+        let kind = validated_kind(&record).ok_or_else(|| {
+            ApiError::bad_request(format!("records[{index}]: not a valid user, API key or rule"))
         })?;
         users.extend(record.name.strip_prefix(DASHBOARD).map(str::to_owned));
         commands.push(Command::Access(AccessCommand::Put {
@@ -236,7 +242,7 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     let failed =
         |reply: &Reply| matches!(reply, Reply::Access(r) if !matches!(r, AccessReply::Done { .. }));
     if applied.replies.iter().any(failed) {
-        return Err(ApiError::internal("The change was answered in an unknown way"));
+        return Err(ApiError::internal("Unexpected reply from the replicated state"));
     }
     for user in users {
         login::end_all(&shared, &user).await?;
@@ -245,8 +251,9 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// The table of a record that this version can read, under the name that its text says.
-fn understood(record: &BackupRecord) -> Option<AccessKind> {
+/// Validates a backup record and returns its table. Returns `None` if this version cannot parse the
+/// record, or if its name does not match its content.
+fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
     let text = &record.secret_record;
     let (kind, same) = match record.kind.as_str() {
         "acl" => {
@@ -282,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_users_and_keys_under_their_own_names_come_back() {
+    fn import_accepts_only_valid_records_with_matching_names() {
         let user = User {
             user_id: "u".into(),
             password: spanmq_access::HashScheme::Plain.decoy(),
@@ -295,9 +302,9 @@ mod tests {
             secret_record: text.into(),
         };
         let text = user.to_record();
-        assert_eq!(understood(&record("user", "mqtt/u", &text)), Some(AccessKind::User));
+        assert_eq!(validated_kind(&record("user", "mqtt/u", &text)), Some(AccessKind::User));
         let rules = ClusterRules::to_record("{allow, all}.");
-        assert_eq!(understood(&record("acl", "rules", &rules)), Some(AccessKind::Acl));
+        assert_eq!(validated_kind(&record("acl", "rules", &rules)), Some(AccessKind::Acl));
         for bad in [
             record("user", "mqtt/other", &text),
             record("user", "dashboard/u", &text),
@@ -308,7 +315,7 @@ mod tests {
             record("api_key", "u", &text),
             record("user", "mqtt/u", "{}"),
         ] {
-            assert_eq!(understood(&bad), None, "{bad:?}");
+            assert_eq!(validated_kind(&bad), None, "{bad:?}");
         }
     }
 }

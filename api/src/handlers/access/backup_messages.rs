@@ -1,4 +1,5 @@
-//! Retained messages of a backup: a page at a time, as there may be a gigabyte of them.
+//! Backup and restore of retained messages. They are exported in pages, because they may total a
+//! gigabyte.
 
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
@@ -14,37 +15,38 @@ use crate::error::{ApiError, ApiResult};
 use crate::paging;
 use crate::shared::Shared;
 
-/// Messages after which a page ends; a part of the store is never divided, so there may be more.
+/// Target number of messages per page. A page may be larger, because a shard of the store is never
+/// split.
 const PAGE_MESSAGES: usize = 1_000;
 
-/// A retained message as it is stored.
+/// A retained message in stored form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BackupMessage {
-    /// Its topic.
+    /// The message's topic.
     topic: String,
-    /// Milliseconds since 1970, when it ends; absent = never.
+    /// Expiry time in milliseconds since 1970. Absent if the message never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expiry_at_ms: Option<u64>,
-    /// Its stored form with all properties, as base64. Never in the audit log.
+    /// The stored message with all its properties, in Base64. It never appears in the audit log.
     secret_message: String,
 }
 
-/// Where to go on.
+/// Selects the page of retained messages to export.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MessagesRequest {
-    /// From the page before; absent for the first one.
+    /// The `cursor` of the previous page. Omit it for the first page.
     #[serde(default)]
     cursor: Option<String>,
 }
 
-/// A part of the retained messages.
+/// One page of exported retained messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct MessagesPage {
-    /// Those of this part.
+    /// The messages of this page.
     retained: Vec<BackupMessage>,
-    /// Absent at the end.
+    /// Cursor for the next page. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
 }
@@ -68,13 +70,13 @@ pub(super) async fn export(
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(page))
 }
 
-/// The commands that bring messages back.
+/// The commands that restore `messages`.
 ///
 /// # Errors
-/// 400 for what is no message of this version.
+/// 400 if this version cannot decode a message, or if its topic does not match.
 pub(super) fn commands(messages: Vec<BackupMessage>) -> ApiResult<Vec<Command>> {
     let command = |(index, message): (usize, BackupMessage)| {
-        let refuse = || ApiError::bad_request(format!("retained[{index}]: this is no message"));
+        let refuse = || ApiError::bad_request(format!("retained[{index}]: not a valid message"));
         let bytes = STANDARD.decode(&message.secret_message).map_err(|_| refuse())?;
         let (now, fresh) = (spanmq_clock::Instant::now(), std::time::Duration::ZERO);
         let read = decode_message(&bytes, now, fresh).map_err(|_| refuse())?;
@@ -91,7 +93,7 @@ pub(super) fn commands(messages: Vec<BackupMessage>) -> ApiResult<Vec<Command>> 
 }
 
 /// # Errors
-/// 409 when the caps of the cluster did not let all of them in.
+/// 409 if the cluster's limits on retained messages rejected some of the messages.
 pub(super) fn all_kept(replies: &[Reply]) -> ApiResult<()> {
     let left_out = replies
         .iter()
@@ -103,7 +105,7 @@ pub(super) fn all_kept(replies: &[Reply]) -> ApiResult<()> {
         return Ok(());
     }
     let message = format!(
-        "{left_out} retained messages were left out: the store is full. Raise \
+        "{left_out} retained messages were skipped: the store is full. Raise \
          retainer.backend.max_retained_messages, max_retained_bytes or max_payload_size, and restore \
          again"
     );

@@ -1,4 +1,4 @@
-//! `/authorization/check`: what the rules of this node say about a client, without trying it.
+//! `/authorization/check`: evaluates this node's access rules for a hypothetical client and action.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,7 +14,7 @@ use crate::table::{Table, op};
 pub(super) fn endpoints(table: &mut Table) {
     table.get(
         "/authorization/check",
-        op("access", "Says what the rules decide for a client, an action and a topic, and why.")
+        op("access", "Evaluates the access rules for a client, an action and a topic.")
             .query::<AccessCheckQuery>()
             .json::<AccessDecision>(200)
             .fails(&[400]),
@@ -28,7 +28,7 @@ async fn check(
 ) -> ApiResult<HttpResponse> {
     let action = action(&query)?;
     let address = query.ip_address.as_deref().map(str::parse::<IpAddr>).transpose();
-    let address = address.map_err(|_| ApiError::bad_request("ip_address: it is no IP address"))?;
+    let address = address.map_err(|_| ApiError::bad_request("ip_address: not an IP address"))?;
     let text = |text: &Option<String>| text.as_deref().map(Into::into);
     let client = ClientInfo {
         client_id: query.clientid.as_str().into(),

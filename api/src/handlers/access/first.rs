@@ -1,4 +1,4 @@
-//! The first administrator (D-4, A1): nobody has a password that others know.
+//! Creates the first administrator (D-4, A1). There is no well-known default password.
 
 use std::time::Duration;
 
@@ -9,39 +9,39 @@ use crate::error::ApiError;
 use crate::ports::{NoQuorum, Node};
 use crate::records::{DashboardUser, dashboard_name};
 
-/// Pause before what needed a quorum is tried again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delay before retrying an operation that needs a quorum.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How the first administrator came about.
+/// The result of creating the first administrator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FirstAdmin {
-    /// There are users already; nothing was changed.
+    /// Users already exist, so nothing was changed.
     AlreadyThere,
-    /// Made with the password of the configuration.
+    /// Created with the password from the configuration.
     Configured,
-    /// Made with this random password, which is told nowhere else: print it once.
+    /// Created with this random password. It is not available anywhere else, so print it once.
     Generated(Secret),
 }
 
-/// Why there is no first administrator.
+/// Why the first administrator could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
-    /// The password of the configuration cannot be used.
+    /// The configured password cannot be used.
     #[error("dashboard.default_password cannot be used: {why}")]
     BadPassword {
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The state refused it.
+    /// The replicated state rejected the user.
     #[error("the first user could not be stored: {why}")]
     Refused {
-        /// Why.
+        /// The cause.
         why: String,
     },
 }
 
-/// Makes the first administrator unless the cluster has a user of the web UI. Several nodes may call
-/// it at once: one of them makes it. Without a quorum it waits for one.
+/// Creates the first administrator unless the cluster already has a web UI user. If several nodes
+/// call this concurrently, only one creates the user. Waits for a quorum if there is none.
 ///
 /// # Errors
 /// [`BootstrapError`]
@@ -50,11 +50,11 @@ pub async fn bootstrap_admin(
     username: &str,
     password: Option<Secret>,
 ) -> Result<FirstAdmin, BootstrapError> {
-    // A restart without a quorum must not fail for a question that is settled.
+    // Check the local state first, so that a restart does not need a quorum if users exist.
     if has_users(node) {
         return Ok(FirstAdmin::AlreadyThere);
     }
-    until_current(node).await;
+    wait_until_current(node).await;
     if has_users(node) {
         return Ok(FirstAdmin::AlreadyThere);
     }
@@ -72,16 +72,16 @@ pub async fn bootstrap_admin(
         match super::create(node, AccessKind::User, name.clone(), record.clone()).await {
             Ok(()) => break,
             Err(ApiError { status: 409, .. }) => {
-                // An attempt without an answer may have made it.
-                until_current(node).await;
+                // An earlier attempt whose reply was lost may have created the user.
+                wait_until_current(node).await;
                 if is_stored(node, &name, &record) {
                     break;
                 }
                 return Ok(FirstAdmin::AlreadyThere);
             }
             Err(ApiError { status: 503, message, .. }) => {
-                tracing::warn!(why = message, "the first user waits for a quorum");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(why = message, "waiting for a quorum to create the first user");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(refusal) => return Err(BootstrapError::Refused { why: refusal.message }),
         }
@@ -89,10 +89,11 @@ pub async fn bootstrap_admin(
     Ok(if configured { FirstAdmin::Configured } else { FirstAdmin::Generated(password) })
 }
 
-/// Until this node has seen all that was committed before.
-async fn until_current(node: &dyn Node) {
+/// Waits until this node has applied all entries committed so far, retrying while there is no
+/// quorum.
+async fn wait_until_current(node: &dyn Node) {
     while let Err(NoQuorum) = node.barrier().await {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

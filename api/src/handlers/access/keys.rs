@@ -1,4 +1,4 @@
-//! `/api_key`: keys of programs.
+//! `/api_key`: API keys for programs.
 
 use std::time::SystemTime;
 
@@ -15,14 +15,14 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_ms};
 
-///
+/// Maximum number of API keys.
 const KEYS_MAX: usize = 100;
 
 pub(super) fn endpoints(table: &mut Table) {
     table.get("/api_key", op("access", "Lists the API keys.").list::<ApiKeyView>(200), list);
     table.post(
         "/api_key",
-        op("access", "Makes an API key; its secret is shown only in this answer.")
+        op("access", "Creates an API key. Its secret is shown only in this response.")
             .body::<NewApiKey>()
             .json::<ApiKeyView>(200)
             .fails(&[409, 503]),
@@ -84,7 +84,7 @@ async fn add(shared: web::Data<Shared>, body: Body<NewApiKey>) -> ApiResult<Http
     let new = body.0;
     check_name(&new.name)?;
     check_scopes(new.scopes.as_deref())?;
-    let expires_ms = end(new.expired_at.as_deref())?;
+    let expires_ms = parse_expiry(new.expired_at.as_deref())?;
     let keys = all(&shared);
     if keys.iter().any(|(key, _)| key.name == new.name) {
         let message = format!("An API key {:?} exists already", new.name);
@@ -128,7 +128,7 @@ fn check_scopes(scopes: Option<&[String]>) -> ApiResult<()> {
     }
 }
 
-fn end(text: Option<&str>) -> ApiResult<Option<Millis>> {
+fn parse_expiry(text: Option<&str>) -> ApiResult<Option<Millis>> {
     let Some(text) = text.filter(|text| !matches!(*text, "infinity" | "undefined" | "")) else {
         return Ok(None);
     };
@@ -151,7 +151,7 @@ async fn change(
     key.desc = desc.unwrap_or(key.desc);
     key.enable = enable.unwrap_or(key.enable);
     if expired_at.is_some() {
-        key.expires_ms = end(expired_at.as_deref())?;
+        key.expires_ms = parse_expiry(expired_at.as_deref())?;
     }
     key.key.role = new_role.map_or(key.key.role, role);
     let (id, record) = (key.key.key.clone(), key.to_record());

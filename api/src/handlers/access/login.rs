@@ -1,8 +1,9 @@
-//! `/login`, `/logout`, and what a bearer token is worth.
+//! `/login` and `/logout`: issuing and revoking bearer tokens.
 //!
-//! A login is a replicated record, so that every node knows it and a logout ends it everywhere. It
-//! lives for `dashboard.token_expired_time` since its last use, and at most a day. Without a quorum a
-//! login holds on the node that made it only: an operator must get in just then.
+//! A login is a replicated record, so every node accepts it and a logout ends it everywhere. It
+//! expires `dashboard.token_expired_time` after its last use, and after a day at the latest.
+//! Without a quorum, a login is valid only on the node that created it, because operators need
+//! access especially during an outage.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,7 +15,7 @@ use spanmq_state::AccessKind;
 use super::{random_text, role_name};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::logins::{Caller, LIFE_MAX_MS, find_user, life_ms};
+use crate::logins::{Caller, LIFETIME_MAX_MS, find_user, lifetime_ms};
 use crate::records::{Login, put_command, token_name};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -22,17 +23,17 @@ use crate::time::now_ms;
 use crate::token::{self, Claims};
 
 const ISSUER: &str = "SpanMQ";
-/// Logins per user; the oldest ends.
+/// Maximum number of logins per user. A further login ends the oldest one.
 const PER_USER_MAX: usize = 20;
-/// Expired logins that one new login removes.
+/// Maximum number of expired logins that are deleted along with each new login.
 const SWEPT_MAX: usize = 100;
-/// Logins that only this node knows; more are refused.
+/// Maximum number of node-local logins, created without a quorum. Further ones are refused.
 const LOCAL_MAX: usize = 64;
 
 pub(super) fn endpoints(table: &mut Table) {
     table.post(
         "/login",
-        op("access", "Trades a password for a bearer token.")
+        op("access", "Exchanges a password for a bearer token.")
             .open()
             .body::<LoginRequest>()
             .json::<LoginAnswer>(200)
@@ -55,13 +56,14 @@ async fn login(
     let user = find_user(&shared, &username);
     let from = address(&request);
     let hash = user.as_ref().map(|user| user.password.clone());
-    let right = shared.passwords.check(&username, from, hash, password.reveal()).await?;
-    let user = user.filter(|_| right).ok_or_else(wrong)?;
+    let is_correct = shared.passwords.check(&username, from, hash, password.reveal()).await?;
+    let user = user.filter(|_| is_correct).ok_or_else(bad_credentials)?;
     let answer = admit(&shared, &request, new_login(&shared, &username), user.role).await?;
     Ok(HttpResponse::Ok().json(LoginAnswer { password_generated: user.generated, ..answer }))
 }
 
-/// Stores the login of somebody who has proved who they are, and names them to the audit.
+/// Stores the login of an authenticated user, and attaches the user to the request for the audit
+/// log.
 pub(super) async fn admit(
     shared: &Shared,
     request: &HttpRequest,
@@ -83,7 +85,7 @@ pub(super) async fn admit(
     })
 }
 
-fn wrong() -> ApiError {
+fn bad_credentials() -> ApiError {
     ApiError::new(401, "BAD_USERNAME_OR_PWD", "Auth failed")
 }
 
@@ -98,8 +100,8 @@ pub(super) fn new_login(shared: &Shared, username: &str) -> Login {
         username: username.to_owned(),
         key: random_text(32),
         issued_ms: now,
-        expires_ms: now + life_ms(shared),
-        until_ms: now + LIFE_MAX_MS,
+        expires_ms: now + lifetime_ms(shared),
+        until_ms: now + LIFETIME_MAX_MS,
         role: None,
     }
 }
@@ -120,7 +122,8 @@ async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
     let (own, expired) = shared.node.get(|state| {
         let own =
             Login::matching(state, |old| old.username == login.username && old.expires_ms > now);
-        // Anybody's: a user of single sign-on may never come back, and nobody deletes such a user.
+        // Sweep the expired logins of all users. A single sign-on user may never log in again, and
+        // has no user record whose deletion would remove its logins.
         (own, Login::matching(state, |old| old.expires_ms <= now))
     });
     let surplus = (own.len() + 1).saturating_sub(PER_USER_MAX);
@@ -163,7 +166,7 @@ async fn logout(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Ends all logins of a user: the password is another one, or the user is gone.
+/// Ends all logins of a user, after a password change or the user's deletion.
 pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<()> {
     shared.local_logins.0.lock().retain(|_, login| login.username != username);
     let ids = shared.node.get(|state| Login::matching(state, |login| login.username == username));

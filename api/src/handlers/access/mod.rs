@@ -1,4 +1,4 @@
-//! Users of the web UI, their logins, API keys, MQTT users, and questions to the rules.
+//! Web UI users and their logins, API keys, MQTT users, access rules and backups.
 
 mod backup;
 mod backup_messages;
@@ -46,7 +46,7 @@ async fn put(
     propose(node, put_command(kind, name, record, false, expected)).await
 }
 
-/// Adds a record that must be new.
+/// Adds a record, and fails if it already exists.
 async fn create(node: &dyn Node, kind: AccessKind, name: String, record: String) -> ApiResult<()> {
     propose(node, put_command(kind, name, record, true, None)).await
 }
@@ -61,14 +61,14 @@ pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResul
     match applied.replies.into_iter().next() {
         Some(Reply::Access(AccessReply::Done { .. })) => Ok(()),
         Some(Reply::Access(AccessReply::AlreadyExists)) => {
-            Err(ApiError::new(409, "ALREADY_EXISTS", "It exists already; change it instead"))
+            Err(ApiError::new(409, "ALREADY_EXISTS", "It already exists; update it instead"))
         }
         Some(Reply::Access(AccessReply::NotFound)) => Err(ApiError::not_found("Not found")),
         Some(Reply::Access(AccessReply::Conflict { .. })) => {
-            let message = "It was changed meanwhile; read it and try again";
+            let message = "The record was changed concurrently; read it and try again";
             Err(ApiError::new(409, "CONFLICT", message))
         }
-        _ => Err(ApiError::internal("The change was answered in an unknown way")),
+        _ => Err(ApiError::internal("Unexpected reply from the replicated state")),
     }
 }
 
@@ -88,7 +88,7 @@ fn role(name: RoleName) -> Role {
     }
 }
 
-/// Random text of `bytes` × 8 bits.
+/// URL-safe Base64 of `bytes` random bytes.
 fn random_text(bytes: usize) -> String {
     use base64::Engine as _;
     let random: Vec<u8> = (0..bytes).map(|_| rand::random()).collect();

@@ -1,5 +1,5 @@
-//! MQTT users of the built-in database, under EMQX's path. Users that the bootstrap file brings stay
-//! with the file; these here are replicated.
+//! MQTT users of the built-in database, under EMQX's path. These users are replicated. Users from
+//! the bootstrap file are not managed here.
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
@@ -21,7 +21,7 @@ const USER_ID_BYTES_MAX: usize = 1_024;
 pub(super) fn endpoints(table: &mut Table) {
     table.get(
         USERS,
-        op("mqtt users", "Lists MQTT users by id.")
+        op("mqtt users", "Lists MQTT users, sorted by ID.")
             .query::<MqttUsersQuery>()
             .query::<PageQuery>()
             .page::<MqttUser>()
@@ -59,7 +59,7 @@ pub(super) fn endpoints(table: &mut Table) {
 fn check_id(id: &str) -> ApiResult<()> {
     match id {
         ID => Ok(()),
-        _ => Err(ApiError::not_found(format!("Authenticator not found: {id}; there is {ID}"))),
+        _ => Err(ApiError::not_found(format!("Authenticator not found: {id}; use {ID}"))),
     }
 }
 
@@ -90,7 +90,7 @@ async fn list(
         };
         let mut page = paging
             .counted(mqtt_users(&state, paging.cursor.as_deref()).filter(wanted), |_| Vec::new());
-        // The cursor of this list is the plain ID.
+        // This list uses the plain user ID as its cursor.
         page.meta.cursor = page.meta.cursor.and(page.data.last().map(|last| last.user_id.clone()));
         page.map(|user| view(&user))
     };
@@ -116,7 +116,7 @@ async fn add(
     Ok(HttpResponse::Created().json(view(&user)))
 }
 
-/// Devices have the passwords they have: only an empty one is refused.
+/// Checks only the length, not the strength, because devices often have fixed passwords.
 fn check_password(password: &str) -> ApiResult<()> {
     match password.len() {
         1..=1_024 => Ok(()),

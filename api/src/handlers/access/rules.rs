@@ -1,5 +1,6 @@
-//! `/authorization/rules`: the rules in force on each node. Those of the cluster are changed here and
-//! count on all nodes; they are asked before those of a node's own files, which SIGHUP reads again.
+//! `/authorization/rules`: shows the access rules in force on each node, and changes the
+//! cluster-wide rules. Every node evaluates the cluster-wide rules before its own rule files, which
+//! it reloads on SIGHUP.
 
 use std::time::{Duration, Instant};
 
@@ -18,8 +19,8 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 const PATH: &str = "/authorization/rules";
-/// How long the answer to a change waits for nodes that have not followed yet.
-const FOLLOWED_LIMIT: Duration = Duration::from_secs(5);
+/// Longest time that a change waits for all nodes to apply the new rules.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 pub(super) fn endpoints(table: &mut Table) {
@@ -33,8 +34,8 @@ pub(super) fn endpoints(table: &mut Table) {
         PATH,
         op(
             "access",
-            "Replaces the cluster's rules, which all nodes ask before their own files; If-Match takes \
-             the ETag of an earlier answer.",
+            "Replaces the cluster's rules, which all nodes evaluate before their own rule files. \
+             If-Match takes the ETag of an earlier response.",
         )
         .body::<ChangeRules>()
         .list::<AccessRules>(200)
@@ -43,23 +44,23 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.delete(
         PATH,
-        op("access", "Removes the cluster's rules; those of the files stay.")
+        op("access", "Removes the cluster's rules. The nodes' rule files stay in force.")
             .empty(204)
             .fails(&[400, 404, 412, 503]),
         remove,
     );
 }
 
-/// Nodes that do not answer are left out; the header names them.
+/// Nodes that do not respond are omitted, and listed in the `x-spanmq-unreachable` header.
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
-    let (rows, silent) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
-    answer(&shared, rows, &silent)
+    let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+    rules_response(&shared, rows, &unreachable)
 }
 
-fn answer(shared: &Shared, rows: Vec<(String, AccessRules)>, silent: &[String]) -> HttpResponse {
+fn rules_response(shared: &Shared, rows: Vec<(String, AccessRules)>, unreachable: &[String]) -> HttpResponse {
     let mut response = HttpResponse::Ok();
-    if !silent.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", silent.join(",")));
+    if !unreachable.is_empty() {
+        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
     }
     response.insert_header(("etag", format!("\"{}\"", revision(shared).unwrap_or(0))));
     response.json(rows.into_iter().map(|(_, rules)| rules).collect::<Vec<_>>())
@@ -77,7 +78,7 @@ async fn replace(
 ) -> ApiResult<HttpResponse> {
     Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
-    // The ETag without rules is "0".
+    // The ETag "0" means that the cluster has no rules.
     let expected = if_match(&request)?;
     let command = AccessCommand::Put {
         kind: AccessKind::Acl,
@@ -87,18 +88,18 @@ async fn replace(
         expected: expected.filter(|revision| *revision > 0),
     };
     propose(&*shared.node, command).await.map_err(changed_meanwhile)?;
-    let (rows, silent) = followed(&shared, revision(&shared)).await;
-    Ok(answer(&shared, rows, &silent))
+    let (rows, unreachable) = wait_until_applied(&shared, revision(&shared)).await;
+    Ok(rules_response(&shared, rows, &unreachable))
 }
 
 async fn remove(shared: web::Data<Shared>, request: HttpRequest) -> ApiResult<HttpResponse> {
     let (kind, name) = (AccessKind::Acl, ClusterRules::NAME.into());
     let command = AccessCommand::Delete { kind, name, expected: if_match(&request)? };
     propose(&*shared.node, command).await.map_err(|refusal| match refusal.status {
-        404 => ApiError::not_found("The cluster has no rules of its own; only files have some"),
+        404 => ApiError::not_found("There are no cluster-wide rules to remove"),
         _ => changed_meanwhile(refusal),
     })?;
-    followed(&shared, None).await;
+    wait_until_applied(&shared, None).await;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -113,21 +114,21 @@ fn changed_meanwhile(refusal: ApiError) -> ApiError {
     }
 }
 
-/// Asks until all nodes that answer go by this revision or a later one, so that a change counts
-/// everywhere when it is answered.
-async fn followed(
+/// Polls until all responding nodes apply revision `wanted` or a later one, so that a change is in
+/// force everywhere when its response is sent.
+async fn wait_until_applied(
     shared: &Shared,
     wanted: Option<Revision>,
 ) -> (Vec<(String, AccessRules)>, Vec<String>) {
     let begun = Instant::now();
     loop {
-        let (rows, silent) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
-        let follows = |(_, rules): &(String, AccessRules)| match wanted {
+        let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+        let has_applied = |(_, rules): &(String, AccessRules)| match wanted {
             Some(wanted) => rules.cluster_revision.is_some_and(|revision| revision >= wanted),
             None => rules.cluster_revision.is_none(),
         };
-        if rows.iter().all(follows) || begun.elapsed() >= FOLLOWED_LIMIT {
-            return (rows, silent);
+        if rows.iter().all(has_applied) || begun.elapsed() >= APPLY_TIMEOUT {
+            return (rows, unreachable);
         }
         tokio::time::sleep(POLL_PERIOD).await;
     }

@@ -1,4 +1,4 @@
-//! `/users`: who may use the web UI and the API with a password.
+//! `/users`: the users that can log in to the web UI and the API with a password.
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_access::Role;
@@ -13,7 +13,7 @@ use crate::records::{DashboardUser, dashboard_name};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// Users of the web UI; more are refused.
+/// Maximum number of web UI users.
 const USERS_MAX: usize = 1_000;
 const PASSWORD_CHARS_MIN: usize = 8;
 const PASSWORD_BYTES_MAX: usize = 1_024;
@@ -30,7 +30,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.put(
         "/users/{username}",
-        op("access", "Changes role or description of a user.")
+        op("access", "Changes the role or description of a user.")
             .body::<ChangeUser>()
             .json::<UserView>(200)
             .fails(&[404, 409, 503]),
@@ -128,7 +128,7 @@ async fn change(
     if let Some(new) = body.0.role {
         check_role(new)?;
         if role(new) != Role::Administrator {
-            not_the_last(&shared, &user)?;
+            check_not_last_admin(&shared, &user)?;
         }
         user.role = role(new);
     }
@@ -142,15 +142,15 @@ async fn store(shared: &Shared, user: &DashboardUser, revision: Revision) -> Api
     super::put(&*shared.node, AccessKind::User, name, user.to_record(), Some(revision)).await
 }
 
-/// Nobody could repair a cluster without an administrator.
-fn not_the_last(shared: &Shared, user: &DashboardUser) -> ApiResult<()> {
+/// Fails if `user` is the last administrator, because the cluster could not be managed without one.
+fn check_not_last_admin(shared: &Shared, user: &DashboardUser) -> ApiResult<()> {
     let other = |other: &DashboardUser| {
         other.role == Role::Administrator && other.username != user.username
     };
     if user.role != Role::Administrator || all(shared).iter().any(other) {
         return Ok(());
     }
-    Err(ApiError::bad_request("This is the last administrator; make another one first"))
+    Err(ApiError::bad_request("This is the last administrator; create another one first"))
 }
 
 async fn remove(
@@ -162,13 +162,13 @@ async fn remove(
     if user.username == caller.name {
         return Err(ApiError::bad_request("Users cannot remove themselves"));
     }
-    not_the_last(&shared, &user)?;
+    check_not_last_admin(&shared, &user)?;
     super::delete(&*shared.node, AccessKind::User, dashboard_name(&user.username)).await?;
     login::end_all(&shared, &user.username).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Users change their own password only: the old one is asked for, whoever asks.
+/// Users can change only their own password, and must give the current one.
 async fn change_password(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
@@ -178,13 +178,13 @@ async fn change_password(
 ) -> ApiResult<HttpResponse> {
     let (mut user, revision) = get(&shared, &username)?;
     if user.username != caller.name {
-        return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", "Users change their own password"));
+        return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", "Users can change only their own password"));
     }
     let ChangePassword { old_pwd, new_pwd } = body.0;
     check_password("new_pwd", new_pwd.reveal())?;
     let (from, hash) = (login::address(&request), Some(user.password.clone()));
     if !shared.passwords.check(&username, from, hash, old_pwd.reveal()).await? {
-        return Err(ApiError::new(400, "BAD_USERNAME_OR_PWD", "old_pwd: it is another one"));
+        return Err(ApiError::new(400, "BAD_USERNAME_OR_PWD", "old_pwd: wrong password"));
     }
     user.generated = false;
     user.password = shared.passwords.hash(new_pwd.reveal()).await?;

@@ -1,4 +1,5 @@
-//! `POST /cluster/invitation`: a site logs in at its hub, and stores the link if it is let in.
+//! `POST /cluster/invitation`: a site tests the login at its hub, and stores the link if the hub
+//! admits it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The last state changes of a link on all nodes.
+//! The most recent state changes of a link on all nodes.
 
 use actix_web::{HttpResponse, web};
 
@@ -7,7 +7,8 @@ use crate::error::{ApiError, ApiResult};
 use crate::question;
 use crate::shared::Shared;
 
-/// Of each node the last 200, oldest first; clocks of nodes may differ.
+/// Lists the last 200 events of each node, oldest first. The order depends on the nodes' clocks,
+/// which may differ.
 pub(super) async fn events(
     shared: web::Data<Shared>,
     name: web::Path<String>,

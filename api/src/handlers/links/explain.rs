@@ -1,4 +1,4 @@
-//! What happens to a message of a topic: which local filters match, and what each link does with it.
+//! Explains how a topic is routed: which local filters match, and whether each link forwards it.
 
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use crate::question::links::link_states;
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
 
-/// Filters shown per list.
+/// Maximum number of filters in each list of the response.
 const SHOWN_MAX: usize = 100;
 
 pub(super) async fn explain(
@@ -33,12 +33,12 @@ pub(super) async fn explain(
         parsed.push((link.clone(), read::parsed(&shared, link)?, nodes));
     }
     let node = shared.node.clone();
-    // All filters are looked at: beside the HTTP workers.
+    // This scans all filters, so run it on the blocking thread pool.
     let answer = web::block(move || {
         let table = RouteTable::of(&*node);
         let links = parsed.into_iter().map(|(link, config, nodes)| {
             let explanation = one(&table.state, &link, &config, &topic, is_down(&nodes));
-            let (status, reason) = link.enable.then(|| trouble(nodes)).flatten().unzip();
+            let (status, reason) = link.enable.then(|| failure_status(nodes)).flatten().unzip();
             LinkExplanation { status, reason: reason.flatten(), ..explanation }
         });
         Explanation { local: local(&table, &topic), links: links.collect(), topic }
@@ -58,13 +58,13 @@ fn sorted(filters: impl Iterator<Item = String>) -> Vec<String> {
     filters
 }
 
-/// Whether none of the nodes that answer has its connections to the remote.
+/// Whether no responding node has a connected pool to the remote.
 fn is_down(nodes: &[NodeLinkState]) -> bool {
     nodes.iter().flat_map(|node| &node.report).all(|report| report.pool != PoolState::Connected)
 }
 
 /// Status and reason of a link that is not running.
-fn trouble(nodes: Vec<NodeLinkState>) -> Option<(String, Option<LinkWarning>)> {
+fn failure_status(nodes: Vec<NodeLinkState>) -> Option<(String, Option<LinkWarning>)> {
     let link = json!(roll_up(nodes, Dialect::Guide));
     let LinkSummary { status, reason, .. } = LinkSummary::of(&link);
     let reason = reason.and_then(|reason| serde_json::from_value(reason.clone()).ok());

@@ -1,5 +1,6 @@
-//! `/cluster/links`: the EMQX dialect, and the document dialect of the user guide
-//! (docs/dev/link-protocol.md#rest). Both do the same; they differ in status words and in metrics.
+//! `/cluster/links` in two dialects: EMQX's, and the "document" dialect of the user guide
+//! (docs/dev/link-protocol.md#rest). They offer the same operations, and differ in status values
+//! and metrics.
 
 mod accept;
 mod events;
@@ -21,7 +22,7 @@ use crate::shared::Shared;
 use crate::table::{Op, Table, op};
 
 const LIST: &str = "/cluster/links";
-/// Always the EMQX dialect, and matched before the document dialect.
+/// This path always uses the EMQX dialect, and is matched before the document dialect's path.
 const EMQX: &str = "/cluster/links/link/{name}";
 const DOCUMENT: &str = "/cluster/links/{name}";
 
@@ -43,7 +44,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.put(
         LIST,
-        link("Creates or changes the link of that name; an array replaces the whole list.")
+        link("Creates or updates a link by name. An array replaces all links.")
             .body::<LinkBody>()
             .json::<LinkView>(200)
             .json::<LinkView>(201)
@@ -58,16 +59,17 @@ pub(crate) fn endpoints(table: &mut Table) {
             .fails(&[409, 412, 429, 503]),
         accept::accept,
     );
-    ours(table);
+    extensions(table);
     emqx(table);
     document(table);
 }
 
-/// A link called `test` or `explain` is reached through the EMQX dialect.
-fn ours(table: &mut Table) {
+/// Registers the endpoints that EMQX does not have. They shadow links named `test` or `explain`,
+/// which remain reachable through the EMQX path.
+fn extensions(table: &mut Table) {
     table.get(
         "/cluster/links/explain",
-        op("cluster links", "Says where a message of a topic would go, link by link, and why.")
+        op("cluster links", "Explains for each link whether it would forward a topic, and why.")
             .query::<ExplainQuery>()
             .json::<Explanation>(200)
             .fails(&[400]),
@@ -75,14 +77,14 @@ fn ours(table: &mut Table) {
     );
     table.post(
         "/cluster/links/test",
-        op("cluster links", "Tries a configuration step by step; stores nothing.")
+        op("cluster links", "Tests a link configuration step by step without storing it.")
             .body::<LinkBody>()
             .json::<ProbeView>(200),
         test::test,
     );
     table.get(
         "/cluster/links/link/{name}/routes",
-        op("cluster links", "Lists routes learnt from the remote and ours that it is told.")
+        op("cluster links", "Lists the routes learnt from and announced to the remote.")
             .query::<LinkRoutesQuery>()
             .json::<LinkRoutes>(200)
             .fails(&[400, 404]),
@@ -90,7 +92,7 @@ fn ours(table: &mut Table) {
     );
     table.get(
         "/cluster/links/link/{name}/events",
-        op("cluster links", "Lists the last state changes of a link on this node.")
+        op("cluster links", "Lists the recent state changes of a link on all nodes.")
             .list::<LinkEvent>(200)
             .fails(&[404]),
         events::events,
@@ -98,12 +100,12 @@ fn ours(table: &mut Table) {
     let paused = |summary| link(summary).json::<LinkView>(200).fails(&[404, 503]);
     table.post(
         "/cluster/links/link/{name}/pause",
-        paused("Keeps messages in the buffer from now on."),
+        paused("Pauses a link: messages are buffered instead of sent."),
         write::pause,
     );
     table.post(
         "/cluster/links/link/{name}/resume",
-        paused("Sends the buffer and goes on."),
+        paused("Resumes a paused link and sends its buffered messages."),
         write::resume,
     );
 }
@@ -130,7 +132,7 @@ fn one_op() -> Op {
 }
 
 fn change_op() -> Op {
-    link("Replaces the configuration of a link; If-Match takes the ETag of an earlier answer.")
+    link("Replaces the configuration of a link. If-Match takes the ETag of an earlier response.")
         .body::<LinkBody>()
         .json::<LinkView>(200)
         .fails(&[404, 412, 503])
@@ -145,12 +147,13 @@ fn metrics_op() -> Op {
 }
 
 fn reset_op() -> Op {
-    op("cluster links", "Sets the counters of a link to zero, on all running nodes.")
+    op("cluster links", "Resets the counters of a link on all running nodes.")
         .empty(204)
         .fails(&[404, 500])
 }
 
-/// Words of a shared or document path (R-10, D-3).
+/// The dialect of a response on the list or document path: from `?style`, or else from the
+/// configuration (R-10, D-3).
 fn dialect(options: &LinkOptions, shared: &Shared) -> Dialect {
     let emqx = match options.style.as_deref() {
         Some(style) => style == "emqx",

@@ -23,7 +23,7 @@ pub(super) async fn list(
 ) -> ApiResult<HttpResponse> {
     let LinkListOptions { style, consistency, short } = options.into_inner();
     let options = LinkOptions { style, consistency };
-    let stale = fresh(&shared, &options).await;
+    let stale = catch_up_failed(&shared, &options).await;
     let links = all(&shared);
     let names: Vec<String> = links.iter().map(|link| link.name.to_string()).collect();
     let states = question::links::link_states(&*shared.node, &names).await;
@@ -44,8 +44,8 @@ pub(super) async fn list(
     Ok(response)
 }
 
-/// What a list shows of each link.
-const SHOWN: [&str; 16] = [
+/// The fields of each link that `?short=true` keeps.
+const SHORT_FIELDS: [&str; 16] = [
     "name",
     "protocol",
     "send",
@@ -64,10 +64,11 @@ const SHOWN: [&str; 16] = [
     "warnings",
 ];
 
-/// A thousand links of three nodes are a quarter of their size then.
+/// Reduces a link object for `?short=true`. With 1,000 links on three nodes, this shrinks the
+/// response to a quarter.
 fn shorten(link: &mut Value) {
     let Some(link) = link.as_object_mut() else { return };
-    link.retain(|name, _| SHOWN.contains(&name.as_str()));
+    link.retain(|name, _| SHORT_FIELDS.contains(&name.as_str()));
     let nodes = link.get_mut("node_status").and_then(Value::as_array_mut);
     for reason in nodes.into_iter().flatten().filter_map(|node| node.get_mut("reason")) {
         reason.as_object_mut().map(|reason| reason.remove("advice"));
@@ -97,7 +98,7 @@ async fn one(
     options: &LinkOptions,
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
-    let stale = fresh(shared, options).await;
+    let stale = catch_up_failed(shared, options).await;
     let link = get(shared, name).ok_or_else(|| ApiError::not_found(NOT_FOUND))?;
     let mut response = HttpResponse::Ok();
     response.insert_header((ETAG, format!("\"{}\"", link.revision)));
@@ -108,13 +109,14 @@ async fn one(
     Ok(response)
 }
 
-/// Waits for what the leader has applied. Without a quorum the local state is shown, marked stale:
-/// status and metrics never need a quorum.
-async fn fresh(shared: &Shared, options: &LinkOptions) -> bool {
+/// Catches up with the leader, unless `?consistency=local` is set, and returns true if that failed.
+/// The response then shows the local state and is marked stale, so status and metrics never need a
+/// quorum.
+async fn catch_up_failed(shared: &Shared, options: &LinkOptions) -> bool {
     !is_local(options) && shared.node.barrier().await.is_err()
 }
 
-/// The link object with the present state of all nodes.
+/// The link's JSON object, with its current state on all nodes.
 pub(super) async fn shown(shared: &Shared, link: &Link, dialect: Dialect) -> ApiResult<Value> {
     let name = link.name.to_string();
     let mut states = question::links::link_states(&*shared.node, std::slice::from_ref(&name)).await;
@@ -153,14 +155,14 @@ fn object(
     Ok(object)
 }
 
-/// Of the configuration, then of what the nodes see.
+/// The configuration's warnings, followed by those that the nodes report.
 fn all_warnings(link: &LinkConfig, seen: &[ReasonReport]) -> Vec<Value> {
     let configured = config::warnings(link);
     let configured = configured.iter().map(|w| json!({ "code": w.code, "message": w.message }));
     configured.chain(seen.iter().map(|warning| json!(warning))).collect()
 }
 
-/// The stored configuration, checked.
+/// Parses and validates the stored configuration of `link`.
 pub(super) fn parsed(shared: &Shared, link: &Link) -> ApiResult<LinkConfig> {
     let damaged = |why: &dyn std::fmt::Display| {
         ApiError::internal(format!("The stored link {} cannot be read: {why}", link.name))

@@ -1,4 +1,4 @@
-//! Routes of a link: those learnt from the remote, and ours that it is told.
+//! The routes of a link: those learnt from the remote, and those announced to it.
 
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ use crate::route_table::RouteTable;
 use crate::shared::Shared;
 use crate::time::rfc3339_ms;
 
-/// Learnt routes are looked through so many at a time.
+/// Number of learnt routes that are read per batch.
 const STEP: usize = 1_000;
 
-/// A remote may have millions of routes: they are looked through beside the HTTP workers, on a copy
-/// of the state that shares its tables.
+/// Lists the routes of a link. A remote may have millions, so they are scanned on the blocking
+/// thread pool, using a cheap copy of the state.
 pub(super) async fn routes(
     shared: web::Data<Shared>,
     name: web::Path<String>,
@@ -29,7 +29,7 @@ pub(super) async fn routes(
 ) -> ApiResult<HttpResponse> {
     let (page, limit) = (query.page.unwrap_or(1), limit_of(query.limit)?);
     let skip = page.checked_sub(1).and_then(|before| before.checked_mul(limit));
-    let skip = skip.ok_or_else(|| ApiError::bad_request("page: use 1 and up"))?;
+    let skip = skip.ok_or_else(|| ApiError::bad_request("page: the first page is 1"))?;
     let link = read::get(&shared, &name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     let config = read::parsed(&shared, &link)?;
     let node = shared.node.clone();
@@ -107,7 +107,8 @@ fn learnt(peer: &Peer, part: &str, window: Window) -> (Vec<LearntRouteView>, boo
     }))
 }
 
-/// What our nodes have to tell the remote, by the present routes and the link's topics.
+/// The routes that this cluster announces to the remote, computed from the current route table and
+/// the link's topics.
 fn sent(
     table: &RouteTable,
     link: &LinkConfig,

@@ -1,4 +1,4 @@
-//! `POST /cluster/links/test`: tries a configuration without storing it.
+//! `POST /cluster/links/test`: tests a link configuration without storing it.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::shared::Shared;
 
-/// Tests under way on this node; each may take ten seconds.
+/// Limits concurrent link tests on this node, because each may take ten seconds.
 static PERMITS: Semaphore = Semaphore::const_new(4);
 
 pub(super) async fn test(shared: web::Data<Shared>, body: Body<Value>) -> ApiResult<HttpResponse> {
     let name = body.0.get("name").and_then(Value::as_str).unwrap_or_default();
-    // `******` stands for the secret of the stored link of that name.
+    // Replace `******` with the secret of the stored link that has the same name.
     let body = write::with_stored_secrets(&shared, name, &body.0)?;
     let link = Arc::new(write::parse_new(&shared, &body)?);
     Ok(HttpResponse::Ok().json(probe(&shared, link).await?))
@@ -28,7 +28,7 @@ pub(super) async fn test(shared: web::Data<Shared>, body: Body<Value>) -> ApiRes
 
 pub(super) async fn probe(shared: &Shared, link: Arc<LinkConfig>) -> ApiResult<ProbeView> {
     let _permit = PERMITS.try_acquire().map_err(|_| {
-        let message = "Four tests are under way on this node; try again in some seconds";
+        let message = "Four link tests are running on this node; try again in a few seconds";
         ApiError::new(429, "TOO_MANY_REQUESTS", message).retry_after(5)
     })?;
     let report = shared.node.linking().probe(link.clone()).await;

@@ -1,4 +1,5 @@
-//! Creating, changing, deleting links: validated here, decided by the replicated state.
+//! Creates, updates and deletes links. This module validates a change; the replicated state accepts
+//! or rejects it.
 
 use std::time::Duration;
 
@@ -22,9 +23,11 @@ use crate::logins::Caller;
 use crate::question;
 use crate::shared::Shared;
 
-/// Longest wait for the pool of a link, whatever its `start_timeout`: callers have time limits too.
+/// Longest wait for a link's connections to start, regardless of its `start_timeout`, because HTTP
+/// clients have timeouts too.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// An unconditional change that meets a newer revision is made again at most so often.
+/// Maximum number of attempts for an update without `If-Match` that conflicts with concurrent
+/// changes.
 const ATTEMPTS_MAX: usize = 32;
 
 pub(super) async fn create(
@@ -41,7 +44,8 @@ pub(super) async fn create(
     Ok(HttpResponse::Created().json(shown))
 }
 
-/// An object: upsert by name. An array: the whole list (docs/dev/link-protocol.md#rest).
+/// Upserts one link by name if the body is an object, or replaces all links if it is an array
+/// (docs/dev/link-protocol.md#rest).
 pub(super) async fn upsert_or_replace(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
@@ -134,8 +138,9 @@ async fn update(
 ) -> ApiResult<HttpResponse> {
     let wanted = if_match(request)?;
     shared.node.barrier().await?;
-    // `******` stands for the secret as it was read (R-6): the change is tied to that revision and,
-    // unless the caller named one, made again on the newer one.
+    // `******` means the secret of the revision that was read (R-6), so the update is conditional
+    // on that revision. On a conflict, retry with the newer revision, unless the caller sent
+    // `If-Match`.
     for _ in 0..ATTEMPTS_MAX {
         let stored = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
         let (link, base) = parse_change(shared, name, body)?;
@@ -151,7 +156,7 @@ async fn update(
             }
         }
     }
-    Err(ApiError::unavailable("Update link failed: others change it all the time; try again"))
+    Err(ApiError::unavailable("Update link failed: too many concurrent changes; try again"))
 }
 
 pub(super) async fn delete(
@@ -214,13 +219,14 @@ pub(super) async fn reset_metrics(
     })))
 }
 
-/// The answer shows what came of it on this node, if that is known within `start_timeout` (C-16).
+/// Waits up to `start_timeout` for the link to start or fail on this node, so that the response
+/// shows the result (C-16).
 pub(super) async fn settled(shared: &Shared, link: &LinkConfig, revision: Revision) {
     let limit = link.resource_opts.start_timeout.as_duration().min(SETTLE_MAX);
     shared.node.linking().settled(&link.name, revision, limit).await;
 }
 
-/// As [`settled`], for a link that was deleted.
+/// Like [`settled`], but waits until a deleted link has stopped on this node.
 async fn stopped(shared: &Shared, name: &str, revision: Revision) {
     shared.node.linking().gone(name, revision, SETTLE_MAX).await;
 }
@@ -236,8 +242,8 @@ pub(super) fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> 
         .map_err(|errors| ApiError::bad_request(all_errors_text(&errors, PathBase::Create)))
 }
 
-/// Every node must know the link's settings.
-/// Certificates and key of a link that is to run must be usable on every node that runs (C-10).
+/// Checks that every member supports the link's settings. For an enabled TLS link, also checks that
+/// its certificates and key are usable on every running node (C-10).
 pub(super) async fn check_nodes(
     shared: &Shared,
     link: &LinkConfig,
@@ -263,7 +269,8 @@ pub(super) async fn check_nodes(
     Err(ApiError::bad_request(all_errors_text(&[error], base)))
 }
 
-/// PUT replaces the entry; the path's name wins (C-4), `******` keeps the stored secret (R-6).
+/// Parses the body of a PUT, which replaces the whole link. The name in the path wins (C-4), and
+/// `******` keeps the stored secret (R-6).
 fn parse_change(shared: &Shared, name: &str, body: &Value) -> ApiResult<(LinkConfig, PathBase)> {
     let link = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     let position = read::all(shared).iter().position(|l| *l.name == *name).unwrap_or(0);
@@ -305,16 +312,17 @@ pub fn spec(link: &LinkConfig) -> LinkSpec {
     }
 }
 
-/// `what` begins the message of other failures (R-2).
+/// Commits a link command and maps its reply to an API error. `operation`, such as "Create", begins
+/// the error messages (R-2).
 pub(super) async fn propose(
     shared: &Shared,
     caller: &Caller,
-    what: &str,
+    operation: &str,
     command: LinkCommand,
 ) -> ApiResult<Revision> {
     if shared.config.links_are_of_the_file {
         let message = format!(
-            "{what} link failed: `cluster.links_source` is `file`. Change `cluster.links` in the \
+            "{operation} link failed: `cluster.links_source` is `file`. Change `cluster.links` in the \
              configuration file of all nodes and start them again."
         );
         return Err(ApiError::new(409, "CONFLICT", message));
@@ -323,10 +331,10 @@ pub(super) async fn propose(
     let applied = shared.node.propose(vec![Command::Link(command)]).await?;
     let reply = match applied.replies.into_iter().next() {
         Some(Reply::Link(reply)) => reply,
-        _ => return Err(ApiError::internal(format!("{what} link failed: no reply"))),
+        _ => return Err(ApiError::internal(format!("{operation} link failed: no reply"))),
     };
     tracing::info!(
-        operation = what,
+        operation = operation,
         link = named,
         by = caller.name,
         ?reply,
@@ -344,16 +352,16 @@ pub(super) async fn propose(
             format!("The link was changed meanwhile; its revision is {revision}. Read it again."),
         )),
         LinkReply::SameConnection { other } => Err(ApiError::bad_request(format!(
-            "{what} link failed: link {other} has the same server and clientid; give this one another clientid"
+            "{operation} link failed: link {other} has the same server and clientid; give this one another clientid"
         ))),
         LinkReply::Duplicate { name } => Err(ApiError::bad_request(format!(
-            "{what} link failed: the name {name} is twice in the list"
+            "{operation} link failed: the name {name} appears twice in the list"
         ))),
         LinkReply::LinkToSelf => Err(ApiError::bad_request(format!(
-            "{what} link failed: cluster_link_to_self: the name is this cluster's own; use the remote cluster's name"
+            "{operation} link failed: cluster_link_to_self: the name is this cluster's own; use the remote cluster's name"
         ))),
         LinkReply::TooMany { limit } => Err(ApiError::bad_request(format!(
-            "{what} link failed: there are {limit} links already"
+            "{operation} link failed: there are {limit} links already"
         ))),
     }
 }

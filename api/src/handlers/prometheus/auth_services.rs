@@ -1,4 +1,4 @@
-//! Requests to the HTTP services that authenticate and authorize MQTT clients.
+//! Metrics of requests to the HTTP services that authenticate and authorize MQTT clients.
 
 use super::text::{Kind, Text};
 use crate::ports::AuthServiceView;

@@ -1,5 +1,5 @@
-//! Cluster links (O-1). All nodes export learnt routes, which are cluster-wide: take the
-//! maximum of them, the sum of the others.
+//! Metrics of cluster links (O-1). Learnt routes are cluster-wide and exported by every node, so
+//! aggregate them with max; aggregate the other metrics with sum.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
     let links: Vec<Arc<str>> =
         node.get(|state| state.links().list().map(|link| link.name.clone()).collect());
     let ttl = linking.actor_ttl().as_secs_f64();
-    let help = "Silence after which an actor of a remote expires while others of it speak.";
+    let help = "Inactivity after which a remote's actor expires, if its other actors are active.";
     text.add(Kind::Gauge, "cluster_link_actor_expiry_seconds", help, &[], ttl);
     for link in &links {
         if let Some(report) = report(node, &linking, link) {
@@ -47,7 +47,7 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
             latency(text, link, &status.latency_view());
             let reconnects = view.forwarded.reconnects;
             let name = "cluster_link_reconnects_total";
-            let help = "Connections of the pool that were opened again.";
+            let help = "Reconnects of the link's forwarding connections.";
             text.add(Kind::Counter, name, help, &label, reconnects as f64);
         }
     }
@@ -57,7 +57,7 @@ fn latency(text: &mut Text, link: &str, view: &LatencyView) {
     let counts = view.buckets.map(|(micros, count)| (micros as f64 / 1e6, count));
     let (sum, count) = (view.sum_us as f64 / 1e6, view.count);
     let name = "cluster_link_forward_latency_seconds";
-    let help = "Time of a message from its append to the buffer to the remote's acknowledgement.";
+    let help = "Time from buffering a message to the remote's acknowledgement.";
     text.histogram(name, help, &[("link", link)], &Buckets { counts: &counts, sum, count });
 }
 
@@ -65,13 +65,13 @@ fn states(text: &mut Text, link: &str, pool: PoolState, replication: Phase) {
     for &state in PoolState::VARIANTS {
         let labels = [("link", link), ("state", state.into())];
         let value = f64::from(u8::from(state == pool));
-        let help = "1 for the present state of the forwarding connections.";
+        let help = "1 for the current state of the forwarding connections.";
         text.add(Kind::Gauge, "cluster_link_status", help, &labels, value);
     }
     for phase in PHASES {
         let labels = [("link", link), ("state", phase.as_str())];
         let value = f64::from(u8::from(phase == replication));
-        let help = "1 for the present state of the route replication.";
+        let help = "1 for the current state of the route replication.";
         text.add(Kind::Gauge, "cluster_link_replication_state", help, &labels, value);
     }
 }
@@ -87,7 +87,7 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("forward_success", "Messages the remote acknowledged.", forwarding.success);
     counter(
         "forward_unwanted",
-        "Messages the remote acknowledged that nobody there wanted any more.",
+        "Messages the remote acknowledged but no longer had subscribers for.",
         forwarding.unwanted,
     );
     counter("forward_retried", "Messages sent again.", forwarding.retried);
@@ -95,18 +95,18 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("received", "Messages received from the remote.", inbound.received);
     counter(
         "delivered",
-        "Messages from the remote that were delivered to somebody.",
+        "Messages from the remote that reached a subscriber.",
         inbound.delivered,
     );
-    counter("filtered", "Messages from the remote that nothing here wants.", inbound.filtered);
+    counter("filtered", "Messages from the remote that were not wanted here.", inbound.filtered);
     counter("rejected", "Messages from the remote that are not allowed.", inbound.rejected);
     counter("duplicates", "Messages from the remote that were seen before.", inbound.duplicates);
-    counter("looped", "Messages stopped because they would have gone in a circle.", inbound.looped);
+    counter("looped", "Messages dropped to prevent a forwarding loop.", inbound.looped);
     let help = "Retained messages that a comparison with the remote stored, deleted or sent.";
     counter("retained_synced", help, inbound.retained_synced);
     counter("received_bytes", "Bytes received from the remote.", inbound.bytes);
-    counter("route_adds_sent", "Routes told to the remote.", replication.sent_adds);
-    counter("route_deletes_sent", "Routes taken back from the remote.", replication.sent_deletes);
+    counter("route_adds_sent", "Routes announced to the remote.", replication.sent_adds);
+    counter("route_deletes_sent", "Routes withdrawn from the remote.", replication.sent_deletes);
     counter("bootstraps", "Full sets of routes sent.", replication.bootstraps);
     lost(text, link, forwarding);
     line_bytes(text, link, line);
@@ -115,20 +115,20 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
         text.add(Kind::Gauge, &format!("cluster_link_{name}"), help, &label, value);
     };
     gauge("routes", "Routes learnt from the remote; the same on all nodes.", router.routes as f64);
-    gauge("forward_queuing", "Messages that wait.", forwarding.queuing as f64);
+    gauge("forward_queuing", "Messages queued for sending.", forwarding.queuing as f64);
     gauge("forward_inflight", "Messages not acknowledged yet.", forwarding.inflight as f64);
-    gauge("forward_queuing_bytes", "Bytes that wait in the buffer.", buffer.bytes as f64);
+    gauge("forward_queuing_bytes", "Bytes queued in the buffer.", buffer.bytes as f64);
     gauge("buffer_disk_bytes", "Bytes of the buffer's files on disk.", buffer.disk_bytes as f64);
     let since = buffer.oldest_at_ms.map_or(0, |at| now_ms().saturating_sub(at));
-    gauge("forward_lag_seconds", "Age of the oldest message that waits.", since as f64 / 1e3);
+    gauge("forward_lag_seconds", "Age of the oldest queued message.", since as f64 / 1e3);
     let help = "Estimated time until the backlog is sent; +Inf if it does not shrink.";
     gauge("forward_drain_seconds", help, drain_seconds(buffer));
     if let Some(volume) = volume {
-        gauge("volume_limit_bytes", "The volume of the link's cap.", volume.limit as f64);
-        let help = "Bytes of that volume used in this period; about the same on all nodes.";
+        gauge("volume_limit_bytes", "The link's volume cap.", volume.limit as f64);
+        let help = "Bytes of the volume cap used in this period; about the same on all nodes.";
         gauge("volume_used_bytes", help, volume.used as f64);
     }
-    gauge("route_ops_pending", "Route changes not told yet.", replication.pending as f64);
+    gauge("route_ops_pending", "Route changes not sent yet.", replication.pending as f64);
     let seconds = replication.last_bootstrap_ms as f64 / 1e3;
     gauge("bootstrap_duration_seconds", "How long the last full set of routes took.", seconds);
 }
@@ -144,7 +144,7 @@ fn class(text: &mut Text, link: &str, class: &ClassMetrics) {
     for (name, help, value) in [
         (
             "queuing",
-            "Messages of a traffic class that wait or are under way.",
+            "Messages of a traffic class that are queued or in flight.",
             buffer.messages as f64,
         ),
         ("queuing_bytes", "Bytes of a traffic class in the buffer.", buffer.bytes as f64),
@@ -176,7 +176,7 @@ fn class(text: &mut Text, link: &str, class: &ClassMetrics) {
     ] {
         let (labels, help) = (
             [labels[0], labels[1], ("reason", reason)],
-            "Messages of a traffic class that were given up.",
+            "Messages of a traffic class that were dropped.",
         );
         text.add(Kind::Counter, "cluster_link_class_dropped_total", help, &labels, count as f64);
     }
@@ -192,12 +192,12 @@ fn line_bytes(text: &mut Text, link: &str, line: &LineMetrics) {
         ),
         (
             "sent_uncompressed",
-            "MQTT bytes sent on those connections, before compression.",
+            "MQTT bytes sent on the link's own connections, before compression.",
             line.sent_uncompressed,
         ),
         (
             "received_uncompressed",
-            "MQTT bytes received on those connections, once inflated.",
+            "MQTT bytes received on the link's own connections, after decompression.",
             line.received_uncompressed,
         ),
     ] {
@@ -211,9 +211,9 @@ fn line_bytes(text: &mut Text, link: &str, line: &LineMetrics) {
     }
 }
 
-/// What did not reach the remote, by reason.
+/// Adds the counters of failed and dropped messages, by reason.
 fn lost(text: &mut Text, link: &str, forwarding: &ForwardingMetrics) {
-    let help = "Messages the remote refused for good.";
+    let help = "Messages the remote refused permanently.";
     let named: u64 = forwarding.failed_reasons.values().sum();
     let other = ("other", forwarding.failed.saturating_sub(named));
     let reasons = forwarding.failed_reasons.iter().map(|(reason, count)| (reason.as_str(), *count));
@@ -233,7 +233,7 @@ fn lost(text: &mut Text, link: &str, forwarding: &ForwardingMetrics) {
         text.add(
             Kind::Counter,
             name,
-            "Messages given up before the remote acknowledged them.",
+            "Messages dropped before the remote acknowledged them.",
             &labels,
             value as f64,
         );

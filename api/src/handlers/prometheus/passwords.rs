@@ -1,4 +1,4 @@
-//! Checks of the passwords of MQTT clients.
+//! Metrics of password checks for MQTT clients.
 
 use super::text::{Kind, Text};
 use crate::ports::PasswordsView;
@@ -8,11 +8,11 @@ pub(super) fn write(text: &mut Text, view: &PasswordsView) {
     let results =
         [("right", right), ("wrong", wrong), ("remembered", remembered), ("refused", refused)];
     for (result, count) in results {
-        let help = "Passwords of MQTT clients: checked and right or wrong, known from an earlier check, \
-                    or not checked as too many waited.";
+        let help = "Password checks of MQTT clients: right, wrong, remembered from an earlier check, \
+                    or refused because the queue was full.";
         let labels = [("result", result)];
         text.add(Kind::Counter, "password_checks_total", help, &labels, count as f64);
     }
-    let help = "Passwords that wait for their check.";
+    let help = "Password checks that are queued.";
     text.add(Kind::Gauge, "password_checks_waiting", help, &[], waiting as f64);
 }

@@ -1,4 +1,4 @@
-//! The process of this node, as the operating system sees it.
+//! Operating system metrics of this node's process.
 
 use super::text::{Kind, Text};
 use crate::ports::ProcessView;

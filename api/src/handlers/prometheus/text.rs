@@ -1,4 +1,5 @@
-//! The text format: samples of one metric stand together behind its HELP and TYPE lines.
+//! Writes the Prometheus text format, in which the samples of a metric are grouped after its HELP
+//! and TYPE lines.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,20 +16,20 @@ pub(super) enum Kind {
 struct Family {
     kind: Kind,
     help: String,
-    /// Suffix of the name with labels, and value.
+    /// Each sample's name suffix and labels, with its value.
     samples: Vec<(String, f64)>,
 }
 
-/// What a histogram has counted.
+/// The buckets, sum and count of a histogram.
 #[derive(Debug)]
 pub(super) struct Buckets<'a> {
-    /// Upper bound in the base unit, and how many values were at most that.
+    /// Each bucket's upper bound in the base unit, with its cumulative count.
     pub(super) counts: &'a [(f64, u64)],
     pub(super) sum: f64,
     pub(super) count: u64,
 }
 
-/// Metrics by name.
+/// Collects samples, grouped by metric name.
 #[derive(Debug, Default)]
 pub(super) struct Text {
     families: BTreeMap<String, Family>,
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_counts_what_is_below_each_bound() {
+    fn histogram_is_written_with_cumulative_buckets() {
         let mut text = Text::default();
         let counted = Buckets { counts: &[(0.001, 2), (1.0, 3)], sum: 4.5, count: 4 };
         text.histogram("took_seconds", "Took.", &[("link", "eu")], &counted);
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_of_a_metric_stand_together_and_labels_are_escaped() {
+    fn samples_are_grouped_by_metric_and_labels_are_escaped() {
         let mut text = Text::default();
         text.add(Kind::Counter, "b_total", "B.", &[("l", "x\"\\\n")], 1.0);
         text.add(Kind::Gauge, "a", "A.", &[], 0.5);

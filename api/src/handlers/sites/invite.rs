@@ -1,4 +1,4 @@
-//! `POST /sites`: completes the terms with the hub's addresses and CA, and issues the token.
+//! `POST /sites`: adds the hub's addresses and CA to the invitation's terms, and issues the token.
 
 use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
@@ -29,18 +29,18 @@ pub(super) async fn invite(
     if !(1..=VALID_MAX_S).contains(&valid_s) {
         return Err(ApiError::bad_request("valid_s: use between one second and ten years"));
     }
-    let former = Site::find(&state, &new.name);
-    check_room(&state, &new, former.is_some())?;
-    let terms = terms(&shared, &state, new.clone(), former.as_ref()).await?;
+    let previous = Site::find(&state, &new.name);
+    check_can_invite(&state, &new, previous.is_some())?;
+    let terms = terms(&shared, &state, new.clone(), previous.as_ref()).await?;
     let now_ms = spanmq_mqtt::unix_ms();
-    // Later than the former one, also if the clocks of the members differ.
-    let issued_ms = former.as_ref().map_or(now_ms, |former| now_ms.max(former.issued_ms + 1));
+    // The new invitation must be dated after the previous one, even if the members' clocks differ.
+    let issued_ms = previous.as_ref().map_or(now_ms, |previous| now_ms.max(previous.issued_ms + 1));
     let hub = Identity::of(&state).ok_or(NoQuorum)?;
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
-    let site = Site::new(&invitation, now_ms + valid_s * 1_000, former.as_ref());
+    let site = Site::new(&invitation, now_ms + valid_s * 1_000, previous.as_ref());
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
-    if former.is_some() {
+    if previous.is_some() {
         super::disconnect(&shared, &new.name, false).await;
     }
     let issued =
@@ -48,7 +48,7 @@ pub(super) async fn invite(
     Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
 }
 
-fn check_room(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()> {
+fn check_can_invite(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()> {
     if let Some(old) = state.cluster().member_below(SITES_LEVEL) {
         let message = format!("Node {old} cannot admit sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
@@ -56,12 +56,12 @@ fn check_room(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()>
     if let Some(old) =
         state.cluster().member_below(BANS_LEVEL).filter(|_| new.on_demand == Some(true))
     {
-        let message = format!("Node {old} cannot tell sites what it wants; upgrade it first");
+        let message = format!("Node {old} does not support on_demand sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
     }
     if exists && !new.replace {
         let message = format!(
-            "Site {} is already invited; --replace issues a new token and voids the former one",
+            "Site {} is already invited; --replace issues a new token and revokes the old one",
             new.name
         );
         return Err(ApiError::new(409, "ALREADY_EXISTS", message));
@@ -77,18 +77,18 @@ async fn terms(
     shared: &Shared,
     state: &State,
     new: NewInvitation,
-    former: Option<&Site>,
+    previous: Option<&Site>,
 ) -> ApiResult<Terms> {
     if new.trust.is_some() && new.cacert.is_some() {
         return Err(ApiError::bad_request("trust, cacert: give only one of them"));
     }
-    let keeps_trust = former.is_some() && new.trust.is_none() && new.cacert.is_none();
-    let old = former.map(|site| site.terms.clone()).unwrap_or_default();
+    let keeps_trust = previous.is_some() && new.trust.is_none() && new.cacert.is_none();
+    let old = previous.map(|site| site.terms.clone()).unwrap_or_default();
     let plaintext =
         if keeps_trust { old.plaintext } else { new.trust == Some(SiteTrust::Plaintext) };
     let server = match new.server {
         Some(server) => server,
-        None if former.is_some() && plaintext == old.plaintext => old.server,
+        None if previous.is_some() && plaintext == old.plaintext => old.server,
         None => own_addresses(state, plaintext)?,
     };
     let mut terms = Terms {
@@ -121,13 +121,13 @@ fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
     let addresses = if plaintext { all.tcp } else { all.tls };
     match (addresses.is_empty(), plaintext) {
         (false, _) => Ok(addresses.join(",")),
-        (true, true) => Err(ApiError::bad_request("server: give the address that the site dials")),
+        (true, true) => Err(ApiError::bad_request("server: give the hub's address for the site")),
         (true, false) => Err(ApiError::bad_request(NO_TLS)),
     }
 }
 
-/// The roots of this node's listeners that are valid for one of the addresses. The other addresses may
-/// be those of other members.
+/// The root CAs of this node's listener certificates that are valid for at least one address in
+/// `server`. The other addresses may belong to other members.
 async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<CertificateDer<'static>>> {
     let servers = Servers::parse(server)
         .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;
@@ -148,7 +148,7 @@ async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<Certific
                 .to_owned()
         }
         Some(error) => format!(
-            "A site that dials {server} would reject the hub: {}. Correct --server or the \
+            "A site that connects to {server} would reject the hub: {}. Correct --server or the \
              certificate; behind a TLS proxy, give its CA with --hub-ca",
             spanmq_tls::explain(&error)
         ),

@@ -1,4 +1,4 @@
-//! `/sites`: a hub invites, lists and revokes its sites. The site's half is `links::accept`.
+//! `/sites`: a hub invites, lists and revokes its sites. The site's side is in `links::accept`.
 
 mod invite;
 
@@ -20,7 +20,7 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
 
-/// Further invitations are refused.
+/// Maximum number of sites per hub.
 const SITES_MAX: usize = 10_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -119,7 +119,8 @@ async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Makes a change take effect before it is answered. A node that misses this acts on the record.
+/// Disconnects a site, so that a change takes effect before the response is sent. A node that
+/// misses this request acts on the replicated record instead.
 async fn disconnect(shared: &Shared, site: &str, purge: bool) {
     ask_all(&*shared.node, &Question::Kick { client_id: login_name(site), purge }).await;
 }

@@ -1,7 +1,7 @@
 //! Login by OpenID Connect: the authorization code flow with PKCE (decision 15).
 //!
-//! No node remembers a login that is under way. The browser keeps state and verifier, and the nonce
-//! follows from the verifier, so one node may start a login and another one finish it.
+//! Nodes keep no state for a login in progress. The browser stores `state` and the verifier, and
+//! the nonce is derived from the verifier, so one node can start a login and another can finish it.
 
 mod protocol;
 #[cfg(test)]
@@ -27,15 +27,15 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::now_ms;
 
-/// Logins that talk to the provider at once; more are asked to try again.
+/// Maximum number of logins that call the provider concurrently. Further ones get 503.
 const CALLS_MAX: usize = 16;
-/// The provider's discovery document is read again after this.
-const DISCOVERY_LIFE: Duration = Duration::from_secs(300);
+/// How long the provider's discovery document is cached.
+const DISCOVERY_TTL: Duration = Duration::from_secs(300);
 
-/// None when single sign-on is off.
+/// `None` if single sign-on is disabled.
 type MaybeOidc = web::Data<Option<Arc<Oidc>>>;
 
-/// The relying party of one node.
+/// The OpenID Connect relying party of one node.
 pub(crate) struct Oidc {
     config: OidcConfig,
     discovered: Mutex<Option<(Instant, Provider)>>,
@@ -56,13 +56,14 @@ impl Oidc {
     ) -> Result<Value, Failure> {
         let answer = self.config.http.call(url, authorization, form);
         let (status, body) = answer.map_err(|why| Failure::Provider(format!("{url}: {why}")))?;
-        protocol::read_answer(url, status, &body)
+        protocol::parse_response(url, status, &body)
     }
 
-    /// Read at the first login, so that a node starts while its provider is down.
+    /// The provider's discovery document. It is fetched on demand and cached, so that a node can
+    /// start while its provider is down.
     fn provider(&self) -> Result<Provider, Failure> {
         let known = self.discovered.lock().clone();
-        if let Some((_, provider)) = known.filter(|(at, _)| at.elapsed() < DISCOVERY_LIFE) {
+        if let Some((_, provider)) = known.filter(|(at, _)| at.elapsed() < DISCOVERY_TTL) {
             return Ok(provider);
         }
         let issuer = self.config.issuer.trim_end_matches('/');
@@ -92,12 +93,12 @@ impl Oidc {
 pub(super) fn endpoints(table: &mut Table) {
     table.get(
         "/login/oidc",
-        op("access", "Says whether single sign-on is offered.").open().json::<OidcOffer>(200),
+        op("access", "Shows whether single sign-on is enabled.").open().json::<OidcOffer>(200),
         offer,
     );
     table.post(
         "/login/oidc/start",
-        op("access", "Begins a login by OpenID Connect.")
+        op("access", "Starts an OpenID Connect login.")
             .open()
             .body::<OidcStart>()
             .json::<OidcStarted>(200)
@@ -106,7 +107,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.post(
         "/login/oidc",
-        op("access", "Trades the provider's authorization code for a bearer token.")
+        op("access", "Exchanges the provider's authorization code for a bearer token.")
             .open()
             .body::<OidcFinish>()
             .json::<LoginAnswer>(200)
@@ -145,7 +146,8 @@ async fn finish(
     Ok(HttpResponse::Ok().json(login::admit(&shared, &request, login, role).await?))
 }
 
-/// Only the browser knows its address behind a proxy; the provider compares it with the registered ones.
+/// Checks only the form of the redirect URI. Behind a proxy, only the browser knows the UI's public
+/// address; the provider compares it with the registered URIs.
 fn check_redirect(uri: &str) -> ApiResult<()> {
     if uri.len() <= 2_048 && uri.ends_with("/login/callback") && !uri.contains(['?', '#']) {
         return Ok(());
@@ -155,7 +157,7 @@ fn check_redirect(uri: &str) -> ApiResult<()> {
     ))
 }
 
-/// Runs `work` beside the HTTP workers.
+/// Runs `work` on the blocking thread pool, and maps its failure to an API error.
 async fn with_provider<T: Send + 'static>(
     oidc: &MaybeOidc,
     work: impl FnOnce(&Oidc) -> Result<T, Failure> + Send + 'static,

@@ -1,4 +1,5 @@
-//! What is sent to an OpenID provider and what its answers mean (OpenID Connect Core 1.0 §3.1). Pure.
+//! Builds requests to an OpenID provider and validates its responses (OpenID Connect Core 1.0
+//! §3.1). This module does no I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -11,23 +12,23 @@ use spanmq_api_model::OidcFinish;
 
 use crate::config::OidcConfig;
 
-/// How far the provider's clock may be from ours.
+/// Allowed clock skew between the provider and this node, in seconds.
 const LEEWAY_S: f64 = 120.0;
-/// Of a user name, and of what the provider says about an error.
+/// User names and the provider's error texts are truncated to this length.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// Why nobody is logged in.
+/// Why a login failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The provider cannot be reached or understood.
+    /// The provider is unreachable or sent an invalid response.
     Provider(String),
-    /// The code or the ID token is not good.
+    /// The authorization code or the ID token is invalid.
     Refused(String),
-    /// The user is known, and may not come in.
+    /// The user is authenticated, but has no role.
     NoRole(String),
 }
 
-/// What we need of a discovery document.
+/// The fields of the provider's discovery document that SpanMQ uses.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Provider {
     issuer: String,
@@ -38,7 +39,8 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    /// `issuer` is the configured one without a trailing slash.
+    /// Parses and validates a discovery document. `issuer` is the configured issuer without a
+    /// trailing slash.
     pub(super) fn read(document: Value, issuer: &str) -> Result<Self, Failure> {
         let wrong =
             |what: String| Failure::Provider(format!("The discovery document of {issuer} {what}"));
@@ -47,7 +49,7 @@ impl Provider {
         if found.issuer.trim_end_matches('/') != issuer {
             return Err(wrong(format!(
                 "names the issuer {}; set dashboard.oidc.issuer to that",
-                plain(&found.issuer)
+                sanitized(&found.issuer)
             )));
         }
         let urls = [&found.authorization_endpoint, &found.token_endpoint];
@@ -56,7 +58,7 @@ impl Provider {
             .chain(&found.userinfo_endpoint)
             .find(|url| !OidcConfig::is_protected(url));
         match exposed {
-            Some(url) => Err(wrong(format!("names {}; the provider must use HTTPS", plain(url)))),
+            Some(url) => Err(wrong(format!("names {}; the provider must use HTTPS", sanitized(url)))),
             None => Ok(found),
         }
     }
@@ -84,7 +86,7 @@ impl Provider {
         format!("{}{joint}{query}", self.authorization_endpoint)
     }
 
-    /// The `Authorization` header and the form.
+    /// The `Authorization` header and the form body of a request to the token endpoint.
     pub(super) fn token_request(
         &self,
         config: &OidcConfig,
@@ -109,9 +111,9 @@ impl Provider {
         (None, form.extend_pairs(secret.map(|secret| ("client_secret", secret))).finish())
     }
 
-    /// The claims of the ID token in the token endpoint's own answer. The verified connection to that
-    /// endpoint stands for the signature (§3.1.3.7, step 6), so a token from anywhere else must never
-    /// be passed in.
+    /// Validates the ID token in the token endpoint's response and returns its claims. The verified
+    /// connection to that endpoint replaces the signature check (§3.1.3.7, step 6), so never pass
+    /// in a token from any other source.
     pub(super) fn claims(
         &self,
         config: &OidcConfig,
@@ -145,12 +147,13 @@ fn payload(token: &str) -> Option<Value> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(body.trim_end_matches('=')).ok()?).ok()
 }
 
-/// Ties the ID token to whoever holds the verifier, also at a provider that ignores PKCE.
+/// Derives the nonce from the PKCE verifier. This binds the ID token to the browser that holds the
+/// verifier, even if the provider ignores PKCE.
 pub(super) fn nonce(verifier: &str) -> String {
     URL_SAFE_NO_PAD.encode(Sha256::digest(format!("nonce {verifier}")))
 }
 
-pub(super) fn read_answer(url: &str, status: u16, body: &[u8]) -> Result<Value, Failure> {
+pub(super) fn parse_response(url: &str, status: u16, body: &[u8]) -> Result<Value, Failure> {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     match (status, json["error"].as_str()) {
         (200, None) if json.is_object() => Ok(json),
@@ -162,22 +165,22 @@ pub(super) fn read_answer(url: &str, status: u16, body: &[u8]) -> Result<Value, 
             };
             Err(Failure::Refused(format!(
                 "The provider says {} ({}); {advice}",
-                plain(error),
-                plain(detail)
+                sanitized(error),
+                sanitized(detail)
             )))
         }
         _ => Err(Failure::Provider(format!(
-            "{url} answers HTTP {status} without the expected JSON; check dashboard.oidc.issuer"
+            "{url} returned HTTP {status} without the expected JSON; check dashboard.oidc.issuer"
         ))),
     }
 }
 
-/// Whether the user info endpoint can be spared.
+/// Whether the ID token has all needed claims, so that the user info request can be skipped.
 pub(super) fn is_complete(config: &OidcConfig, claims: &Value) -> bool {
     [&config.role_claim, &config.username_claim].iter().all(|name| claim(claims, name).is_some())
 }
 
-/// Adds what the ID token lacks (§5.3.2).
+/// Adds the user info claims that the ID token lacks (§5.3.2).
 pub(super) fn add_user_info(claims: &mut Value, info: Value) -> Result<(), Failure> {
     if info["sub"] != claims["sub"] {
         return Err(Failure::Refused("The provider's user info is about another user".to_owned()));
@@ -190,12 +193,13 @@ pub(super) fn add_user_info(claims: &mut Value, info: Value) -> Result<(), Failu
     Ok(())
 }
 
-/// Name and role. The prefix keeps a provider's `admin` apart from the local one.
+/// The user's name and role. The `oidc:` prefix keeps a provider's `admin` distinct from the local
+/// `admin`.
 pub(super) fn user(config: &OidcConfig, claims: &Value) -> Result<(String, Role), Failure> {
     let named = claim(claims, &config.username_claim)
         .and_then(Value::as_str)
         .filter(|name| !name.is_empty());
-    let name = plain(named.or(claims["sub"].as_str()).unwrap_or_default());
+    let name = sanitized(named.or(claims["sub"].as_str()).unwrap_or_default());
     let key = &config.role_claim;
     let Some(values) = claim(claims, key).map(texts) else {
         return Err(Failure::NoRole(format!(
@@ -211,13 +215,14 @@ pub(super) fn user(config: &OidcConfig, claims: &Value) -> Result<(String, Role)
     }
 }
 
-/// Dots lead into nested objects, unless they are part of a name, as in a URL.
+/// Looks up a claim. Dots in `name` select nested objects, unless they are part of a key, as in a
+/// URL.
 fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     let nested = |(dot, _)| claim(claims.get(name.get(..dot)?)?, name.get(dot + 1..)?);
     claims.get(name).or_else(|| name.match_indices('.').find_map(nested))
 }
 
-/// Providers send a list, or a single value without one.
+/// The strings in a claim, which providers send either as an array or as a single value.
 fn texts(value: &Value) -> Vec<&str> {
     match value {
         Value::Array(all) => all.iter().filter_map(Value::as_str).collect(),
@@ -225,6 +230,6 @@ fn texts(value: &Value) -> Vec<&str> {
     }
 }
 
-fn plain(text: &str) -> String {
+fn sanitized(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(TEXT_CHARS_MAX).collect()
 }

@@ -1,4 +1,4 @@
-//! The ways in which providers differ. The browser flow tries a real one.
+//! Tests for the differences between OpenID providers. The browser tests use a real provider.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -10,9 +10,9 @@ use crate::ports::ProviderHttp;
 const ISSUER: &str = "https://id.example";
 const NOW_S: u64 = 1_000_000;
 
-/// A provider's three answers, as changes to ordinary ones.
+/// A mock provider. Each field overrides parts of one of its three default responses.
 #[derive(Debug, Default)]
-struct Answers {
+struct MockProvider {
     discovery: Value,
     token: Value,
     info: Value,
@@ -23,7 +23,7 @@ fn with(mut base: Value, changes: &Value) -> Value {
     base
 }
 
-impl ProviderHttp for Answers {
+impl ProviderHttp for MockProvider {
     fn call(&self, url: &str, _: Option<&str>, _: Option<&str>) -> Result<(u16, Vec<u8>), String> {
         let body = match url.strip_prefix(ISSUER).unwrap() {
             "/.well-known/openid-configuration" => {
@@ -47,7 +47,7 @@ impl ProviderHttp for Answers {
     }
 }
 
-fn party(role_claim: &str, answers: Answers) -> Arc<Oidc> {
+fn relying_party(role_claim: &str, mock: MockProvider) -> Arc<Oidc> {
     Oidc::new(OidcConfig {
         issuer: ISSUER.into(),
         client_id: "mq".into(),
@@ -58,21 +58,21 @@ fn party(role_claim: &str, answers: Answers) -> Arc<Oidc> {
         administrators: vec!["ops".into()],
         viewers: vec!["staff".into()],
         label: String::new(),
-        http: Arc::new(answers),
+        http: Arc::new(mock),
     })
 }
 
-fn returned() -> OidcFinish {
+fn finish_request() -> OidcFinish {
     let body = json!({ "authorization_code": "c", "code_verifier": "v", "redirect_uri": "r" });
     serde_json::from_value(body).unwrap()
 }
 
 fn log_in(role_claim: &str, token: Value, info: Value) -> Result<(String, Role), Failure> {
-    party(role_claim, Answers { token, info, ..Answers::default() }).identify(&returned(), NOW_S)
+    relying_party(role_claim, MockProvider { token, info, ..MockProvider::default() }).identify(&finish_request(), NOW_S)
 }
 
 #[test]
-fn the_role_is_found_in_a_list_a_single_value_a_nested_claim_and_a_url() {
+fn role_claim_may_be_a_list_a_string_nested_or_named_by_url() {
     for (name, claims) in [
         ("groups", json!({ "groups": ["staff", "ops"] })),
         ("groups", json!({ "groups": "ops" })),
@@ -86,14 +86,14 @@ fn the_role_is_found_in_a_list_a_single_value_a_nested_claim_and_a_url() {
 }
 
 #[test]
-fn without_a_listed_group_nobody_comes_in() {
+fn login_without_a_listed_group_is_refused() {
     for claims in [json!({}), json!({ "groups": [] }), json!({ "groups": ["devops", "OPS"] })] {
         assert!(matches!(log_in("groups", claims, Value::Null), Err(Failure::NoRole(_))));
     }
 }
 
 #[test]
-fn user_info_neither_overrules_the_token_nor_speaks_for_somebody_else() {
+fn user_info_cannot_override_the_token_or_name_another_subject() {
     let found = log_in(
         "groups",
         json!({ "groups": "staff" }),
@@ -105,7 +105,7 @@ fn user_info_neither_overrules_the_token_nor_speaks_for_somebody_else() {
 }
 
 #[test]
-fn a_token_must_be_ours_and_current_give_or_take_a_clock() {
+fn id_token_needs_matching_issuer_audience_nonce_and_lifetime() {
     let tried = |token: &Value| log_in("groups", token.clone(), json!({ "groups": "ops" }));
     assert!(tried(&json!({ "aud": ["api", "mq"], "azp": "mq", "nbf": NOW_S + 30 })).is_ok());
     for token in [
@@ -122,8 +122,8 @@ fn a_token_must_be_ours_and_current_give_or_take_a_clock() {
 }
 
 #[test]
-fn discovery_forgives_a_trailing_slash_but_no_other_issuer_and_no_plain_http() {
-    let read = |discovery| party("", Answers { discovery, ..Answers::default() }).provider();
+fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
+    let read = |discovery| relying_party("", MockProvider { discovery, ..MockProvider::default() }).provider();
     assert!(read(json!({ "issuer": format!("{ISSUER}/") })).is_ok());
     assert!(read(json!({ "issuer": "https://inner.example" })).is_err());
     for url in ["http://id.example/token", "http://localhost.example/", "javascript:void(0)"] {
@@ -133,22 +133,22 @@ fn discovery_forgives_a_trailing_slash_but_no_other_issuer_and_no_plain_http() {
 }
 
 #[test]
-fn requests_keep_the_endpoints_query_and_encode_the_secret_as_the_provider_takes_it() {
-    let usual = party("", Answers::default());
+fn requests_keep_the_endpoint_query_and_use_a_supported_auth_method() {
+    let usual = relying_party("", MockProvider::default());
     let provider = usual.provider().unwrap();
     let url = provider.login_url(&usual.config, "r", "s", "v");
     assert!(url.contains("/auth?p=1&response_type=code&") && url.contains("&scope=openid+groups&"));
-    let (header, _) = provider.token_request(&usual.config, &returned());
+    let (header, _) = provider.token_request(&usual.config, &finish_request());
     assert_eq!(header, Some(format!("Basic {}", STANDARD.encode("mq:a%2Bb%3Ac%25"))));
     let discovery = json!({ "token_endpoint_auth_methods_supported": ["client_secret_post"] });
-    let other = party("", Answers { discovery, ..Answers::default() });
-    let (header, form) = other.provider().unwrap().token_request(&other.config, &returned());
+    let other = relying_party("", MockProvider { discovery, ..MockProvider::default() });
+    let (header, form) = other.provider().unwrap().token_request(&other.config, &finish_request());
     assert!(header.is_none() && form.ends_with("&client_id=mq&client_secret=a%2Bb%3Ac%25"));
 }
 
 #[test]
-fn a_proxys_error_page_is_not_taken_for_a_refusal() {
-    let read = |status, body: &str| protocol::read_answer("u", status, body.as_bytes());
+fn proxy_error_page_is_a_provider_failure_not_a_refusal() {
+    let read = |status, body: &str| protocol::parse_response("u", status, body.as_bytes());
     assert!(matches!(read(200, "<html>"), Err(Failure::Provider(_))));
     assert!(matches!(read(400, r#"{"error":"invalid_grant"}"#), Err(Failure::Refused(_))));
 }
