@@ -23,8 +23,8 @@ fn connect(version: Version, id: &str) -> Connect {
     Connect { version, ..Connect::new(&format!("{id}-{version:?}")) }
 }
 
-/// Sends `bytes` as the first ones and gives everything that came before the close.
-fn first_bytes(port: u16, version: Version, bytes: &[u8]) -> anyhow::Result<Vec<Packet>> {
+/// Sends `bytes` first on a new connection, and returns all packets received before it closes.
+fn send_until_closed(port: u16, version: Version, bytes: &[u8]) -> anyhow::Result<Vec<Packet>> {
     let mut client = Client::open(port, version)?;
     client.send(bytes)?;
     client.expect_close(CLOSE)
@@ -37,7 +37,7 @@ fn refusal(code: u8) -> Vec<Packet> {
 // [MQTT-3.1.4-5] [MQTT-3.2.0-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT-3.2.2-8] [MQTT-4.2.0-1]
 // [MQTT311-3.1.4-4] [MQTT311-3.2.0-1] [MQTT311-3.2.2-1] [MQTT311-3.2.2-3] [MQTT311-7.1.1-1]
 #[test]
-fn connack_is_the_first_packet_and_says_success_without_a_session() -> anyhow::Result<()> {
+fn new_client_first_gets_a_successful_connack_without_session_present() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         for resume in [false, true] {
@@ -47,7 +47,7 @@ fn connack_is_the_first_packet_and_says_success_without_a_session() -> anyhow::R
                 anyhow::bail!("{version:?}: {connack:?}")
             };
             client.expect_silence()?;
-            // Leaves no session behind for the next round.
+            // Connect with a clean start, so that no session remains for the next iteration.
             let (client, _) = Client::connect(node.mqtt_port(), &self::connect(version, "fresh"))?;
             client.disconnect()?;
         }
@@ -58,25 +58,26 @@ fn connack_is_the_first_packet_and_says_success_without_a_session() -> anyhow::R
 // [MQTT-3.2.2-3] [MQTT-3.1.2-5] [MQTT-3.1.2-6] [MQTT-3.1.2-4] [MQTT-3.1.4-4] [MQTT-3.2.2-2]
 // [MQTT311-3.2.2-2] [MQTT311-3.2.2-1] [MQTT311-3.1.2-4] [MQTT311-3.1.2-6] [MQTT311-3.1.4-3]
 #[test]
-fn session_present_tells_whether_the_session_was_kept() -> anyhow::Result<()> {
+fn session_present_flag_reports_whether_the_session_was_resumed() -> anyhow::Result<()> {
     let node = node();
     let port = node.mqtt_port();
     for version in VERSIONS {
         let kept = connect(version, "kept").persistent();
         let clean = Connect { resume: false, ..kept.clone() };
         let (mut client, present) = Client::connect(port, &kept)?;
-        assert!(!present, "{version:?}: nothing was there");
+        assert!(!present, "{version:?}: no earlier session exists");
         client.subscribe("kept/t", 1)?;
         client.disconnect()?;
         let (client, present) = Client::connect(port, &kept)?;
-        assert!(present, "{version:?}: kept");
+        assert!(present, "{version:?}: the session is resumed");
         client.disconnect()?;
         let (mut client, present) = Client::connect(port, &clean)?;
-        assert!(!present, "{version:?}: clean start says 0");
+        assert!(!present, "{version:?}: a clean start resumes no session");
         client.publish("kept/t", b"x", 1)?;
         client.expect_silence()?;
         client.disconnect()?;
-        // 3.1.1 knows only sessions that end with their connection here; 5.0 keeps the new one.
+        // In 3.1.1, the clean session has ended with its connection. In 5.0, the new session has an
+        // expiry interval and still exists.
         let (_, present) = Client::connect(port, &kept)?;
         assert_eq!(present, version == Version::V5);
     }
@@ -100,7 +101,7 @@ fn client_ids_of_1_to_23_letters_and_digits_are_accepted() -> anyhow::Result<()>
 
 // [MQTT-3.1.3-6] [MQTT-3.1.3-7] [MQTT-3.2.2-16]
 #[test]
-fn an_empty_client_id_gets_a_new_one_that_can_be_used_again() -> anyhow::Result<()> {
+fn empty_client_id_is_assigned_a_unique_reusable_id() -> anyhow::Result<()> {
     let node = node();
     let empty = Connect::new("").property(Property::Four(0x11, 60));
     let mut assigned = Vec::new();
@@ -114,7 +115,7 @@ fn an_empty_client_id_gets_a_new_one_that_can_be_used_again() -> anyhow::Result<
             Property::Text(0x12, id) => Some(id.clone()),
             _ => None,
         });
-        assigned.push(id.expect("the assigned client id is told"));
+        assigned.push(id.expect("CONNACK has the assigned client id"));
         open.push(client);
     }
     for client in &mut open {
@@ -134,7 +135,7 @@ fn an_empty_client_id_gets_a_new_one_that_can_be_used_again() -> anyhow::Result<
 
 // [MQTT311-3.1.3-6]
 #[test]
-fn empty_client_ids_of_3_1_1_do_not_disturb_each_other() -> anyhow::Result<()> {
+fn two_v311_clients_with_empty_ids_both_stay_connected() -> anyhow::Result<()> {
     let node = node();
     let connect = Connect::new("").v311();
     let (mut first, _) = Client::connect(node.mqtt_port(), &connect)?;
@@ -151,7 +152,7 @@ fn empty_client_ids_of_3_1_1_do_not_disturb_each_other() -> anyhow::Result<()> {
 fn an_empty_client_id_without_clean_session_is_refused_in_3_1_1() -> anyhow::Result<()> {
     let node = node();
     let connect = Connect { resume: true, ..Connect::new("").v311() };
-    let came = first_bytes(node.mqtt_port(), Version::V311, &connect.encode())?;
+    let came = send_until_closed(node.mqtt_port(), Version::V311, &connect.encode())?;
     assert_eq!(came, refusal(2));
     Ok(())
 }
@@ -159,7 +160,7 @@ fn an_empty_client_id_without_clean_session_is_refused_in_3_1_1() -> anyhow::Res
 // [MQTT-3.1.2-2] [MQTT-3.1.2-1] [MQTT-3.2.2-6] [MQTT-3.2.2-7] [MQTT-3.2.2-8] [MQTT-4.13.2-1]
 // [MQTT-3.14.0-1] [MQTT311-3.1.2-2] [MQTT311-3.1.2-1] [MQTT311-3.2.2-4] [MQTT311-3.2.2-5]
 #[test]
-fn other_protocol_names_and_levels_are_refused() -> anyhow::Result<()> {
+fn unsupported_protocol_names_and_levels_are_refused() -> anyhow::Result<()> {
     let node = node();
     let hello = |name: &[u8], level: u8| {
         let mut body = Vec::new();
@@ -174,20 +175,20 @@ fn other_protocol_names_and_levels_are_refused() -> anyhow::Result<()> {
         out
     };
     for level in [0, 2, 3] {
-        let came = first_bytes(node.mqtt_port(), Version::V311, &hello(b"MQTT", level))?;
+        let came = send_until_closed(node.mqtt_port(), Version::V311, &hello(b"MQTT", level))?;
         assert_eq!(came, refusal(1), "level {level}");
     }
-    let came = first_bytes(node.mqtt_port(), Version::V311, &hello(b"MQIsdp", 4))?;
+    let came = send_until_closed(node.mqtt_port(), Version::V311, &hello(b"MQIsdp", 4))?;
     assert_eq!(came, refusal(1), "a level that 3.1 does not have");
     for level in [6, 255] {
-        let came = first_bytes(node.mqtt_port(), Version::V5, &hello(b"MQTT", level))?;
+        let came = send_until_closed(node.mqtt_port(), Version::V5, &hello(b"MQTT", level))?;
         let [Packet::ConnAck { session_present: false, code: 0x84, .. }] = came.as_slice() else {
             anyhow::bail!("level {level}: {came:?}")
         };
     }
     for name in [b"MQTX".as_slice(), b"mqtt", b"MQT", b"MQTTT", b""] {
         for level in [4, 5] {
-            let came = first_bytes(node.mqtt_port(), Version::V311, &hello(name, level))?;
+            let came = send_until_closed(node.mqtt_port(), Version::V311, &hello(name, level))?;
             assert_eq!(came, [], "{name:?} {level}");
         }
     }
@@ -196,7 +197,7 @@ fn other_protocol_names_and_levels_are_refused() -> anyhow::Result<()> {
 
 // [MQTT-3.1.0-1] [MQTT-3.14.0-1] [MQTT-4.13.1-1] [MQTT311-3.1.0-1] [MQTT311-4.8.0-1]
 #[test]
-fn whatever_comes_first_must_be_a_connect() -> anyhow::Result<()> {
+fn first_packet_other_than_connect_closes_the_connection() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let others: [&[u8]; 7] = [
@@ -209,7 +210,7 @@ fn whatever_comes_first_must_be_a_connect() -> anyhow::Result<()> {
             b"GET / HTTP/1.1\r\n\r\n",
         ];
         for bytes in others {
-            let came = first_bytes(node.mqtt_port(), version, bytes)?;
+            let came = send_until_closed(node.mqtt_port(), version, bytes)?;
             assert_eq!(came, [], "{version:?} {bytes:02x?}");
         }
     }
@@ -218,7 +219,7 @@ fn whatever_comes_first_must_be_a_connect() -> anyhow::Result<()> {
 
 // [MQTT-3.1.0-2] [MQTT-3.2.0-2] [MQTT-4.13.1-1] [MQTT311-3.1.0-2] [MQTT311-4.8.0-1]
 #[test]
-fn a_second_connect_closes_and_gets_no_second_connack() -> anyhow::Result<()> {
+fn second_connect_closes_the_connection_without_connack() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let connect = connect(version, "second");
@@ -238,18 +239,19 @@ fn a_second_connect_closes_and_gets_no_second_connack() -> anyhow::Result<()> {
 
 // [MQTT-3.1.4-6] [MQTT311-3.1.4-5]
 #[test]
-fn after_a_refused_connect_nothing_that_followed_it_is_processed() -> anyhow::Result<()> {
+fn packets_pipelined_after_a_refused_connect_are_ignored() -> anyhow::Result<()> {
     let node = node();
     let port = node.mqtt_port();
     let mut watcher = Client::simple(port, "refused-watcher")?;
     watcher.subscribe("refused/#", 1)?;
-    // Refused after the whole packet was read: the method is none of ours, the id is empty.
+    // Both CONNECTs are refused only after they have been read in full: one has an unsupported
+    // authentication method, the other an empty client ID without a clean session.
     let v5 = Connect::new("refused5").property(Property::Text(0x15, "OTHER".into()));
     let v3 = Connect { resume: true, ..Connect::new("").v311() };
     for connect in [v5, v3] {
         let mut bytes = connect.encode();
         bytes.extend(publish(connect.version, 0x30, b"refused/t", None, &[], b"no"));
-        let came = first_bytes(port, connect.version, &bytes)?;
+        let came = send_until_closed(port, connect.version, &bytes)?;
         let [Packet::ConnAck { code, .. }] = came.as_slice() else { anyhow::bail!("{came:?}") };
         assert_ne!(*code, 0);
     }
@@ -258,7 +260,7 @@ fn after_a_refused_connect_nothing_that_followed_it_is_processed() -> anyhow::Re
 
 // [MQTT-3.1.4-5] [MQTT-3.2.0-1] [MQTT311-3.2.0-1]
 #[test]
-fn packets_that_did_not_wait_for_connack_are_answered_after_it() -> anyhow::Result<()> {
+fn packets_pipelined_after_connect_are_answered_after_connack() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = Client::open(node.mqtt_port(), version)?;
@@ -279,7 +281,7 @@ fn packets_that_did_not_wait_for_connack_are_answered_after_it() -> anyhow::Resu
 // [MQTT-3.1.4-3] [MQTT-3.14.4-2] [MQTT-4.13.2-1] [MQTT-3.14.2-1] [MQTT-3.14.2-2] [MQTT-3.1.3-2]
 // [MQTT311-3.1.4-2] [MQTT311-3.1.3-2]
 #[test]
-fn a_newer_connection_with_the_same_client_id_ends_the_older_one() -> anyhow::Result<()> {
+fn takeover_closes_the_older_connection_with_the_same_client_id() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let connect = connect(version, "twin");
@@ -307,7 +309,7 @@ fn an_unknown_authentication_method_is_refused() -> anyhow::Result<()> {
     let connect = Connect::new("method")
         .property(Property::Text(0x15, "SCRAM-SHA-256".into()))
         .property(Property::Binary(0x16, vec![1, 2, 3]));
-    let came = first_bytes(node.mqtt_port(), Version::V5, &connect.encode())?;
+    let came = send_until_closed(node.mqtt_port(), Version::V5, &connect.encode())?;
     let [Packet::ConnAck { session_present: false, code: 0x8c, .. }] = came.as_slice() else {
         anyhow::bail!("{came:?}")
     };
@@ -316,7 +318,7 @@ fn an_unknown_authentication_method_is_refused() -> anyhow::Result<()> {
 
 // [MQTT-4.12.0-6] [MQTT-3.1.2-28]
 #[test]
-fn connack_has_neither_method_nor_response_information_unasked() -> anyhow::Result<()> {
+fn connack_omits_unrequested_auth_method_and_response_information() -> anyhow::Result<()> {
     let node = node();
     for asked in [None, Some(0), Some(1)] {
         let mut connect = Connect::new("unasked");
@@ -335,13 +337,13 @@ fn connack_has_neither_method_nor_response_information_unasked() -> anyhow::Resu
 
 // [MQTT-3.2.2-22] [MQTT-3.1.2-22] [MQTT311-3.1.2-24]
 #[test]
-fn a_silent_client_is_dropped_after_its_keep_alive_and_a_pinging_one_is_not() -> anyhow::Result<()>
+fn keep_alive_disconnects_a_silent_client_but_not_a_pinging_one() -> anyhow::Result<()>
 {
     let node = node();
     for version in VERSIONS {
-        // A round in which this machine stood still says nothing of the pinging one.
+        // Repeat the round if a busy machine delayed a ping beyond the keep-alive.
         let mut rounds = 1;
-        while !one_silent_one_pinging(node.mqtt_port(), version)? {
+        while !check_keep_alive(node.mqtt_port(), version)? {
             anyhow::ensure!(rounds < 20, "no ping was in time in {rounds} rounds");
             rounds += 1;
         }
@@ -349,15 +351,16 @@ fn a_silent_client_is_dropped_after_its_keep_alive_and_a_pinging_one_is_not() ->
     Ok(())
 }
 
-/// False: a ping came later than the keep-alive demands.
-fn one_silent_one_pinging(port: u16, version: Version) -> anyhow::Result<bool> {
+/// Checks that a silent client is disconnected and a pinging one is not. Returns false if the
+/// result is inconclusive, because a ping was later than the keep-alive allows.
+fn check_keep_alive(port: u16, version: Version) -> anyhow::Result<bool> {
     const KEEP_ALIVE: Duration = Duration::from_secs(1);
     let connect = |id: &str| Connect { keep_alive_s: 1, ..connect(version, id) };
     let (mut silent, connack) = Client::try_connect(port, &connect("silent"))?;
     if let Packet::ConnAck { properties, .. } = &connack {
         assert!(properties.iter().all(|property| property.id() != 0x13), "{connack:?}");
     }
-    // It proves that time alone does not end connections.
+    // Control: this client has the same keep-alive, sends pings, and must stay connected.
     let (mut pinging, _) = Client::connect(port, &connect("pinging"))?;
     let begun = Instant::now();
     let mut last = begun;
@@ -407,7 +410,7 @@ fn each_pingreq_is_answered() -> anyhow::Result<()> {
 
 // [MQTT-1.5.4-3] [MQTT311-1.5.3-3]
 #[test]
-fn a_byte_order_mark_in_a_client_id_is_a_character_like_others() -> anyhow::Result<()> {
+fn byte_order_mark_in_a_client_id_is_not_stripped() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let with = connect(version, "\u{feff}mark").persistent();
@@ -423,11 +426,11 @@ fn a_byte_order_mark_in_a_client_id_is_a_character_like_others() -> anyhow::Resu
 
 // [MQTT-3.14.4-1] [MQTT-3.14.4-2]
 #[test]
-fn after_the_servers_disconnect_comes_the_close_and_nothing_else() -> anyhow::Result<()> {
+fn server_closes_after_its_disconnect_and_sends_nothing_more() -> anyhow::Result<()> {
     let node = node();
     let mut client = Client::simple(node.mqtt_port(), "last-word")?;
     client.subscribe("last/word", 0)?;
-    // A reserved packet type between two that would be answered.
+    // A packet of the reserved type 0 between two valid PINGREQs.
     client.send(&[0xc0, 0, 0x00, 0, 0xc0, 0])?;
     let came = client.expect_close(CLOSE)?;
     let [Packet::PingResp, Packet::Disconnect { code: 0x81, .. }] = came.as_slice() else {

@@ -1,5 +1,5 @@
-//! Maximum packet size of the client and what the broker adds to its packets
-//! (MQTT 5.0 §3.1.2.11.4, §3.1.2.11.7).
+//! The client's Maximum Packet Size, and the reason strings and user properties that the broker may
+//! add to its packets (MQTT 5.0 §3.1.2.11.4, §3.1.2.11.7).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn sized(node: &Lease, id: &str, most: u32) -> anyhow::Result<Client> {
 
 // [MQTT-3.1.2-24] [MQTT-3.1.2-25]
 #[test]
-fn a_message_too_large_for_a_client_is_dropped_as_if_delivered() -> anyhow::Result<()> {
+fn message_above_the_client_packet_size_is_dropped_as_if_delivered() -> anyhow::Result<()> {
     let node = node();
     let mut small = sized(&node, "small", 100)?;
     let mut large = Client::simple(node.mqtt_port(), "large")?;
@@ -35,7 +35,8 @@ fn a_message_too_large_for_a_client_is_dropped_as_if_delivered() -> anyhow::Resu
     }
     let mut publisher = Client::simple(node.mqtt_port(), "sized-pub")?;
     for qos in 0..=2u8 {
-        // Far more than the window, which a stuck message would fill.
+        // Send far more than the in-flight window, which would fill up if dropped messages kept
+        // their slots.
         for _ in 0..120 {
             publisher.publish("sized/t", &[b'x'; 200], qos)?;
             large.payload()?;
@@ -50,11 +51,11 @@ fn a_message_too_large_for_a_client_is_dropped_as_if_delivered() -> anyhow::Resu
 
 // [MQTT-3.1.2-24]
 #[test]
-fn a_packet_of_exactly_the_maximum_is_sent_and_one_byte_more_is_not() -> anyhow::Result<()> {
+fn packet_at_the_size_limit_is_sent_but_one_byte_larger_is_not() -> anyhow::Result<()> {
     let node = node();
     let mut client = sized(&node, "exact", 120)?;
     client.subscribe("exact", 0)?;
-    // Header 2, topic 2 + 5, property length 1.
+    // The packet overhead is 10 bytes: fixed header 2, topic 2 + 5, property length 1.
     for (bytes, comes) in [(110, true), (111, false), (109, true)] {
         client.publish("exact", &vec![b'x'; bytes], 1)?;
         if comes {
@@ -66,8 +67,8 @@ fn a_packet_of_exactly_the_maximum_is_sent_and_one_byte_more_is_not() -> anyhow:
     Ok(())
 }
 
-/// Reason string or user property: what a broker may add.
-fn added(properties: &Properties) -> bool {
+/// Whether there is a reason string or a user property, which a broker may add for diagnosis.
+fn has_diagnostics(properties: &Properties) -> bool {
     properties.iter().any(|property| matches!(property.id(), 0x1f | 0x26))
 }
 
@@ -75,9 +76,9 @@ fn added(properties: &Properties) -> bool {
 // [MQTT-3.7.2-2] [MQTT-3.7.2-3] [MQTT-3.9.2-1] [MQTT-3.9.2-2] [MQTT-3.11.2-1] [MQTT-3.11.2-2]
 // [MQTT-3.1.2-29] [MQTT-3.4.2-1] [MQTT-3.5.2-1] [MQTT-3.6.2-1] [MQTT-3.7.2-1]
 #[test]
-fn answers_are_bare_when_problem_information_is_not_wanted() -> anyhow::Result<()> {
+fn acks_have_no_reason_string_when_problem_information_is_off() -> anyhow::Result<()> {
     let node = node();
-    // Large enough for the bare answers, too small for any text.
+    // The packet size limit fits plain acknowledgements, but none with a reason string.
     let connect =
         Connect::new("bare").property(Property::Byte(0x17, 0)).property(Property::Four(0x27, 40));
     let (mut client, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
@@ -96,7 +97,7 @@ fn answers_are_bare_when_problem_information_is_not_wanted() -> anyhow::Result<(
     client.send(&[0xc0, 0])?;
     let mut came = Vec::new();
     loop {
-        // UNSUBACK waits for nobody either, but need not come before PINGRESP.
+        // UNSUBACK and PINGRESP may arrive in either order, so read until both are there.
         let done = |p: &Packet| matches!(p, Packet::PingResp | Packet::UnsubAck { .. });
         let packet = client.answer(|_| true)?;
         came.push(packet);
@@ -108,11 +109,11 @@ fn answers_are_bare_when_problem_information_is_not_wanted() -> anyhow::Result<(
     for packet in &came {
         match packet {
             Packet::Ack { kind, id, code, properties } => {
-                assert!(!added(properties), "{packet:?}");
+                assert!(!has_diagnostics(properties), "{packet:?}");
                 acks.insert((*kind, *id), *code);
             }
             Packet::UnsubAck { codes, properties, .. } => {
-                assert!(!added(properties), "{packet:?}");
+                assert!(!has_diagnostics(properties), "{packet:?}");
                 assert_eq!(codes, &[0, 0x11]);
             }
             _ => {}
@@ -134,7 +135,7 @@ fn answers_are_bare_when_problem_information_is_not_wanted() -> anyhow::Result<(
 
 // [MQTT-3.1.2-29] [MQTT-3.14.2-4]
 #[test]
-fn disconnect_explains_itself_only_when_that_is_wanted() -> anyhow::Result<()> {
+fn disconnect_has_a_reason_string_unless_problem_information_is_off() -> anyhow::Result<()> {
     let node = node();
     for (wanted, explains) in [(None, true), (Some(1), true), (Some(0), false)] {
         let mut connect = Connect::new("explain");
@@ -145,7 +146,7 @@ fn disconnect_explains_itself_only_when_that_is_wanted() -> anyhow::Result<()> {
         let [Packet::Disconnect { code: 0x81, properties }] = came.as_slice() else {
             anyhow::bail!("{came:?}")
         };
-        assert_eq!(added(properties), explains, "{came:?}");
+        assert_eq!(has_diagnostics(properties), explains, "{came:?}");
         assert!(properties.iter().all(|property| property.id() != 0x26), "{came:?}");
     }
     Ok(())
@@ -153,7 +154,7 @@ fn disconnect_explains_itself_only_when_that_is_wanted() -> anyhow::Result<()> {
 
 // [MQTT-3.2.2-19] [MQTT-3.2.2-20] [MQTT-3.2.2-1]
 #[test]
-fn connack_never_carries_text() -> anyhow::Result<()> {
+fn connack_has_no_reason_string_or_user_property() -> anyhow::Result<()> {
     let node = node();
     let method = Property::Text(0x15, "OTHER".into());
     let connects = [
@@ -162,22 +163,22 @@ fn connack_never_carries_text() -> anyhow::Result<()> {
         Connect::new("text").property(method).property(Property::Four(0x27, 20)),
     ];
     for connect in connects {
-        // Our reader refuses CONNACK flags other than 0 and 1.
+        // The test client itself rejects CONNACK flags other than 0 and 1.
         let (_, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
         let Packet::ConnAck { properties, .. } = &connack else { anyhow::bail!("{connack:?}") };
-        assert!(!added(properties), "{connack:?}");
+        assert!(!has_diagnostics(properties), "{connack:?}");
     }
     Ok(())
 }
 // [MQTT-3.14.2-3] [MQTT-3.14.2-4] [MQTT-3.1.2-24]
 #[test]
-fn disconnect_leaves_its_text_out_when_it_would_not_fit() -> anyhow::Result<()> {
+fn disconnect_omits_its_reason_string_to_fit_the_packet_size() -> anyhow::Result<()> {
     let node = node();
-    // CONNACK alone needs more than this; so the limit is just above it.
+    // Measure the CONNACK, because the packet size limits below must be large enough for it.
     let connack = sized(&node, "probe", 1_000)?.largest_packet();
     for most in [connack, connack + 8, connack + 60] {
         let mut client = sized(&node, "tight", u32::try_from(most)?)?;
-        // Flags of PINGREQ: an error that the broker explains at length.
+        // A PINGREQ with reserved flags, for which the broker has a long reason string.
         client.send(&[0xc1, 0])?;
         let came = client.expect_close(CLOSE)?;
         assert!(matches!(came.as_slice(), [Packet::Disconnect { code: 0x81, .. }]), "{came:?}");

@@ -1,4 +1,5 @@
-//! The MQTT standard, statement by statement (docs/dev/conformance.md), and clients that we did not write.
+//! Conformance tests for each statement of the MQTT standard (docs/dev/conformance.md), and tests
+//! with third-party clients.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod connect;

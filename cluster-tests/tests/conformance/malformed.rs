@@ -1,5 +1,5 @@
-//! Packets that break the rules (L3): each ends its connection, a 5.0 client is
-//! told why with the right code, a 3.1.1 client is just closed, and the node serves the next one.
+//! Malformed packets and protocol errors (L3). Each one closes its connection, after the right
+//! reason code for a 5.0 client and silently for a 3.1.1 client. The node keeps serving others.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -24,8 +24,8 @@ fn node() -> Lease {
     NODE.lease()
 }
 
-/// What is wrong, the packet, and the codes that name it rightly: where the specification lets a
-/// server choose between two, both stand here.
+/// A description of the defect, the packet, and the acceptable reason codes (several where the
+/// specification lets the server choose).
 type Case = (&'static str, Vec<u8>, &'static [u8]);
 
 fn packet(first: u8, body: &[u8]) -> Vec<u8> {
@@ -34,7 +34,7 @@ fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Sends each case on a connection of its own that is open already.
+/// Sends each case on its own connection after a successful CONNECT, and expects a close.
 fn refused_after_connect(version: Version, cases: &[Case]) -> anyhow::Result<()> {
     let node = node();
     for (number, (what, bytes, codes)) in cases.iter().enumerate() {
@@ -52,7 +52,7 @@ fn refused_after_connect(version: Version, cases: &[Case]) -> anyhow::Result<()>
     still_serving(&node)
 }
 
-/// Sends each case as the first packet.
+/// Sends each case as the first packet of a connection, and expects a refusal.
 fn refused_as_connect(version: Version, cases: &[Case]) -> anyhow::Result<()> {
     let node = node();
     for (what, bytes, codes) in cases {
@@ -61,7 +61,7 @@ fn refused_as_connect(version: Version, cases: &[Case]) -> anyhow::Result<()> {
         let came = client.expect_close(CLOSE).map_err(|error| error.context(*what))?;
         match (version, came.as_slice()) {
             (Version::V311, []) => {}
-            // What does not begin as a CONNECT does gets no CONNACK.
+            // A packet whose fixed header is not that of a CONNECT gets no CONNACK.
             (Version::V5, []) if codes.is_empty() => {}
             (Version::V5, [Packet::ConnAck { session_present: false, code, .. }])
                 if codes.contains(code) => {}
@@ -76,7 +76,7 @@ fn still_serving(node: &Lease) -> anyhow::Result<()> {
     next.expect_silence()
 }
 
-/// A CONNECT of 3.1.1 with these flags and payload.
+/// Builds an MQTT 3.1.1 CONNECT with these flags and this payload.
 fn connect_v311(flags: u8, payload: &[u8]) -> Vec<u8> {
     let mut body = b"\x00\x04MQTT\x04".to_vec();
     body.extend([flags, 0, 0]);
@@ -95,7 +95,7 @@ fn with_id(rest: &[u8]) -> Vec<u8> {
 // [MQTT-3.1.3-4] [MQTT-3.1.3-8] [MQTT-3.1.3-11] [MQTT-3.1.3-12] [MQTT-1.5.4-1] [MQTT-1.5.4-2]
 // [MQTT-1.5.7-1] [MQTT-2.1.3-1] [MQTT-2.2.2-1] [MQTT-4.13.1-1] [MQTT-3.14.0-1] [MQTT-3.2.2-7]
 #[test]
-fn malformed_connects_of_5_0_get_a_connack_with_the_code() -> anyhow::Result<()> {
+fn malformed_v5_connect_gets_a_connack_with_the_reason_code() -> anyhow::Result<()> {
     let connect = connect_v5;
     let cases: Vec<Case> = vec![
         ("reserved flag", connect(0x03, b"", ID), &[MALFORMED]),
@@ -126,7 +126,7 @@ fn malformed_connects_of_5_0_get_a_connack_with_the_code() -> anyhow::Result<()>
             &[MALFORMED],
         ),
         (
-            "will with a property of others",
+            "will with a CONNECT property",
             connect(0x06, b"", &with_id(b"\x05\x11\0\0\0\x05\x00\x01w\x00\x00")),
             &[MALFORMED, PROTOCOL],
         ),
@@ -181,7 +181,7 @@ fn malformed_connects_of_5_0_get_a_connack_with_the_code() -> anyhow::Result<()>
 // [MQTT311-3.1.3-10] [MQTT311-3.1.3-11] [MQTT311-1.5.3-1] [MQTT311-1.5.3-2] [MQTT311-2.2.2-1]
 // [MQTT311-2.2.2-2] [MQTT311-3.2.2-6] [MQTT311-4.8.0-1]
 #[test]
-fn malformed_connects_of_3_1_1_are_closed_without_connack() -> anyhow::Result<()> {
+fn malformed_v311_connect_closes_the_connection_without_connack() -> anyhow::Result<()> {
     let connect = connect_v311;
     let cases: Vec<Case> = vec![
         ("reserved flag", connect(0x03, ID), &[]),
@@ -208,7 +208,7 @@ fn malformed_connects_of_3_1_1_are_closed_without_connack() -> anyhow::Result<()
     refused_as_connect(Version::V311, &cases)
 }
 
-/// Wrong in both versions, whatever the properties are.
+/// Packets that are invalid in both 3.1.1 and 5.0, regardless of properties.
 fn headers() -> Vec<Case> {
     vec![
         ("packet type 0", packet(0x00, b""), &[MALFORMED]),
@@ -242,10 +242,10 @@ fn headers() -> Vec<Case> {
 // [MQTT-2.1.3-1] [MQTT-3.6.1-1] [MQTT-3.8.1-1] [MQTT-3.10.1-1] [MQTT-3.14.1-1] [MQTT-3.15.1-1]
 // [MQTT-1.5.5-1] [MQTT-4.13.1-1] [MQTT-4.13.2-1] [MQTT-3.14.2-1] [MQTT-3.14.4-2]
 #[test]
-fn bad_headers_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()> {
+fn malformed_v5_header_is_answered_with_disconnect() -> anyhow::Result<()> {
     let mut cases = headers();
     cases.extend([
-        ("a length that is too long a form", vec![0xc0, 0x80, 0x00], &[MALFORMED] as &[u8]),
+        ("a non-minimal remaining length", vec![0xc0, 0x80, 0x00], &[MALFORMED] as &[u8]),
         ("AUTH without a method in CONNECT", packet(0xf0, b""), &[PROTOCOL]),
         ("AUTH to continue", packet(0xf0, b"\x18\x00"), &[PROTOCOL]),
         ("AUTH cut off", packet(0xf0, b"\x18\x05\x15"), &[MALFORMED, PROTOCOL]),
@@ -260,7 +260,7 @@ fn bad_headers_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()> {
         ("DISCONNECT with a server's code", packet(0xe0, b"\x8e"), &[MALFORMED, PROTOCOL]),
         ("DISCONNECT with an unknown code", packet(0xe0, b"\x01"), &[MALFORMED, PROTOCOL]),
         (
-            "DISCONNECT that asks for a session that CONNECT had ended",
+            "DISCONNECT with a session expiry after CONNECT had none",
             packet(0xe0, b"\x00\x05\x11\x00\x00\x00\x3c"),
             &[PROTOCOL],
         ),
@@ -272,7 +272,7 @@ fn bad_headers_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()> {
 // [MQTT311-2.2.2-1] [MQTT311-2.2.2-2] [MQTT311-3.6.1-1] [MQTT311-3.8.1-1] [MQTT311-3.10.1-1]
 // [MQTT311-3.14.1-1] [MQTT311-4.8.0-1]
 #[test]
-fn bad_headers_of_3_1_1_close() -> anyhow::Result<()> {
+fn malformed_v311_header_closes_the_connection() -> anyhow::Result<()> {
     let mut cases = headers();
     cases.extend([
         ("packet type 15", packet(0xf0, b""), &[] as &[u8]),
@@ -286,7 +286,7 @@ fn bad_headers_of_3_1_1_close() -> anyhow::Result<()> {
 // [MQTT-3.3.2-13] [MQTT-3.3.2-14] [MQTT-3.3.2-19] [MQTT-3.3.4-6] [MQTT-4.7.0-1] [MQTT-4.7.3-1]
 // [MQTT-4.7.3-2] [MQTT-1.5.4-1] [MQTT-1.5.4-2] [MQTT-1.5.7-1] [MQTT-4.13.1-1]
 #[test]
-fn malformed_publishes_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()> {
+fn malformed_v5_publish_is_answered_with_disconnect() -> anyhow::Result<()> {
     let publish = |first: u8, body: &[u8]| packet(first, body);
     let cases: Vec<Case> = vec![
         ("QoS 3", publish(0x36, b"\x00\x01t\x00\x01\x00"), &[MALFORMED]),
@@ -344,7 +344,7 @@ fn malformed_publishes_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()>
 // [MQTT311-3.3.2-2] [MQTT311-4.7.1-1] [MQTT311-4.7.3-1] [MQTT311-4.7.3-2] [MQTT311-1.5.3-1]
 // [MQTT311-1.5.3-2] [MQTT311-4.8.0-1]
 #[test]
-fn malformed_publishes_of_3_1_1_close() -> anyhow::Result<()> {
+fn malformed_v311_publish_closes_the_connection() -> anyhow::Result<()> {
     let publish = |first: u8, body: &[u8]| packet(first, body);
     let cases: Vec<Case> = vec![
         ("QoS 3", publish(0x36, b"\x00\x01t\x00\x01"), &[]),
@@ -364,7 +364,7 @@ fn malformed_publishes_of_3_1_1_close() -> anyhow::Result<()> {
 // [MQTT-3.8.3-1] [MQTT-3.8.3-2] [MQTT-3.8.3-4] [MQTT-3.8.3-5] [MQTT-3.10.3-1] [MQTT-3.10.3-2]
 // [MQTT-4.7.3-2] [MQTT-1.5.4-1] [MQTT-1.5.4-2]
 #[test]
-fn malformed_subscribes_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()> {
+fn malformed_v5_subscribe_is_answered_with_disconnect() -> anyhow::Result<()> {
     let subscribe = |body: &[u8]| packet(0x82, body);
     let unsubscribe = |body: &[u8]| packet(0xa2, body);
     let options = |options: u8| {
@@ -414,7 +414,7 @@ fn malformed_subscribes_of_5_0_are_answered_by_disconnect() -> anyhow::Result<()
 // [MQTT311-3.8.3-1] [MQTT311-3.8.3-3] [MQTT311-3.8.3-4] [MQTT311-3.10.3-1] [MQTT311-3.10.3-2]
 // [MQTT311-2.3.1-1] [MQTT311-4.7.3-2] [MQTT311-1.5.3-1] [MQTT311-1.5.3-2]
 #[test]
-fn malformed_subscribes_of_3_1_1_close() -> anyhow::Result<()> {
+fn malformed_v311_subscribe_closes_the_connection() -> anyhow::Result<()> {
     let subscribe = |body: &[u8]| packet(0x82, body);
     let unsubscribe = |body: &[u8]| packet(0xa2, body);
     let cases: Vec<Case> = vec![
@@ -436,7 +436,7 @@ fn malformed_subscribes_of_3_1_1_close() -> anyhow::Result<()> {
 
 // [MQTT-4.13.1-1] [MQTT311-4.8.0-1]
 #[test]
-fn one_bad_client_disturbs_no_other() -> anyhow::Result<()> {
+fn malformed_packets_do_not_affect_other_clients() -> anyhow::Result<()> {
     let node = node();
     let mut good = Client::simple(node.mqtt_port(), "good")?;
     good.subscribe("good/t", 1)?;

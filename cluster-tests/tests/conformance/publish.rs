@@ -1,4 +1,4 @@
-//! PUBLISH: what arrives of it (MQTT 5.0 §3.3, §4.7; 3.1.1 §3.3, §4.7).
+//! PUBLISH: acknowledgement, topic matching and delivery (MQTT 5.0 §3.3, §4.7; 3.1.1 §3.3, §4.7).
 
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ fn client(node: &Lease, version: Version, id: &str) -> anyhow::Result<Client> {
 // [MQTT-3.5.2-1] [MQTT-3.7.2-1] [MQTT311-3.3.4-1] [MQTT311-2.3.1-6] [MQTT311-4.3.2-2]
 // [MQTT311-4.3.3-2]
 #[test]
-fn each_qos_has_its_answer_with_the_id_of_the_publish() -> anyhow::Result<()> {
+fn acks_match_the_qos_and_packet_id_of_the_publish() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "answers")?;
@@ -53,7 +53,7 @@ fn each_qos_has_its_answer_with_the_id_of_the_publish() -> anyhow::Result<()> {
 
 // [MQTT-4.5.0-1] [MQTT-3.3.2-3] [MQTT311-4.5.0-1] [MQTT311-3.3.2-3]
 #[test]
-fn a_message_goes_to_all_whose_filter_matches_and_to_nobody_else() -> anyhow::Result<()> {
+fn message_reaches_exactly_the_subscribers_with_matching_filters() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let top = format!("match-{version:?}");
@@ -81,11 +81,11 @@ fn a_message_goes_to_all_whose_filter_matches_and_to_nobody_else() -> anyhow::Re
 
 // [MQTT-4.7.3-4] [MQTT-1.5.4-3] [MQTT-3.10.4-1] [MQTT311-4.7.3-4] [MQTT311-1.5.3-3]
 #[test]
-fn topics_are_compared_as_they_are() -> anyhow::Result<()> {
+fn topics_are_compared_without_normalization() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "asis")?;
-        // Each differs from the others only by what a normalization would change.
+        // Unicode, case or path normalization would make some of these topics equal.
         let topics = [
             "asis/é",
             "asis/e\u{301}",
@@ -129,7 +129,8 @@ fn leading_wildcards_do_not_match_topics_with_a_dollar() -> anyhow::Result<()> {
         exact.subscribe("$mine/dollar", 0)?;
         exact.publish("$mine/dollar", b"x", 1)?;
         assert_eq!(exact.received()?.topic, "$mine/dollar");
-        // Other tests publish too, so silence alone would not do here.
+        // Other tests publish on this node too, so read up to an end marker instead of expecting
+        // silence.
         wild.publish("dollar-end/dollar", b"end", 1)?;
         loop {
             let message = wild.received()?;
@@ -144,7 +145,7 @@ fn leading_wildcards_do_not_match_topics_with_a_dollar() -> anyhow::Result<()> {
 
 // [MQTT-4.7.3-3] [MQTT311-4.7.3-3]
 #[test]
-fn a_topic_of_65_535_bytes_is_carried() -> anyhow::Result<()> {
+fn message_with_a_65_535_byte_topic_is_delivered() -> anyhow::Result<()> {
     let node = node();
     let topic = "l".repeat(65_535);
     for version in VERSIONS {
@@ -204,7 +205,7 @@ fn properties_are_passed_on_unaltered_and_in_order() -> anyhow::Result<()> {
 
 // [MQTT-3.3.2-7] [MQTT-3.3.2-12]
 #[test]
-fn all_announced_aliases_work_and_end_with_the_connection() -> anyhow::Result<()> {
+fn topic_aliases_work_up_to_the_maximum_and_reset_on_reconnect() -> anyhow::Result<()> {
     let node = node();
     let connect = Connect::new("alias").persistent();
     let (mut client, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
@@ -224,7 +225,7 @@ fn all_announced_aliases_work_and_end_with_the_connection() -> anyhow::Result<()
             assert_eq!(client.received()?.topic, format!("alias/{alias}"));
         }
     }
-    // A name with an alias that is taken gives it a new meaning.
+    // Sending a new topic name with an alias that is in use remaps the alias.
     client.send_publish("alias/new", b"x", 0, false, &[Property::Two(0x23, 1)])?;
     client.send_publish("", b"x", 0, false, &[Property::Two(0x23, 1)])?;
     for _ in 0..2 {
@@ -241,7 +242,7 @@ fn all_announced_aliases_work_and_end_with_the_connection() -> anyhow::Result<()
 
 // [MQTT-3.3.2-11] [MQTT-3.1.2-26] [MQTT-3.1.2-27]
 #[test]
-fn aliases_to_a_client_stay_within_what_it_allows() -> anyhow::Result<()> {
+fn outbound_topic_aliases_respect_the_client_maximum() -> anyhow::Result<()> {
     let node = node();
     for allowed in [None, Some(0), Some(2)] {
         let mut connect = Connect::new(&format!("alias-out-{allowed:?}"));
@@ -273,7 +274,7 @@ fn aliases_to_a_client_stay_within_what_it_allows() -> anyhow::Result<()> {
 // [MQTT-3.3.1-3] [MQTT-3.3.1-2] [MQTT-4.3.1-1] [MQTT311-3.3.1-3] [MQTT311-3.3.1-2]
 // [MQTT311-4.3.1-1]
 #[test]
-fn dup_of_the_publisher_does_not_reach_subscribers() -> anyhow::Result<()> {
+fn publisher_dup_flag_is_not_passed_to_subscribers() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "dup")?;
@@ -294,7 +295,7 @@ fn dup_of_the_publisher_does_not_reach_subscribers() -> anyhow::Result<()> {
 // [MQTT-4.6.0-5] [MQTT-4.6.0-6] [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT311-4.6.0-5] [MQTT311-4.6.0-6]
 // [MQTT311-4.6.0-2] [MQTT311-4.6.0-3]
 #[test]
-fn messages_and_answers_keep_their_order() -> anyhow::Result<()> {
+fn messages_and_acks_keep_the_publish_order() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut subscriber = client(&node, version, "order-sub")?;
@@ -304,7 +305,7 @@ fn messages_and_answers_keep_their_order() -> anyhow::Result<()> {
             let total: u16 = if qos == 0 { 200 } else { 30 };
             let mut burst = Vec::new();
             for id in 1..=total {
-                // Retained ones wait for the cluster, the others do not.
+                // Every fourth message is retained, so it waits for Raft while the others do not.
                 let first = 0x30 | qos << 1 | u8::from(id % 4 == 0);
                 let id_field = (qos > 0).then_some(id);
                 let payload = id.to_be_bytes();
@@ -339,7 +340,7 @@ fn messages_and_answers_keep_their_order() -> anyhow::Result<()> {
 // [MQTT-3.8.4-8] [MQTT-4.3.2-1] [MQTT-4.3.2-2] [MQTT-4.3.3-1] [MQTT-4.3.3-2] [MQTT-2.2.1-2]
 // [MQTT311-3.8.4-6] [MQTT311-4.3.2-1] [MQTT311-2.3.1-5]
 #[test]
-fn a_message_comes_at_the_lower_of_both_levels() -> anyhow::Result<()> {
+fn delivery_uses_the_lower_of_publish_and_subscription_qos() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut publisher = client(&node, version, "lower-pub")?;

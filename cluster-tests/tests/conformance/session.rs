@@ -1,5 +1,5 @@
-//! Sessions that outlive connections, the QoS flows across them, and wills
-//! (MQTT 5.0 §3.1.2.4–11, §4.1, §4.3, §4.4).
+//! Persistent sessions, expiry, and QoS 1 and 2 flows across reconnects (MQTT 5.0 §3.1.2.4–11,
+//! §4.1, §4.3, §4.4).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn node() -> Lease {
     NODE.lease()
 }
 
-fn kept(version: Version, id: &str) -> Connect {
+fn persistent_connect(version: Version, id: &str) -> Connect {
     Connect { version, ..Connect::new(&format!("{id}-{version:?}")) }.persistent()
 }
 
@@ -35,11 +35,11 @@ fn plain(node: &Lease, id: &str) -> anyhow::Result<Client> {
 // [MQTT-3.1.2-5] [MQTT-3.1.2-23] [MQTT-4.1.0-1] [MQTT-4.5.0-1] [MQTT311-3.1.2-4]
 // [MQTT311-3.1.2-5] [MQTT311-4.1.0-1] [MQTT311-4.1.0-2] [MQTT311-4.5.0-1]
 #[test]
-fn a_kept_session_collects_messages_until_its_client_is_back() -> anyhow::Result<()> {
+fn persistent_session_queues_messages_until_the_client_reconnects() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "collect-pub")?;
     for version in VERSIONS {
-        let connect = kept(version, "collect");
+        let connect = persistent_connect(version, "collect");
         let topic = format!("collect-{version:?}/t");
         let mut client = open(&node, &connect)?;
         client.subscribe(&topic, 2)?;
@@ -63,12 +63,12 @@ fn a_kept_session_collects_messages_until_its_client_is_back() -> anyhow::Result
 // [MQTT-3.3.1-1] [MQTT-4.3.2-3] [MQTT-4.3.3-3] [MQTT-4.4.0-1] [MQTT-4.6.0-1] [MQTT-2.2.1-4]
 // [MQTT311-3.3.1-1] [MQTT311-2.3.1-4] [MQTT311-4.4.0-1] [MQTT311-4.6.0-1] [MQTT311-4.3.2-1]
 #[test]
-fn unacknowledged_messages_come_again_with_dup_id_and_order() -> anyhow::Result<()> {
+fn unacked_messages_are_resent_in_order_with_dup_and_the_same_id() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "again-pub")?;
     for version in VERSIONS {
         for qos in [1, 2] {
-            let connect = kept(version, &format!("again-{qos}"));
+            let connect = persistent_connect(version, &format!("again-{qos}"));
             let topic = format!("again-{version:?}-{qos}/t");
             let mut client = open(&node, &connect)?;
             client.subscribe(&topic, qos)?;
@@ -81,7 +81,7 @@ fn unacknowledged_messages_come_again_with_dup_id_and_order() -> anyhow::Result<
                 assert_eq!((got.dup, got.qos, got.payload.clone()), (false, qos, vec![number]));
                 first.push(got);
             }
-            // Not acknowledged, and nothing comes again while the connection is open.
+            // The messages are unacknowledged, but must not be resent on the same connection.
             client.expect_silence()?;
             drop(client);
             let mut client = open(&node, &connect)?;
@@ -106,11 +106,11 @@ fn unacknowledged_messages_come_again_with_dup_id_and_order() -> anyhow::Result<
 // [MQTT-4.3.3-4] [MQTT-4.3.3-5] [MQTT-4.3.3-6] [MQTT-4.6.0-4] [MQTT-3.6.2-1] [MQTT-2.2.1-5]
 // [MQTT311-4.3.3-1] [MQTT311-4.6.0-4] [MQTT311-2.3.1-6]
 #[test]
-fn after_pubrec_only_pubrel_comes_again() -> anyhow::Result<()> {
+fn reconnect_after_pubrec_resends_only_pubrel() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "release-pub")?;
     for version in VERSIONS {
-        let connect = kept(version, "release");
+        let connect = persistent_connect(version, "release");
         let topic = format!("release-{version:?}/t");
         let mut client = open(&node, &connect)?;
         client.subscribe(&topic, 2)?;
@@ -148,11 +148,11 @@ fn after_pubrec_only_pubrel_comes_again() -> anyhow::Result<()> {
 // [MQTT-4.3.3-10] [MQTT-4.3.3-11] [MQTT-4.3.3-12] [MQTT-4.3.2-5] [MQTT311-4.3.3-2]
 // [MQTT311-4.3.2-2]
 #[test]
-fn repeats_of_a_publisher_are_delivered_once_at_qos_2_even_across_connections() -> anyhow::Result<()>
+fn duplicate_qos_2_publish_is_delivered_once_across_reconnects() -> anyhow::Result<()>
 {
     let node = node();
     for version in VERSIONS {
-        let connect = kept(version, "repeat");
+        let connect = persistent_connect(version, "repeat");
         let topic = format!("repeat-{version:?}");
         let mut watcher = plain(&node, "repeat-watcher")?;
         watcher.subscribe(&topic, 0)?;
@@ -198,10 +198,10 @@ fn repeats_of_a_publisher_are_delivered_once_at_qos_2_even_across_connections() 
 
 // [MQTT-4.4.0-2]
 #[test]
-fn a_refused_publish_is_not_sent_again() -> anyhow::Result<()> {
+fn message_rejected_by_the_subscriber_is_not_resent() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "reject-pub")?;
-    let connect = kept(Version::V5, "reject");
+    let connect = persistent_connect(Version::V5, "reject");
     let mut client = open(&node, &connect)?;
     client.subscribe("reject/t", 2)?;
     for (qos, answer) in [(1, 4), (2, 5)] {
@@ -216,7 +216,7 @@ fn a_refused_publish_is_not_sent_again() -> anyhow::Result<()> {
 
 // [MQTT-3.3.4-9] [MQTT-3.3.4-10] [MQTT-4.9.0-1] [MQTT-4.9.0-2] [MQTT-4.9.0-3]
 #[test]
-fn the_receive_maximum_of_the_client_is_kept_and_stops_nothing_else() -> anyhow::Result<()> {
+fn client_receive_maximum_limits_only_qos_1_and_2_messages() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "quota-pub")?;
     for most in [1u16, 3] {
@@ -231,7 +231,7 @@ fn the_receive_maximum_of_the_client_is_kept_and_stops_nothing_else() -> anyhow:
             open.push_back(client.received()?);
         }
         client.expect_silence()?;
-        // QoS 0, SUBACK and PUBACK are not held up.
+        // A full window does not block QoS 0 messages, SUBACK or PUBACK.
         publisher.publish("quota/t", b"zero", 0)?;
         let zero = client.received()?;
         assert_eq!((zero.qos, zero.payload.as_slice()), (0, b"zero".as_slice()));
@@ -245,7 +245,7 @@ fn the_receive_maximum_of_the_client_is_kept_and_stops_nothing_else() -> anyhow:
             } else {
                 client.ack(5, got.id)?;
                 client.ack_code(6, got.id)?;
-                // PUBREL does not free the place; PUBCOMP does.
+                // The in-flight slot is freed by PUBCOMP, not by PUBREL.
                 client.expect_silence()?;
                 client.ack(7, got.id)?;
             }
@@ -261,7 +261,7 @@ fn the_receive_maximum_of_the_client_is_kept_and_stops_nothing_else() -> anyhow:
 
 // [MQTT-4.1.0-2]
 #[test]
-fn a_session_ends_with_its_expiry() -> anyhow::Result<()> {
+fn session_is_discarded_after_its_expiry_interval() -> anyhow::Result<()> {
     let node = node();
     let connect = |expiry: u32| {
         let connect = Connect { resume: true, ..Connect::new("expiry") };
@@ -271,7 +271,7 @@ fn a_session_ends_with_its_expiry() -> anyhow::Result<()> {
     let (client, present) = Client::connect(node.mqtt_port(), &connect(1))?;
     assert!(!present, "an expiry of 0 ends it at once");
     drop(client);
-    // Each look renews the expiry, so the looks lie further apart than the expiry.
+    // Each reconnect restarts the expiry timer, so wait longer than the expiry between attempts.
     let mut wait = Duration::from_millis(1_500);
     eventually(CLOSE, || {
         std::thread::sleep(wait);
@@ -285,9 +285,9 @@ fn a_session_ends_with_its_expiry() -> anyhow::Result<()> {
 
 // [MQTT-3.3.2-5] [MQTT-3.3.2-6]
 #[test]
-fn a_message_expires_while_it_waits_and_a_longer_lived_one_shows_the_time() -> anyhow::Result<()> {
+fn queued_messages_expire_or_arrive_with_a_reduced_expiry_interval() -> anyhow::Result<()> {
     let node = node();
-    let connect = kept(Version::V5, "aging");
+    let connect = persistent_connect(Version::V5, "aging");
     let mut client = open(&node, &connect)?;
     client.subscribe("aging/t", 1)?;
     client.disconnect()?;
@@ -299,7 +299,7 @@ fn a_message_expires_while_it_waits_and_a_longer_lived_one_shows_the_time() -> a
     };
     send(&mut publisher, b"short", 1)?;
     send(&mut publisher, b"long", 1_000)?;
-    // Time itself is the subject: it has to pass.
+    // Sleep past the expiry of the first message; there is no event to wait for.
     std::thread::sleep(Duration::from_millis(2_100));
     let mut client = open(&node, &connect)?;
     let got = client.received()?;
@@ -312,25 +312,25 @@ fn a_message_expires_while_it_waits_and_a_longer_lived_one_shows_the_time() -> a
 
 // [MQTT-4.3.3-7] [MQTT-4.3.3-13]
 #[test]
-fn a_delivery_that_has_begun_does_not_expire() -> anyhow::Result<()> {
+fn in_flight_message_is_resent_after_its_expiry() -> anyhow::Result<()> {
     let node = node();
-    let connect = kept(Version::V5, "begun");
+    let connect = persistent_connect(Version::V5, "begun");
     let mut client = open(&node, &connect)?;
     client.subscribe("begun/t", 2)?;
     let mut publisher = plain(&node, "begun-pub")?;
-    // On a busy machine one may expire before its delivery has begun; another one does better.
+    // On a busy machine, the message may expire before its delivery starts. Retry with a new one.
     let (id, begun, payload) = eventually(CLOSE, || {
         let id = publisher.send_publish("begun/t", b"x", 2, false, &[Property::Four(0x02, 1)])?;
         assert_eq!(publisher.ack_code(5, id)?, 0);
         client.send_packet(0xc0, &[])?;
         match client.answer(|p| matches!(p, Packet::PingResp | Packet::Publish { .. }))? {
             Packet::Publish { id: begun, payload, .. } => Ok((id, begun, payload)),
-            _ => anyhow::bail!("it does not come"),
+            _ => anyhow::bail!("the message was not delivered"),
         }
     })?;
     drop(client);
     std::thread::sleep(Duration::from_millis(1_500));
-    // The publisher's side goes on, too, though the message has expired.
+    // The publisher can also complete its QoS 2 flow, although the message has expired.
     publisher.ack(6, id)?;
     assert_eq!(publisher.ack_code(7, id)?, 0);
     let mut client = open(&node, &connect)?;
@@ -344,13 +344,13 @@ fn a_delivery_that_has_begun_does_not_expire() -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-4] [MQTT-4.8.2-5]
 #[test]
-fn a_qos_2_delivery_to_a_member_is_finished_with_that_member_or_with_nobody() -> anyhow::Result<()>
+fn in_flight_shared_qos_2_message_is_not_reassigned_to_another_member() -> anyhow::Result<()>
 {
     let node = node();
     let mut publisher = plain(&node, "member-pub")?;
     for comes_back in [true, false] {
         let topic = format!("member-{comes_back}");
-        let connect = kept(Version::V5, &topic);
+        let connect = persistent_connect(Version::V5, &topic);
         let mut member = open(&node, &connect)?;
         member.subscribe(&format!("$share/g/{topic}"), 2)?;
         publisher.publish(&topic, b"x", 2)?;

@@ -80,7 +80,7 @@ fn one_suback_has_a_code_for_each_filter_in_order() -> anyhow::Result<()> {
 // [MQTT-4.7.1-1] [MQTT-4.7.1-2] [MQTT-4.7.3-1] [MQTT-4.8.2-1] [MQTT-4.8.2-2]
 // [MQTT311-4.7.1-2] [MQTT311-4.7.1-3] [MQTT311-4.7.3-1]
 #[test]
-fn filters_with_misplaced_wildcards_are_refused_and_store_nothing() -> anyhow::Result<()> {
+fn filters_with_misplaced_wildcards_are_refused_and_not_subscribed() -> anyhow::Result<()> {
     let node = node();
     let bad: [&[u8]; 8] = [b"a#", b"a/#/b", b"#/a", b"a/b#", b"a+", b"a/+b", b"+a/b", b""];
     let shared: [&[u8]; 7] = [
@@ -112,7 +112,7 @@ fn filters_with_misplaced_wildcards_are_refused_and_store_nothing() -> anyhow::R
 // [MQTT-3.11.3-1] [MQTT-3.11.3-2] [MQTT-2.2.1-6] [MQTT311-3.10.4-1] [MQTT311-3.10.4-2]
 // [MQTT311-3.10.4-4] [MQTT311-3.10.4-5] [MQTT311-3.10.4-6] [MQTT311-2.3.1-7]
 #[test]
-fn unsubscribe_removes_what_is_equal_and_is_always_answered() -> anyhow::Result<()> {
+fn unsubscribe_removes_only_identical_filters_and_is_always_acked() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "unsub")?;
@@ -120,8 +120,8 @@ fn unsubscribe_removes_what_is_equal_and_is_always_answered() -> anyhow::Result<
             client.subscribe(filter, 1)?;
         }
         let codes = unsuback(&mut client, 70, &[b"unsub/#", b"unsub/a", b"unsub/A", b"unsub/b"])?;
-        let told: &[u8] = if version == Version::V5 { &[0x11, 0, 0x11, 0] } else { &[] };
-        assert_eq!(codes, told);
+        let expected: &[u8] = if version == Version::V5 { &[0x11, 0, 0x11, 0] } else { &[] };
+        assert_eq!(codes, expected);
         client.publish("unsub/a", b"1", 1)?;
         assert_eq!(client.payload()?, b"1", "the wildcard is still there");
         unsuback(&mut client, 71, &[b"unsub/+"])?;
@@ -135,7 +135,7 @@ fn unsubscribe_removes_what_is_equal_and_is_always_answered() -> anyhow::Result<
 
 // [MQTT-3.10.4-3] [MQTT311-3.10.4-3]
 #[test]
-fn deliveries_that_have_begun_are_finished_after_unsubscribe() -> anyhow::Result<()> {
+fn in_flight_delivery_completes_after_unsubscribe() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "begun")?;
@@ -153,7 +153,7 @@ fn deliveries_that_have_begun_are_finished_after_unsubscribe() -> anyhow::Result
 
 // [MQTT-3.8.4-3] [MQTT-3.8.4-4] [MQTT311-3.8.4-3]
 #[test]
-fn the_same_filter_again_replaces_sends_retained_and_loses_nothing() -> anyhow::Result<()> {
+fn resubscribe_resends_retained_messages_and_loses_no_live_ones() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let topic = format!("replace-{version:?}/t");
@@ -182,14 +182,14 @@ fn the_same_filter_again_replaces_sends_retained_and_loses_nothing() -> anyhow::
                 other => anyhow::bail!("{other:?}"),
             }
         }
-        // The retained replay may come after the end of the live ones.
+        // Some retained messages may arrive after the last live message.
         while kept < 20 {
             let got = subscriber.received()?;
             subscriber.ack(4, got.id)?;
             assert_eq!((got.retain, got.payload.as_slice()), (true, b"kept".as_slice()));
             kept += 1;
         }
-        assert_eq!(numbers, (0..20).collect::<Vec<_>>(), "each once: one subscription");
+        assert_eq!(numbers, (0..20).collect::<Vec<_>>(), "no loss and no duplicate");
         subscriber.expect_silence()?;
         publisher.publish_retained(&topic, b"", 1)?;
     }
@@ -198,7 +198,7 @@ fn the_same_filter_again_replaces_sends_retained_and_loses_nothing() -> anyhow::
 
 // [MQTT-3.8.3-3]
 #[test]
-fn no_local_keeps_own_messages_away_and_lets_others_through() -> anyhow::Result<()> {
+fn no_local_suppresses_only_the_subscribers_own_messages() -> anyhow::Result<()> {
     let node = node();
     let mut own = client(&node, Version::V5, "nolocal")?;
     let mut other = client(&node, Version::V5, "nolocal-other")?;
@@ -212,7 +212,7 @@ fn no_local_keeps_own_messages_away_and_lets_others_through() -> anyhow::Result<
 
 // [MQTT-3.3.1-12] [MQTT-3.3.1-13] [MQTT311-3.3.1-9]
 #[test]
-fn retain_reaches_live_subscribers_only_as_published() -> anyhow::Result<()> {
+fn live_messages_keep_the_retain_flag_only_with_retain_as_published() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = client(&node, Version::V5, "rap-pub")?;
     let mut plain = client(&node, Version::V5, "rap-plain")?;
@@ -268,7 +268,7 @@ fn retain_handling_decides_when_retained_messages_are_sent() -> anyhow::Result<(
     Ok(())
 }
 
-/// What a new subscriber is sent of `topic`.
+/// Returns the retained message that a new subscriber to `topic` receives, if any.
 fn retained(node: &Lease, version: Version, topic: &str) -> anyhow::Result<Option<Received>> {
     let mut client = client(node, version, &format!("reader-{topic}"))?;
     client.subscribe(topic, 2)?;
@@ -286,7 +286,7 @@ fn retained(node: &Lease, version: Version, topic: &str) -> anyhow::Result<Optio
 // [MQTT-3.3.1-5] [MQTT-3.3.1-6] [MQTT-3.3.1-7] [MQTT-3.3.1-8] [MQTT311-3.3.1-5]
 // [MQTT311-3.3.1-7] [MQTT311-3.3.1-8] [MQTT311-3.3.1-10] [MQTT311-3.3.1-11] [MQTT311-3.3.1-12]
 #[test]
-fn the_last_retained_message_is_kept_until_an_empty_one_comes() -> anyhow::Result<()> {
+fn latest_retained_message_is_kept_until_an_empty_one_clears_it() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let topic = format!("last-{version:?}");
@@ -296,16 +296,16 @@ fn the_last_retained_message_is_kept_until_an_empty_one_comes() -> anyhow::Resul
         for qos in [2, 1, 0] {
             publisher.publish_retained(&topic, &[qos], qos)?;
             assert_eq!(live.received()?.payload, [qos]);
-            // QoS 0 has no answer to wait for; a retained QoS 1 of another topic comes behind it.
+            // QoS 0 has no ack. The PUBACK of a later retained message shows that both are stored.
             publisher.publish_retained(&format!("{topic}/behind"), b"x", 1)?;
-            let kept = retained(&node, version, &topic)?.expect("it is kept");
+            let kept = retained(&node, version, &topic)?.expect("it is retained");
             assert_eq!((kept.retain, kept.qos, kept.payload), (true, qos, vec![qos]));
         }
         publisher.publish(&topic, b"plain", 1)?;
         publisher.publish(&topic, b"", 1)?;
         assert_eq!(live.received()?.payload, b"plain");
         assert_eq!(live.received()?.payload, b"");
-        let kept = retained(&node, version, &topic)?.expect("plain messages leave it alone");
+        let kept = retained(&node, version, &topic)?.expect("it is still retained");
         assert_eq!(kept.payload, [0]);
         for _ in 0..2 {
             publisher.publish_retained(&topic, b"", 1)?;
@@ -326,7 +326,7 @@ fn retained_messages_outlive_the_session_of_their_publisher() -> anyhow::Result<
         let mut publisher = client(&node, version, "outlive")?;
         publisher.publish_retained(&topic, b"x", 1)?;
         publisher.disconnect()?;
-        // A clean start with the same id is answered after the old session has ended.
+        // The CONNACK of a clean start with the same ID shows that the old session has ended.
         let mut publisher = client(&node, version, "outlive")?;
         assert_eq!(retained(&node, version, &topic)?.expect("kept").payload, b"x");
         publisher.publish_retained(&topic, b"", 1)?;
@@ -352,7 +352,7 @@ fn overlapping_subscriptions_give_one_message_with_all_identifiers() -> anyhow::
         client.subscribe_with(&[(&third, 1)], &[])?;
         client.publish(&narrow, b"x", 2)?;
         let got = client.received()?;
-        assert_eq!(got.qos, 2, "the highest of all");
+        assert_eq!(got.qos, 2, "the highest granted QoS");
         let mut ids: Vec<_> = got.properties.iter().filter(|p| p.id() == 0x0b).collect();
         ids.sort_by_key(|property| format!("{property:?}"));
         let wanted = [identifier(1), identifier(268_435_455)].concat();
@@ -364,7 +364,7 @@ fn overlapping_subscriptions_give_one_message_with_all_identifiers() -> anyhow::
 
 // [MQTT-4.8.2-3]
 #[test]
-fn a_member_gets_messages_at_its_granted_level() -> anyhow::Result<()> {
+fn shared_subscription_caps_delivery_at_the_granted_qos() -> anyhow::Result<()> {
     let node = node();
     for granted in 0..=2u8 {
         let mut member = client(&node, Version::V5, "granted")?;
@@ -381,7 +381,7 @@ fn a_member_gets_messages_at_its_granted_level() -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-6] [MQTT-4.4.0-2]
 #[test]
-fn a_message_that_a_member_refuses_goes_to_nobody_else() -> anyhow::Result<()> {
+fn message_rejected_by_a_shared_group_member_is_not_reassigned() -> anyhow::Result<()> {
     let node = node();
     for (qos, answer) in [(1, 4), (2, 5)] {
         let mut members = [client(&node, Version::V5, "m1")?, client(&node, Version::V5, "m2")?];

@@ -26,7 +26,7 @@ static NODE: LazyLock<SharedNode> = LazyLock::new(|| {
     SharedNode::start(env!("CARGO_TARGET_TMPDIR"), "websocket", options, &[])
 });
 
-/// A WebSocket after its upgrade; frames are written and read one by one.
+/// A WebSocket connection after the HTTP upgrade. Tests write and read individual frames.
 struct Socket {
     stream: TcpStream,
 }
@@ -65,7 +65,7 @@ impl Socket {
         Ok(socket)
     }
 
-    /// A masked frame.
+    /// Sends one masked frame; `last` sets the FIN bit.
     fn send(&mut self, last: bool, opcode: u8, payload: &[u8]) -> anyhow::Result<()> {
         let mask = [1, 2, 3, 4];
         let mut out = vec![u8::from(last) << 7 | opcode];
@@ -81,7 +81,7 @@ impl Socket {
         Ok(self.stream.write_all(&out)?)
     }
 
-    /// Opcode and payload of the next frame; none when the connection has ended.
+    /// Returns opcode and payload of the next frame, or `None` if the connection has closed.
     fn frame(&mut self) -> anyhow::Result<Option<(u8, Vec<u8>)>> {
         let mut head = [0; 2];
         match self.stream.read_exact(&mut head) {
@@ -103,7 +103,7 @@ impl Socket {
         Ok(Some((head[0] & 0x0f, payload)))
     }
 
-    /// The next bytes of MQTT begin with `start`, and all frames are binary.
+    /// Checks that the next MQTT bytes begin with `start` and arrive in binary frames.
     fn expect(&mut self, start: &[u8]) -> anyhow::Result<()> {
         let mut bytes = Vec::new();
         while bytes.len() < start.len() {
@@ -115,7 +115,7 @@ impl Socket {
         Ok(())
     }
 
-    /// The server ends the connection and says nothing more in MQTT.
+    /// Checks that the server closes the connection without sending more MQTT data.
     fn expect_close(&mut self) -> anyhow::Result<()> {
         while let Some((opcode, payload)) = self.frame()? {
             anyhow::ensure!(opcode == CLOSE, "frame of type {opcode}: {payload:02x?}");
@@ -146,7 +146,7 @@ fn the_upgrade_selects_subprotocol_mqtt() -> anyhow::Result<()> {
         let lower = answer.to_ascii_lowercase();
         assert!(lower.starts_with("http/1.1 101"), "{offered}: {answer}");
         assert!(lower.contains("\r\nsec-websocket-protocol: mqtt\r\n"), "{offered}: {answer}");
-        // RFC 6455 §1.3 computes this one.
+        // The `Sec-WebSocket-Accept` value for the sample key of RFC 6455 §1.3.
         assert!(answer.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{answer}");
     }
     for (path, header) in [("/other", "Sec-WebSocket-Protocol: mqtt\r\n"), ("/mqtt", "")] {
@@ -158,27 +158,27 @@ fn the_upgrade_selects_subprotocol_mqtt() -> anyhow::Result<()> {
 
 // [MQTT-6.0.0-2] [MQTT311-6.0.0-2]
 #[test]
-fn packets_and_frames_need_not_be_aligned() -> anyhow::Result<()> {
+fn mqtt_packets_may_span_or_share_websocket_frames() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
-        // Each byte in a frame of its own.
+        // Send each byte of CONNECT in a separate frame.
         let mut socket = Socket::open(&node)?;
         for byte in hello(version, "bytes") {
             socket.send(true, BINARY, &[byte])?;
         }
         socket.expect(&connack_start(version))?;
-        // Several packets and the start of one in a frame, its end in the next.
+        // One frame holds two packets and the start of a third, which ends in the next frame.
         socket.send(true, BINARY, &[0xc0, 0, 0xc0, 0, 0xc0])?;
         socket.expect(&[0xd0, 0, 0xd0, 0])?;
         socket.send(true, BINARY, &[0])?;
         socket.expect(&[0xd0, 0])?;
-        // A fragmented message with a ping in the middle, which is answered.
+        // A WebSocket ping between the fragments of a message must be answered.
         socket.send(false, BINARY, &[0xc0])?;
         socket.send(true, PING, b"hi")?;
         assert_eq!(socket.frame()?, Some((PONG, b"hi".to_vec())));
         socket.send(true, CONTINUATION, &[0])?;
         socket.expect(&[0xd0, 0])?;
-        // CONNECT and what follows it in one frame of more than 125 bytes.
+        // CONNECT and PINGREQ in one frame of more than 125 bytes, which needs an extended length.
         let mut socket = Socket::open(&node)?;
         let mut bytes = hello(version, &"x".repeat(150));
         bytes.extend([0xc0, 0]);
@@ -190,7 +190,7 @@ fn packets_and_frames_need_not_be_aligned() -> anyhow::Result<()> {
 
 // [MQTT-6.0.0-1] [MQTT311-6.0.0-1]
 #[test]
-fn frames_that_are_not_binary_end_the_connection() -> anyhow::Result<()> {
+fn non_binary_websocket_frames_close_the_connection() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut socket = Socket::connected(&node, version, "text")?;
@@ -199,7 +199,7 @@ fn frames_that_are_not_binary_end_the_connection() -> anyhow::Result<()> {
         let mut socket = Socket::open(&node)?;
         socket.send(true, TEXT, &hello(version, "text-first"))?;
         socket.expect_close()?;
-        // An opcode that RFC 6455 keeps for later.
+        // Opcode 3 is reserved by RFC 6455.
         let mut socket = Socket::connected(&node, version, "reserved")?;
         socket.send(true, 3, &[0xc0, 0])?;
         socket.expect_close()?;

@@ -19,8 +19,8 @@ fn node() -> Lease {
     NODE.lease()
 }
 
-/// A client whose will goes to the topic that is its client id.
-fn mortal(version: Version, id: &str, qos: u8, retain: bool) -> Connect {
+/// Builds a CONNECT with a will whose topic is the client ID.
+fn with_will(version: Version, id: &str, qos: u8, retain: bool) -> Connect {
     let id = format!("{id}-{version:?}");
     Connect { version, ..Connect::new(&id) }.will(&id, b"gone", qos, retain)
 }
@@ -31,8 +31,8 @@ fn watcher(node: &Lease, connect: &Connect) -> anyhow::Result<Client> {
     Ok(watcher)
 }
 
-/// Connects under the id of `connect` without a will, which ends what is left of it.
-fn sweep(node: &Lease, connect: &Connect) -> anyhow::Result<()> {
+/// Discards the client's session by connecting with a clean start and no will.
+fn discard_session(node: &Lease, connect: &Connect) -> anyhow::Result<()> {
     let connect = Connect { version: connect.version, ..Connect::new(&connect.client_id) };
     Client::connect(node.mqtt_port(), &connect)?.0.disconnect()
 }
@@ -40,11 +40,11 @@ fn sweep(node: &Lease, connect: &Connect) -> anyhow::Result<()> {
 // [MQTT-3.1.2-7] [MQTT-3.1.2-8] [MQTT-3.1.2-12] [MQTT-3.1.2-14] [MQTT311-3.1.2-8]
 // [MQTT311-3.1.2-14] [MQTT311-3.1.2-16]
 #[test]
-fn a_broken_connection_publishes_the_will_at_its_level_and_not_retained() -> anyhow::Result<()> {
+fn lost_connection_publishes_the_will_at_its_qos_without_retaining_it() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         for qos in 0..=2 {
-            let connect = mortal(version, &format!("plain{qos}"), qos, false);
+            let connect = with_will(version, &format!("plain{qos}"), qos, false);
             let mut watcher = watcher(&node, &connect)?;
             drop(Client::connect(node.mqtt_port(), &connect)?);
             let got = watcher.received()?;
@@ -61,7 +61,7 @@ fn a_broken_connection_publishes_the_will_at_its_level_and_not_retained() -> any
 fn a_retained_will_is_kept_for_later_subscribers() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
-        let connect = mortal(version, "retained", 1, true);
+        let connect = with_will(version, "retained", 1, true);
         let mut live = watcher(&node, &connect)?;
         drop(Client::connect(node.mqtt_port(), &connect)?);
         assert!(!live.received()?.retain);
@@ -76,19 +76,19 @@ fn a_retained_will_is_kept_for_later_subscribers() -> anyhow::Result<()> {
 
 // [MQTT-3.1.2-10] [MQTT-3.14.4-3] [MQTT311-3.1.2-10] [MQTT311-3.14.4-3] [MQTT311-3.1.2-12]
 #[test]
-fn a_will_that_was_withdrawn_or_published_or_never_given_is_not_published() -> anyhow::Result<()> {
+fn will_is_discarded_by_disconnect_and_never_published_twice() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
-        let connect = mortal(version, "withdrawn", 1, false);
+        let connect = with_will(version, "withdrawn", 1, false);
         let mut watcher = watcher(&node, &connect)?;
         Client::connect(node.mqtt_port(), &connect)?.0.disconnect()?;
-        sweep(&node, &connect)?;
+        discard_session(&node, &connect)?;
         watcher.expect_silence()?;
         drop(Client::connect(node.mqtt_port(), &connect)?);
         assert_eq!(watcher.payload()?, b"gone");
         let without = Connect { will: None, ..connect.clone() };
         drop(Client::connect(node.mqtt_port(), &without)?);
-        sweep(&node, &connect)?;
+        discard_session(&node, &connect)?;
         watcher.expect_silence()?;
     }
     Ok(())
@@ -96,22 +96,22 @@ fn a_will_that_was_withdrawn_or_published_or_never_given_is_not_published() -> a
 
 // [MQTT-3.1.2-8] [MQTT311-3.1.2-8]
 #[test]
-fn protocol_errors_and_disconnect_with_will_publish_it() -> anyhow::Result<()> {
+fn protocol_error_or_abnormal_disconnect_publishes_the_will() -> anyhow::Result<()> {
     let node = node();
-    let farewells: [(Version, &[u8]); 5] = [
+    let last_packets: [(Version, &[u8]); 5] = [
         (Version::V311, &[0x00, 0]),
         (Version::V5, &[0x00, 0]),
         (Version::V5, &[0xe0, 1, 0x04]),
         (Version::V5, &[0xe0, 2, 0x04, 0]),
         (Version::V5, &[0xe0, 1, 0x80]),
     ];
-    for (version, farewell) in farewells {
-        let connect = mortal(version, "farewell", 1, false);
+    for (version, last_packet) in last_packets {
+        let connect = with_will(version, "farewell", 1, false);
         let mut watcher = watcher(&node, &connect)?;
         let (mut client, _) = Client::connect(node.mqtt_port(), &connect)?;
-        client.send(farewell)?;
+        client.send(last_packet)?;
         client.expect_close(CLOSE)?;
-        assert_eq!(watcher.payload()?, b"gone", "{version:?} {farewell:02x?}");
+        assert_eq!(watcher.payload()?, b"gone", "{version:?} {last_packet:02x?}");
         watcher.expect_silence()?;
     }
     Ok(())
@@ -119,10 +119,10 @@ fn protocol_errors_and_disconnect_with_will_publish_it() -> anyhow::Result<()> {
 
 // [MQTT-3.1.2-8] [MQTT311-3.1.2-8]
 #[test]
-fn a_keep_alive_that_ran_out_publishes_the_will() -> anyhow::Result<()> {
+fn keep_alive_timeout_publishes_the_will() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
-        let connect = Connect { keep_alive_s: 1, ..mortal(version, "silent", 1, false) };
+        let connect = Connect { keep_alive_s: 1, ..with_will(version, "silent", 1, false) };
         let mut watcher = watcher(&node, &connect)?;
         let (mut client, _) = Client::connect(node.mqtt_port(), &connect)?;
         client.expect_close(CLOSE)?;
@@ -132,16 +132,16 @@ fn a_keep_alive_that_ran_out_publishes_the_will() -> anyhow::Result<()> {
 }
 
 fn delayed(id: &str, delay_s: u32, expiry_s: u32) -> Connect {
-    let mut connect = mortal(Version::V5, id, 1, false).property(Property::Four(0x11, expiry_s));
+    let mut connect = with_will(Version::V5, id, 1, false).property(Property::Four(0x11, expiry_s));
     connect.resume = true;
-    let will = connect.will.as_mut().expect("a mortal has a will");
+    let will = connect.will.as_mut().expect("the CONNECT has a will");
     will.properties.push(Property::Four(0x18, delay_s));
     connect
 }
 
 // [MQTT-3.1.3-9] [MQTT-3.1.2-8]
 #[test]
-fn a_client_back_within_the_will_delay_prevents_the_will() -> anyhow::Result<()> {
+fn reconnect_within_the_will_delay_cancels_the_will() -> anyhow::Result<()> {
     let node = node();
     let connect = delayed("back", 1, 60);
     let mut watcher = watcher(&node, &connect)?;
@@ -154,10 +154,10 @@ fn a_client_back_within_the_will_delay_prevents_the_will() -> anyhow::Result<()>
         if start.elapsed() < Duration::from_secs(1) {
             break client;
         }
-        // A busy machine: we came too late to prevent it, maybe.
+        // The reconnect was too slow, so the will may have been published. Drain it and retry.
         watcher.payloads_until_silence()?;
     };
-    // Beyond the delay of the first will, in which the second connection stays open.
+    // Keep the second connection open for longer than the will delay, and expect no will.
     let end = Instant::now() + Duration::from_millis(1_600);
     while Instant::now() < end {
         client.expect_silence()?;
@@ -169,7 +169,7 @@ fn a_client_back_within_the_will_delay_prevents_the_will() -> anyhow::Result<()>
 
 // [MQTT-3.1.2-8]
 #[test]
-fn a_will_comes_after_its_delay_or_at_the_end_of_the_session() -> anyhow::Result<()> {
+fn will_is_published_after_its_delay_or_when_the_session_ends() -> anyhow::Result<()> {
     let node = node();
     for (id, delay, expiry) in [("delay", 1, 60), ("ends", 60, 1), ("clean", 60, 0)] {
         let connect = delayed(id, delay, expiry);
@@ -188,7 +188,7 @@ fn a_will_comes_after_its_delay_or_at_the_end_of_the_session() -> anyhow::Result
 #[test]
 fn properties_of_the_will_arrive_in_order() -> anyhow::Result<()> {
     let node = node();
-    let mut connect = mortal(Version::V5, "properties", 1, false);
+    let mut connect = with_will(Version::V5, "properties", 1, false);
     let sent = vec![
         Property::User("z".into(), "1".into()),
         Property::User("a".into(), "2".into()),
@@ -198,7 +198,7 @@ fn properties_of_the_will_arrive_in_order() -> anyhow::Result<()> {
         Property::Text(0x08, "answer".into()),
         Property::Binary(0x09, vec![9]),
     ];
-    connect.will.as_mut().expect("a mortal has a will").properties.clone_from(&sent);
+    connect.will.as_mut().expect("the CONNECT has a will").properties.clone_from(&sent);
     let mut watcher = watcher(&node, &connect)?;
     drop(Client::connect(node.mqtt_port(), &connect)?);
     let got = watcher.received()?;

@@ -1,4 +1,4 @@
-//! Who a link is at the remote, and who may pretend to be one (W-4, A-7).
+//! The identity of a link at the remote, and protection against impersonation (W-4, A-7).
 
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::eventually;
@@ -11,7 +11,7 @@ const USERS: &str =
     "authentication = [{ bootstrap_file = \"DIR/users.csv\", bootstrap_type = plain }]";
 
 #[test]
-fn a_shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<()> {
+fn shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut members = Vec::new();
     for (cluster, name) in [(&a, "a1"), (&a, "a2"), (&b, "b1"), (&b, "b2")] {
@@ -19,7 +19,7 @@ fn a_shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result
         client.subscribe("$share/team/g/x", 1)?;
         members.push(client);
     }
-    // The end, by the way of the messages, shows each member that all its copies have come.
+    // The end marker takes the same path as the messages, so it arrives after all of them.
     for client in &mut members {
         client.subscribe("g/end", 1)?;
     }
@@ -43,12 +43,12 @@ fn a_shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result
     members.iter_mut().try_for_each(Client::expect_silence)
 }
 
-// W-4: two clusters that use the same client id at one remote
+// W-4: simulates another cluster that uses the link's client ID at the same remote.
 #[test]
-fn a_client_id_that_somebody_else_uses_too_is_reported() -> anyhow::Result<()> {
+fn conflict_over_a_link_client_id_is_reported() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let port = b.nodes[0].mqtt_port();
-    // Two take-overs in a minute are a conflict.
+    // Two takeovers within a minute count as a conflict.
     eventually(SETTLE, || {
         drop(Client::simple(port, "clink-a-:routesync:f72ddb4a")?);
         std::thread::sleep(std::time::Duration::from_millis(300));
@@ -59,9 +59,10 @@ fn a_client_id_that_somebody_else_uses_too_is_reported() -> anyhow::Result<()> {
     running(&a, "b")
 }
 
-// A-7, K4: without a rule, whoever spoke first for a name holds it while it speaks, on all nodes
+// A-7, K4: without an `inbound` rule, the first identity that uses a remote's name owns that name
+// on all nodes while its link is active.
 #[test]
-fn another_user_may_not_speak_for_a_remote_whose_link_is_up() -> anyhow::Result<()> {
+fn another_user_cannot_impersonate_a_connected_remote() -> anyhow::Result<()> {
     let users = "user_id,password,is_superuser\nclink,right-1,false\nmallory,right-2,false\n";
     let b = Setup::default().config(USERS).file("users.csv", users).start("b", 2)?;
     let a = Setup::default().start("a", 1)?;
@@ -72,7 +73,7 @@ fn another_user_may_not_speak_for_a_remote_whose_link_is_up() -> anyhow::Result<
     create_link(&a, &body)?;
     running(&a, "b")?;
     let connect = Connect::new("clink-mallory").login("mallory", "right-2");
-    // The link speaks to the first node only.
+    // The link connects only to the first node, but both nodes must refuse the impostor.
     for node in &b.nodes {
         let (mut mallory, _) = Client::connect(node.mqtt_port(), &connect)?;
         assert_eq!(mallory.publish("$LINK/cluster/msg/a", b"a lie", 1)?, 0x87);

@@ -7,19 +7,19 @@ use cluster_tests::harness::links::{
 use cluster_tests::harness::{Cluster, Rest, eventually};
 use serde_json::json;
 
-/// A cluster under these rules.
+/// Starts a single-node cluster with these ACL rules.
 fn cluster(name: &str, acl: &str) -> anyhow::Result<Cluster> {
     Setup::default().file("acl.conf", acl).start(name, 1)
 }
 
-/// A link of `from` to `to`.
+/// Creates a link on `from` that connects to `to`.
 fn link(from: &Cluster, to: &Cluster, topics: &[&str]) -> anyhow::Result<()> {
     create_link(from, &link_body(&from.name, to, topics)).map(|_| ())
 }
 
-// D-5, A-6: what somebody tries first, without any rule or file
+// D-5, A-6: the first setup that a new user tries, without ACL rules or configuration files.
 #[test]
-fn two_dev_clusters_on_one_machine_are_linked_without_a_rule() -> anyhow::Result<()> {
+fn two_local_dev_clusters_link_without_an_acl_rule() -> anyhow::Result<()> {
     let (a, b) = (Cluster::start("a", 1)?, Cluster::start("b", 1)?);
     for (from, to) in [(&a, &b), (&b, &a)] {
         let server = format!("localhost:{}", to.nodes[0].mqtt_port());
@@ -27,7 +27,7 @@ fn two_dev_clusters_on_one_machine_are_linked_without_a_rule() -> anyhow::Result
     }
     running(&a, "b")?;
     running(&b, "a")?;
-    // Others still may not speak as a link, nor listen to one.
+    // Ordinary clients still may not publish or subscribe to `$LINK/` topics.
     let mut somebody = Client::simple(b.nodes[0].mqtt_port(), "somebody")?;
     assert_eq!(somebody.publish("$LINK/cluster/msg/a", b"a lie", 1)?, 0x87);
     assert_eq!(somebody.subscribe_with(&[("$LINK/#", 1)], &[])?, [0x87]);
@@ -39,7 +39,7 @@ fn two_dev_clusters_on_one_machine_are_linked_without_a_rule() -> anyhow::Result
 }
 
 #[test]
-fn a_message_crosses_once_to_the_only_subscriber_on_the_other_side() -> anyhow::Result<()> {
+fn message_is_forwarded_once_to_a_remote_subscriber() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 2, 2, &["global/#"])?;
     let mut subscriber = Client::simple(b.nodes[1].mqtt_port(), "sub")?;
     subscriber.subscribe("global/+/news", 1)?;
@@ -56,13 +56,13 @@ fn a_message_crosses_once_to_the_only_subscriber_on_the_other_side() -> anyhow::
         other => anyhow::bail!("{other:?}"),
     }
     subscriber.expect_silence()?;
-    // What nobody wants there does not cross, and the publisher hears it.
+    // A message without subscribers is not forwarded; PUBACK says "no matching subscribers".
     assert_eq!(publisher.publish("local/1", b"x", 1)?, 0x10);
     Ok(())
 }
 
 #[test]
-fn a_route_goes_when_the_last_subscription_behind_it_goes() -> anyhow::Result<()> {
+fn route_is_removed_with_its_last_subscription() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let port = b.nodes[0].mqtt_port();
     let (mut one, mut two) = (Client::simple(port, "one")?, Client::simple(port, "two")?);
@@ -78,9 +78,9 @@ fn a_route_goes_when_the_last_subscription_behind_it_goes() -> anyhow::Result<()
     routes_learnt(&a.nodes[0], "b", 0)
 }
 
-// W-21
+// W-21: the remote refuses the handshake until it has a link back.
 #[test]
-fn a_link_that_the_other_side_does_not_know_says_so_and_heals() -> anyhow::Result<()> {
+fn link_reports_unknown_cluster_until_the_remote_links_back() -> anyhow::Result<()> {
     let (a, b) = (
         cluster("a", "{allow, all, all, [\"$LINK/#\", \"#\"]}.\n")?,
         cluster("b", "{allow, all, all, [\"$LINK/#\", \"#\"]}.\n")?,
@@ -97,9 +97,9 @@ fn a_link_that_the_other_side_does_not_know_says_so_and_heals() -> anyhow::Resul
     running(&b, "a")
 }
 
-//
+// neither cluster has an ACL rule for `$LINK/#`.
 #[test]
-fn without_the_acl_rule_the_link_says_which_rule_is_missing() -> anyhow::Result<()> {
+fn link_status_names_the_missing_acl_rule() -> anyhow::Result<()> {
     let a = cluster("a", "{allow, all, all, [\"#\"]}.\n")?;
     let b = cluster("b", "{allow, all, all, [\"#\"]}.\n")?;
     link(&a, &b, &["t/#"])?;
@@ -111,9 +111,9 @@ fn without_the_acl_rule_the_link_says_which_rule_is_missing() -> anyhow::Result<
     })
 }
 
-// K5, P8
+// K5, P8: a message that arrives over one link is not forwarded over another.
 #[test]
-fn in_a_ring_of_three_each_message_arrives_once() -> anyhow::Result<()> {
+fn message_arrives_once_in_a_mesh_of_three_clusters() -> anyhow::Result<()> {
     let acl = "{allow, all, all, [\"$LINK/#\", \"#\"]}.\n";
     let ring = [cluster("a", acl)?, cluster("b", acl)?, cluster("c", acl)?];
     for from in &ring {
@@ -147,9 +147,9 @@ fn in_a_ring_of_three_each_message_arrives_once() -> anyhow::Result<()> {
     Ok(())
 }
 
-// W-31
+// W-31: after a reconnect, sending resumes at the oldest unacknowledged message.
 #[test]
-fn messages_for_a_remote_that_is_away_wait_and_arrive_in_order() -> anyhow::Result<()> {
+fn messages_buffered_during_a_remote_outage_arrive_in_order() -> anyhow::Result<()> {
     let (a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let connect = Connect::new("keeper").persistent();
     let (mut keeper, _) = Client::connect(b.nodes[0].mqtt_port(), &connect)?;
@@ -158,7 +158,7 @@ fn messages_for_a_remote_that_is_away_wait_and_arrive_in_order() -> anyhow::Resu
     drop(keeper);
     b.nodes[0].kill();
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
-    // Publishers never wait for a remote: it is away until all of them have their answers.
+    // Publishers never wait for the remote: all messages are acknowledged while it is down.
     for number in 0..200u8 {
         assert_eq!(publisher.publish("g/x", &[number], 1)?, 0);
     }
@@ -171,9 +171,9 @@ fn messages_for_a_remote_that_is_away_wait_and_arrive_in_order() -> anyhow::Resu
     Ok(())
 }
 
-// A refusal that passes is no end.
+// A temporary failure at the remote must not count as a final refusal.
 #[test]
-fn what_a_remote_cannot_write_now_comes_when_it_has_room() -> anyhow::Result<()> {
+fn messages_arrive_after_the_remote_recovers_from_a_full_disk() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let connect = Connect::new("keeper").persistent();
     let (mut keeper, _) = Client::connect(b.nodes[0].mqtt_port(), &connect)?;
@@ -211,9 +211,9 @@ fn what_a_remote_cannot_write_now_comes_when_it_has_room() -> anyhow::Result<()>
     Ok(())
 }
 
-//
+// Raft picks the one request that succeeds.
 #[test]
-fn concurrent_creates_and_deletes_have_one_winner_each() -> anyhow::Result<()> {
+fn only_one_concurrent_link_create_or_delete_succeeds() -> anyhow::Result<()> {
     let a = cluster("a", "{allow, all}.\n")?;
     let rest = a.nodes[0].rest();
     let body = json!({"name": "b", "server": "127.0.0.1:1", "topics": []});

@@ -1,5 +1,5 @@
-//! A link is two halves, and each side changes its own without telling the other. Whoever looks at a
-//! half that does not work any more sees that, and why.
+//! Each cluster configures its own half of a link and can change it without notifying the other.
+//! When that breaks the link, the status must show the failure and its reason.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use cluster_tests::harness::{Cluster, eventually, free_port};
 use cluster_tests::simulator::{Downstream, Profile, Upstream};
 use serde_json::{Value, json};
 
-/// Waits until `cluster` says that its link does not work for this reason, with an alarm.
-fn fails(cluster: &Cluster, link: &str, reason: &str) -> anyhow::Result<Value> {
+/// Waits until the link is disconnected with this reason, advice and an alarm.
+fn expect_failure(cluster: &Cluster, link: &str, reason: &str) -> anyhow::Result<Value> {
     let rest = cluster.nodes[0].rest();
     eventually(SETTLE, || {
         let object = rest.get(&format!("/cluster/links/{link}"))?.expect(200)?;
@@ -26,12 +26,12 @@ fn fails(cluster: &Cluster, link: &str, reason: &str) -> anyhow::Result<Value> {
     })
 }
 
-/// Waits until the link runs and no alarm about it stands.
-fn works(cluster: &Cluster, link: &str) -> anyhow::Result<()> {
+/// Waits until the link is running and has no active alarm.
+fn expect_healthy(cluster: &Cluster, link: &str) -> anyhow::Result<()> {
     eventually(SETTLE, || running(cluster, link))?;
     eventually(SETTLE, || {
-        let standing = alarms(cluster, link)?;
-        anyhow::ensure!(standing.is_empty(), "{standing:?}");
+        let active = alarms(cluster, link)?;
+        anyhow::ensure!(active.is_empty(), "{active:?}");
         Ok(())
     })
 }
@@ -46,42 +46,42 @@ fn alarms(cluster: &Cluster, link: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 #[test]
-fn a_half_that_the_remote_disables_deletes_or_renames_is_seen_and_heals() -> anyhow::Result<()> {
+fn link_disabled_deleted_or_renamed_at_the_remote_is_reported_and_recovers() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["t"])?;
-    works(&a, "b")?;
+    expect_healthy(&a, "b")?;
     change_link(&b, "a", &json!({ "enable": false }))?;
-    fails(&a, "b", "cluster_link_disabled")?;
+    expect_failure(&a, "b", "cluster_link_disabled")?;
     change_link(&b, "a", &json!({ "enable": true }))?;
-    works(&a, "b")?;
+    expect_healthy(&a, "b")?;
     b.nodes[0].rest().delete("/cluster/links/link/a")?.expect(204)?;
     let mut renamed = link_body("b", &a, &["t"]);
     renamed["name"] = json!("a-by-another-name");
     create_link(&b, &renamed)?;
-    fails(&a, "b", "unknown_cluster")?;
-    fails(&b, "a-by-another-name", "bad_remote_cluster_link_name")?;
+    expect_failure(&a, "b", "unknown_cluster")?;
+    expect_failure(&b, "a-by-another-name", "bad_remote_cluster_link_name")?;
     b.nodes[0].rest().delete("/cluster/links/link/a-by-another-name")?.expect(204)?;
     create_link(&b, &link_body("b", &a, &["t"]))?;
-    works(&a, "b")?;
-    works(&b, "a")
+    expect_healthy(&a, "b")?;
+    expect_healthy(&b, "a")
 }
 
-//
+// the `inbound` rule requires a username that the remote does not have.
 #[test]
-fn an_inbound_rule_that_shuts_the_remote_out_is_seen_on_both_sides_and_heals() -> anyhow::Result<()>
+fn mismatched_inbound_rule_is_reported_on_both_sides_until_fixed() -> anyhow::Result<()>
 {
     let (a, b) = linked(&Setup::default(), 1, 1, &["t"])?;
     change_link(&b, "a", &json!({ "inbound": { "username": "somebody-else" } }))?;
-    fails(&a, "b", "acl_denied")?;
-    let here = fails(&b, "a", "identity_mismatch")?;
+    expect_failure(&a, "b", "acl_denied")?;
+    let here = expect_failure(&b, "a", "identity_mismatch")?;
     let message = here["reason"]["message"].as_str().unwrap_or_default();
-    assert!(message.contains("clink-a-:"), "it names who was refused: {message}");
+    assert!(message.contains("clink-a-:"), "it names the refused client: {message}");
     change_link(&b, "a", &json!({ "inbound": {} }))?;
-    works(&a, "b")?;
-    works(&b, "a")
+    expect_healthy(&a, "b")?;
+    expect_healthy(&b, "a")
 }
 
 #[test]
-fn a_remote_that_accepts_us_and_never_comes_here_is_seen_and_heals() -> anyhow::Result<()> {
+fn remote_that_never_connects_back_is_reported_as_silent() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     create_link(&a, &link_body("a", &b, &["t"]))?;
@@ -90,30 +90,30 @@ fn a_remote_that_accepts_us_and_never_comes_here_is_seen_and_heals() -> anyhow::
     let closed = free_port()?;
     nowhere["server"] = json!(closed.to_string());
     create_link(&b, &nowhere)?;
-    fails(&a, "b", "remote_silent")?;
+    expect_failure(&a, "b", "remote_silent")?;
     change_link(&b, "a", &json!({ "server": server }))?;
-    works(&a, "b")
+    expect_healthy(&a, "b")
 }
 
-// W-33: what the remote refuses is lost, although it accepts the link.
+// W-33: the remote accepts the link, but the messages that it refuses are lost.
 #[test]
-fn a_remote_whose_rules_refuse_our_messages_only_is_seen_for_a_minute() -> anyhow::Result<()> {
+fn message_denied_by_the_remote_acl_temporarily_marks_the_link_as_failed() -> anyhow::Result<()> {
     let deny = "{deny, {clientid, {re, \"^clink-a-\"}}, publish, [\"$LINK/cluster/msg/#\"]}.\n";
     let b = Setup::default().file("acl.conf", &format!("{deny}{ACL}")).start("b", 1)?;
     let a = Setup::default().start("a", 1)?;
     create_link(&a, &link_body("a", &b, &["t"]))?;
     create_link(&b, &link_body("b", &a, &["t"]))?;
-    works(&a, "b")?;
+    expect_healthy(&a, "b")?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("t", 1)?;
     routes_learnt(&a.nodes[0], "b", 1)?;
     Client::simple(a.nodes[0].mqtt_port(), "pub")?.publish("t", b"refused", 1)?;
-    let link = fails(&a, "b", "acl_denied")?;
+    let link = expect_failure(&a, "b", "acl_denied")?;
     assert_eq!(link["replication_status"], "rejected", "{link:#}");
-    works(&a, "b")
+    expect_healthy(&a, "b")
 }
 
-/// A node linked with a simulated EMQX that wants `want/#`, both ways.
+/// Starts a node that is linked in both directions with a simulated EMQX subscribed to `want/#`.
 fn with_emqx(setup: &Setup) -> anyhow::Result<(Cluster, Upstream, Downstream)> {
     let us = setup.start("us", 1)?;
     let remote = Upstream::start("eu", Profile::P6)?;
@@ -127,17 +127,17 @@ fn with_emqx(setup: &Setup) -> anyhow::Result<(Cluster, Upstream, Downstream)> {
     Ok((us, remote, peer))
 }
 
-// EMQX refuses nothing on connections that are open when its half is gone (docs/linking.md): its own
-// actors leave, and a new handshake tells why.
+// When its half of a link is deleted, EMQX refuses nothing on open connections (docs/linking.md).
+// Its own link actors disconnect, and only a new handshake reveals the reason.
 #[test]
-fn an_emqx_that_deletes_its_half_is_seen_although_nothing_is_sent() -> anyhow::Result<()> {
+fn link_deleted_at_emqx_is_detected_without_traffic() -> anyhow::Result<()> {
     let (us, remote, peer) = with_emqx(&Setup::short_ttl(Duration::from_secs(6)))?;
     remote.set_gone(Some("unknown_cluster"));
     drop(peer);
-    fails(&us, "eu", "unknown_cluster")?;
-    // It accepts us again, and its own actor does not come.
+    expect_failure(&us, "eu", "unknown_cluster")?;
+    // EMQX accepts our handshake again, but its own link actor does not reconnect.
     remote.set_gone(None);
-    fails(&us, "eu", "remote_silent")?;
+    expect_failure(&us, "eu", "remote_silent")?;
     let mut peer = Downstream::connect(Profile::P6, us.nodes[0].mqtt_port(), "eu", "us")?;
     peer.handshake(2_000)?;
     eventually(SETTLE, || {
@@ -149,12 +149,12 @@ fn an_emqx_that_deletes_its_half_is_seen_although_nothing_is_sent() -> anyhow::R
 }
 
 #[test]
-fn an_emqx_that_gives_our_messages_to_nobody_is_asked_why() -> anyhow::Result<()> {
+fn unmatched_messages_at_emqx_trigger_a_diagnostic_handshake() -> anyhow::Result<()> {
     let (us, remote, mut peer) = with_emqx(&Setup::default())?;
     remote.set_gone(Some("cluster_link_disabled"));
     let mut publisher = Client::simple(us.nodes[0].mqtt_port(), "pub")?;
     eventually(SETTLE, || {
-        // Its actor still speaks: what becomes of the messages is the only sign.
+        // EMQX's actor still sends heartbeats, so the only symptom is that no subscriber matches.
         peer.heartbeat()?;
         publisher.publish("want/x", b"to nobody", 1)?;
         let link = us.nodes[0].rest().get("/cluster/links/eu")?.expect(200)?;

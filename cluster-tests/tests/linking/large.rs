@@ -1,4 +1,4 @@
-//! A link between two clusters of three nodes, and large messages.
+//! Links between three-node clusters, and large messages over a link.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use cluster_tests::harness::links::{
 use serde_json::json;
 
 #[test]
-fn between_two_clusters_of_three_a_message_arrives_once_wherever_one_publishes()
+fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once()
 -> anyhow::Result<()> {
-    // Heartbeats, which repeat what was lost, are hours apart: a route comes by itself.
+    // Heartbeats are hours apart, so the route must arrive without a retry on a heartbeat.
     let (a, b) = linked(&Setup::short_ttl(Duration::from_secs(36_000)), 3, 3, &["global/#"])?;
     let mut subscriber = Client::simple(b.nodes[2].mqtt_port(), "sub")?;
     subscriber.subscribe("global/#", 1)?;
@@ -34,7 +34,7 @@ fn between_two_clusters_of_three_a_message_arrives_once_wherever_one_publishes()
 fn a_compressed_message_may_be_as_large_as_max_packet_size() -> anyhow::Result<()> {
     let setup = Setup::default().config("mqtt.max_packet_size = 4MB");
     let (a, b, nowhere) = (setup.start("a", 1)?, setup.start("b", 1)?, FaultProxy::unaimed()?);
-    // Until a link has reached its remote, it buffers compressed terms.
+    // Until a link has reached its remote, it buffers messages as compressed Erlang terms.
     let mut body = link_body("a", &b, &[]);
     let server = std::mem::replace(&mut body["server"], json!(nowhere.address()));
     create_link(&a, &body)?;

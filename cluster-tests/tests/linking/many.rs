@@ -13,14 +13,15 @@ use serde_json::{Value, json};
 
 const SESSIONS: usize = 10;
 const FILTERS: usize = 10_000;
-/// Links to dead addresses; a cluster takes 1,000 in all.
+/// Number of links to unreachable addresses. A cluster allows 1,000 links in total.
 const DEAD: usize = 300;
-/// Filters in one SUBSCRIBE; a node takes 1,000.
+/// Number of filters per SUBSCRIBE. A node accepts at most 1,000.
 const AT_ONCE: usize = 1_000;
 
-// The target is 5 s with a release build on a quiet machine (docs/benchmarks.md).
+// The target for this route sync is 5 s, with a release build on an idle machine
+// (docs/benchmarks.md).
 #[test]
-fn a_hundred_thousand_routes_are_told_while_heartbeats_go_on() -> anyhow::Result<()> {
+fn syncing_100_000_routes_does_not_interrupt_heartbeats() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let mut subscribers = Vec::new();
@@ -45,7 +46,7 @@ fn a_hundred_thousand_routes_are_told_while_heartbeats_go_on() -> anyhow::Result
     let metrics = metrics_become(&b.nodes[0], "a", |m| m["replication"]["pending"] == 0)?;
     eprintln!("{all} routes in {took:?}; {:#}", metrics["replication"]);
     assert_eq!(metrics["replication"]["bootstraps"], 1, "{metrics:#}");
-    // Nobody took the other side for dead meanwhile.
+    // Neither side timed out or lost its connection during the route sync.
     for (cluster, link) in [(&a, "b"), (&b, "a")] {
         let path = format!("/cluster/links/link/{link}/events");
         let events = cluster.nodes[0].rest().get(&path)?.expect(200)?.to_string();
@@ -61,14 +62,14 @@ fn a_hundred_thousand_routes_are_told_while_heartbeats_go_on() -> anyhow::Result
     routes_learnt(&a.nodes[0], "b", 0)
 }
 
-// All link actors of a node share one thread, which dead addresses must not make late. 999 say so
-// after 12 s on a busy machine.
+// All link actors of a node share one thread, which unreachable addresses must not delay. With 999
+// such links, a busy machine takes 12 s until all report the error.
 #[test]
-fn hundreds_of_links_to_refused_ports_say_so_and_leave_others_alone() -> anyhow::Result<()> {
+fn hundreds_of_failing_links_report_errors_without_blocking_others() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let rest = a.nodes[0].rest();
-    // Nobody listens on a port that was just given back.
+    // The port has just been released, so connections to it are refused.
     let closed = free_port()?.to_string();
     let dead = (0..DEAD).map(|number| {
         let clientid = format!("clink-{number}");
@@ -85,13 +86,13 @@ fn hundreds_of_links_to_refused_ports_say_so_and_leave_others_alone() -> anyhow:
         anyhow::ensure!(links.len() == DEAD && others.is_empty(), "{}: {others:?}", others.len());
         Ok(())
     })?;
-    eprintln!("{DEAD} links to a refused port say so after {:?}", start.elapsed());
-    // One more, that works, comes up as if it were alone.
+    eprintln!("{DEAD} links report the refused port after {:?}", start.elapsed());
+    // A link to a reachable remote starts normally beside the failing ones.
     create_link(&b, &link_body("b", &a, &[]))?;
     let start = Instant::now();
     create_link(&a, &link_body("a", &b, &["t"]))?;
     running(&a, "b")?;
-    eprintln!("a link beside them runs after {:?}", start.elapsed());
+    eprintln!("a working link is running after {:?}", start.elapsed());
     let events = rest.get("/cluster/links/link/dead7/events")?.expect(200)?.to_string();
     assert!(!events.contains("connect_timeout"), "{events}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Links through cuts, kills and restarts (with the times scaled down).
+//! Links during network cuts, node crashes and restarts, with timeouts scaled down.
 #![allow(clippy::print_stderr, reason = "measured times are worth showing")]
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use serde_json::json;
 const TTL: Duration = Duration::from_secs(4);
 
 #[test]
-fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyhow::Result<()> {
+fn only_the_routes_of_a_killed_remote_node_expire_after_the_ttl() -> anyhow::Result<()> {
     let setup = Setup::short_ttl(TTL);
     let (a, mut b) = linked(&setup, 1, 2, &["g/#"])?;
     let mut stays = Client::simple(b.nodes[0].mqtt_port(), "stays")?;
@@ -29,7 +29,7 @@ fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyho
     b.nodes[1].kill();
     routes_learnt(&a.nodes[0], "b", 1)?;
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
-    // Publishers see a change a moment after the REST API does.
+    // Routing applies the change slightly later than the REST API shows it.
     eventually(SETTLE, || {
         anyhow::ensure!(publisher.publish("g/goes", b"x", 1)? == 0x10, "the route is still there");
         Ok(())
@@ -39,32 +39,32 @@ fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyho
     Ok(())
 }
 
-// A cut longer than the TTL
+// The network cut lasts twice as long as the TTL of remote link actors.
 #[test]
-fn a_cut_longer_than_every_ttl_loses_nothing_and_keeps_the_order_of_each_publisher()
+fn network_cut_longer_than_the_ttl_causes_no_loss_or_reordering()
 -> anyhow::Result<()> {
     survive_a_cut(&Setup::short_ttl(TTL), 1, TTL * 2).map(drop)
 }
 
-// With the real times
+// Uses the default timeouts instead of scaled-down ones.
 #[test]
 #[ignore = "takes 1.5 minutes; cargo test -p cluster-tests --test linking outage -- --ignored --nocapture"]
-fn between_clusters_of_three_a_cut_of_a_minute_loses_nothing() -> anyhow::Result<()> {
-    let told = survive_a_cut(&Setup::default(), 3, Duration::from_secs(60))?;
-    eprintln!("{told}");
+fn one_minute_cut_between_three_node_clusters_loses_no_message() -> anyhow::Result<()> {
+    let summary = survive_a_cut(&Setup::default(), 3, Duration::from_secs(60))?;
+    eprintln!("{summary}");
     Ok(())
 }
 
-// Ten times as long as an actor lives
+// The network cut lasts ten times the default TTL of remote link actors.
 #[test]
 #[ignore = "takes 6 minutes; cargo test -p cluster-tests --test linking outage -- --ignored --nocapture"]
-fn between_clusters_of_three_a_cut_of_five_minutes_loses_nothing() -> anyhow::Result<()> {
-    let told = survive_a_cut(&Setup::default(), 3, Duration::from_secs(300))?;
-    eprintln!("{told}");
+fn five_minute_cut_between_three_node_clusters_loses_no_message() -> anyhow::Result<()> {
+    let summary = survive_a_cut(&Setup::default(), 3, Duration::from_secs(300))?;
+    eprintln!("{summary}");
     Ok(())
 }
 
-/// Proxies to all nodes of a cluster, as the `server` of a link.
+/// Starts a proxy to each node of `remote`. Returns the proxies and a link `server` value for them.
 fn proxied(remote: &Cluster) -> anyhow::Result<(Vec<FaultProxy>, String)> {
     let start = |node: &Node| FaultProxy::start(node.addresses().mqtt["tcp:default"]);
     let proxies = remote.nodes.iter().map(start).collect::<anyhow::Result<Vec<_>>>()?;
@@ -72,8 +72,8 @@ fn proxied(remote: &Cluster) -> anyhow::Result<(Vec<FaultProxy>, String)> {
     Ok((proxies, addresses.join(",")))
 }
 
-/// Three publishers in one cluster, a subscriber in the other, and no way between them for `cut`.
-/// Yields what was seen.
+/// Cuts the network between two clusters for `cut`, while three publishers in one send to a
+/// subscriber in the other. Checks for loss and reordering, and returns a summary.
 fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<String> {
     let (a, b) = (setup.start("a", size)?, setup.start("b", size)?);
     let (to_b, to_a) = (proxied(&b)?, proxied(&a)?);
@@ -84,7 +84,7 @@ fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<St
     }
     running(&a, "b")?;
     running(&b, "a")?;
-    // A session that lasts: what does not fit into its queue is refused, not dropped.
+    // A persistent session stores a backlog that exceeds its memory queue, instead of dropping it.
     let connect = Connect::new("sub").persistent();
     let (mut subscriber, _) = Client::connect(b.nodes[size - 1].mqtt_port(), &connect)?;
     subscriber.subscribe("g/#", 1)?;
@@ -93,7 +93,7 @@ fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<St
     let proxies: Vec<_> = to_b.0.iter().chain(&to_a.0).collect();
     let given_up = AtomicBool::new(false);
     let (received, crossed) = std::thread::scope(|scope| {
-        // Reads all the time, so that its queue is short.
+        // Read continuously to keep the subscriber's queue short.
         let reader = scope.spawn(|| read_until_ends(&mut subscriber, &given_up));
         let crossed = publish_through_a_cut(&a, &b, &proxies, cut);
         given_up.store(crossed.is_err(), Ordering::Relaxed);
@@ -101,22 +101,22 @@ fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<St
     });
     let (sent, healed) = crossed?;
     let received = received.map_err(|_| anyhow::anyhow!("reader died"))??;
-    let repeated = repeats(&received, &sent)?;
-    // A node knows what has come over a link to itself; what was under way when the connection broke
-    // may go to another one.
-    anyhow::ensure!(size > 1 || repeated == 0, "{repeated} messages came twice");
+    let duplicates = count_duplicates(&received, &sent)?;
+    // Each node detects duplicates only among the messages that it received itself. With several
+    // nodes, a message in flight during the cut may be resent to another one.
+    anyhow::ensure!(size > 1 || duplicates == 0, "{duplicates} messages came twice");
     subscriber.expect_silence()?;
     Ok(format!(
-        "cut for {} s: {} messages of 3 publishers, none lost, {repeated} twice, in order; all were \
-         over {:.1} s after the cut",
+        "cut for {} s: {} messages of 3 publishers, none lost, {duplicates} twice, in order; all were \
+         forwarded {:.1} s after the cut",
         cut.as_secs(),
-        received.len() - repeated,
+        received.len() - duplicates,
         healed.as_secs_f64()
     ))
 }
 
-/// Three publishers in `a`, whose link breaks and heals meanwhile. Gives how many messages each had
-/// sent, and how long after the cut the last of them was over.
+/// Runs three publishers in `a` while its link is cut and restored. Returns the number of messages
+/// that each sent, and the time from the end of the cut until the backlog was forwarded.
 fn publish_through_a_cut(
     a: &Cluster,
     b: &Cluster,
@@ -144,7 +144,7 @@ fn publish_through_a_cut(
         };
         Ok((publishers.into_iter().map(join).collect::<anyhow::Result<Vec<_>>>()?, healed))
     })?;
-    // As long as the cut was: a busy machine needs a while for the backlog.
+    // Wait at least as long as the cut lasted, because a busy machine drains the backlog slowly.
     let metrics = eventually(SETTLE.max(cut), || {
         metrics_become(&a.nodes[0], "b", |m| adds_up(m) && m["forwarding"]["queuing"] == 0)
     })?;
@@ -154,10 +154,10 @@ fn publish_through_a_cut(
     Ok((sent, healed))
 }
 
-/// Checks that of each publisher everything came, in order; gives how many came again.
-fn repeats(received: &[Vec<u8>], sent: &[u16]) -> anyhow::Result<usize> {
+/// Checks that each publisher's messages all arrived in order. Returns the number of duplicates.
+fn count_duplicates(received: &[Vec<u8>], sent: &[u16]) -> anyhow::Result<usize> {
     let mut next: BTreeMap<u8, u16> = BTreeMap::new();
-    let mut repeated = 0;
+    let mut duplicates = 0;
     for payload in received {
         let number = u16::from_be_bytes([payload[1], payload[2]]);
         let next = next.entry(payload[0]).or_default();
@@ -168,7 +168,7 @@ fn repeats(received: &[Vec<u8>], sent: &[u16]) -> anyhow::Result<usize> {
             anyhow::bail!("publisher {}: {number} {what} {next}", payload[0]);
         }
         if number < *next {
-            repeated += 1;
+            duplicates += 1;
         } else {
             *next += 1;
         }
@@ -177,13 +177,13 @@ fn repeats(received: &[Vec<u8>], sent: &[u16]) -> anyhow::Result<usize> {
         let came = next.get(&name).copied().unwrap_or(0);
         anyhow::ensure!(came == *sent, "publisher {name}: {came} of {sent} came");
     }
-    Ok(repeated)
+    Ok(duplicates)
 }
 
-/// First byte of the payload that ends a reader.
+/// First payload byte of the end marker, which stops the reader.
 const END: u8 = u8::MAX;
 
-/// Publishes (name, number) in order; gives how many.
+/// Publishes `name` and a sequence number until `stop` is set. Returns the number of messages.
 fn publish_until(stop: &AtomicBool, port: u16, name: u8) -> anyhow::Result<u16> {
     let mut client = Client::simple(port, &format!("pub-{name}"))?;
     let mut number = 0_u16;
@@ -196,7 +196,7 @@ fn publish_until(stop: &AtomicBool, port: u16, name: u8) -> anyhow::Result<u16> 
     Ok(number)
 }
 
-/// Asks again and again, so that its connection lives while nothing comes.
+/// Collects payloads until the end marker. Polling keeps the connection alive during the cut.
 fn read_until_ends(subscriber: &mut Client, given_up: &AtomicBool) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut received = Vec::new();
     while !given_up.load(Ordering::Relaxed) {
@@ -211,16 +211,16 @@ fn read_until_ends(subscriber: &mut Client, given_up: &AtomicBool) -> anyhow::Re
     Ok(received)
 }
 
-// The buffer survives a crash.
+// The link buffer must survive a crash of the sending node.
 #[test]
-fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> {
+fn acknowledged_messages_arrive_after_both_clusters_restart() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::short_ttl(TTL), 1, 1, &["g/#"])?;
     let connect = Connect::new("keeper").persistent();
     let (mut keeper, _) = Client::connect(b.nodes[0].mqtt_port(), &connect)?;
     keeper.subscribe("g/#", 1)?;
     metrics_become(&a.nodes[0], "b", |m| m["routers"].as_u64() >= Some(1))?;
     drop(keeper);
-    // The downstream is away; the upstream acknowledges, and is killed with what it holds.
+    // While `b` is down, `a` acknowledges the messages and is killed with them in its buffer.
     b.nodes[0].kill();
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
     for number in 0..100u8 {
@@ -231,7 +231,7 @@ fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> 
     let held =
         metrics_become(&a.nodes[0], "b", |m| m["forwarding"]["queuing"].as_u64() >= Some(100))?;
     assert!(adds_up(&held), "{held:#}");
-    assert!(held["routers"].as_u64() >= Some(1), "learnt routes survive a full stop (0.1)");
+    assert!(held["routers"].as_u64() >= Some(1), "learnt routes survive a restart");
     b.nodes[0].start()?;
     running(&a, "b")?;
     running(&b, "a")?;
@@ -240,7 +240,7 @@ fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> 
     for number in 0..100u8 {
         assert_eq!(keeper.payload()?, [number]);
     }
-    // A graceful restart of the upstream, then traffic again.
+    // Forwarding must also resume after a graceful restart of `a`.
     a.nodes[0].stop()?;
     a.nodes[0].start()?;
     running(&a, "b")?;
@@ -252,10 +252,10 @@ fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> 
     Ok(())
 }
 
-// R2: a shared subscription is there before the first routes are told. R3: the remote comes
-// back without any memory of us, and is told everything again.
+// R2: a shared subscription exists before the first route sync. R3: the remote restarts with an
+// empty data directory and must receive all routes again.
 #[test]
-fn a_remote_that_has_forgotten_us_learns_all_routes_again() -> anyhow::Result<()> {
+fn remote_that_lost_its_data_receives_all_routes_again() -> anyhow::Result<()> {
     let setup = Setup::short_ttl(TTL);
     let (mut a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let mut member = Client::simple(b.nodes[0].mqtt_port(), "member")?;
@@ -276,14 +276,14 @@ fn a_remote_that_has_forgotten_us_learns_all_routes_again() -> anyhow::Result<()
     Ok(())
 }
 
-// W-12, D-6
+// W-12, D-6: link actors also announce the routes of persistent sessions.
 #[test]
-fn a_persistent_session_is_wanted_by_every_node_of_its_cluster() -> anyhow::Result<()> {
+fn persistent_subscription_is_announced_to_the_remote_as_one_route() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::short_ttl(TTL), 1, 1, &["g/#"])?;
     let connect = Connect::new("keeper").persistent();
     let (mut keeper, _) = Client::connect(b.nodes[0].mqtt_port(), &connect)?;
     keeper.subscribe("g/k", 1)?;
-    // Told by the actor for persistent sessions, and by no other.
+    // The session yields exactly one route at the remote.
     routes_learnt(&a.nodes[0], "b", 1)?;
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
     publisher.publish("g/k", b"once", 1)?;
@@ -293,9 +293,9 @@ fn a_persistent_session_is_wanted_by_every_node_of_its_cluster() -> anyhow::Resu
     routes_learnt(&a.nodes[0], "b", 0)
 }
 
-// O-3
+// O-3: the replication alarm of a link.
 #[test]
-fn an_alarm_stands_while_a_remote_refuses_the_link() -> anyhow::Result<()> {
+fn alarm_is_active_while_the_remote_refuses_the_link() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let alarms = || -> anyhow::Result<Vec<String>> {
         let all = a.nodes[0].rest().get("/alarms?activated=true")?.expect(200)?;
@@ -304,19 +304,19 @@ fn an_alarm_stands_while_a_remote_refuses_the_link() -> anyhow::Result<()> {
         Ok(names.filter_map(|a| a["name"].as_str().map(str::to_owned)).collect())
     };
     b.nodes[0].rest().delete("/cluster/links/link/a")?.expect(204)?;
-    // The route of the present connection is refused only when it is used or made again.
+    // The remote refuses the existing connection only when it is used, so cause a route update.
     let mut client = Client::simple(a.nodes[0].mqtt_port(), "sub")?;
     client.subscribe("g/x", 1)?;
     link_becomes(&a, "b", |link| link["reason"]["code"] == "unknown_cluster")?;
     let alarm = "cluster_link_replication:b".to_owned();
-    let stands = |wanted: bool| {
+    let alarm_is_active = |wanted: bool| {
         eventually(SETTLE, || {
             let names = alarms()?;
             anyhow::ensure!(names.contains(&alarm) == wanted, "{names:?}");
             Ok(())
         })
     };
-    stands(true)?;
+    alarm_is_active(true)?;
     create_link(&b, &link_body("b", &a, &["g/#"]))?;
-    stands(false)
+    alarm_is_active(false)
 }

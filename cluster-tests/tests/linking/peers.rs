@@ -1,4 +1,4 @@
-//! Every release of EMQX that can be at the other end, in both roles.
+//! Links with a simulation of each supported EMQX release, as both upstream and downstream.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,11 +13,11 @@ use spanmq_link_protocol::message::{
     COMPACT_OFFER, InitResult, MessageProperties, MessageRecord, Publisher, Qos, RouteOp, Sender,
 };
 
-/// Waits until the remote has accepted us. It does not come to us by itself, so the link as a whole is
-/// not running for long.
+/// Waits until the simulated remote has accepted our link. The simulation does not connect back, so
+/// the overall link status is `running` only briefly.
 fn accepted(us: &Cluster, remote: &str) -> anyhow::Result<()> {
     let is_up = |node: &Value| {
-        // What is wrong with a link that was accepted has this reason.
+        // `remote_silent` also means that the remote has accepted the link.
         node["replication_status"] == "online" || node["reason"]["code"] == "remote_silent"
     };
     link_becomes(us, remote, |link| {
@@ -26,8 +26,8 @@ fn accepted(us: &Cluster, remote: &str) -> anyhow::Result<()> {
     .map(|_| ())
 }
 
-/// Our cluster with a link to a simulated remote for each profile, each with topics of its own.
-fn ours(setup: &Setup) -> anyhow::Result<(Cluster, Vec<Upstream>)> {
+/// Starts our cluster with one link per simulated EMQX release, each with its own topics.
+fn cluster_with_remotes(setup: &Setup) -> anyhow::Result<(Cluster, Vec<Upstream>)> {
     let us = setup.start("us", 1)?;
     let mut remotes = Vec::new();
     for profile in Profile::ALL {
@@ -69,7 +69,7 @@ fn record(topic: &str, number: u8, qos: Qos) -> MessageRecord {
 const TTL: Duration = Duration::from_secs(6);
 
 /// Waits until the remote knows the route of `<profile>/+`.
-fn knows(profile: Profile, remote: &Upstream) -> anyhow::Result<Seen> {
+fn wait_for_route(profile: Profile, remote: &Upstream) -> anyhow::Result<Seen> {
     let filter = format!("{}/+", profile.name());
     let route = (filter.clone(), filter);
     eventually(SETTLE, || {
@@ -79,30 +79,30 @@ fn knows(profile: Profile, remote: &Upstream) -> anyhow::Result<Seen> {
     })
 }
 
-// The remote is the upstream: it learns our routes and forwards to us.
+// EMQX is the upstream: it receives our routes and forwards messages to us.
 #[test]
-fn each_release_as_upstream_learns_our_routes_and_takes_our_messages() -> anyhow::Result<()> {
-    let (us, remotes) = ours(&Setup::short_ttl(TTL))?;
+fn each_emqx_release_as_upstream_receives_our_routes_also_after_a_restart() -> anyhow::Result<()> {
+    let (us, remotes) = cluster_with_remotes(&Setup::short_ttl(TTL))?;
     let mut subscriber = Client::simple(us.nodes[0].mqtt_port(), "sub")?;
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
         let filter = format!("{}/+", profile.name());
         subscriber.subscribe(&filter, 2)?;
-        let seen = knows(profile, remote)?;
+        let seen = wait_for_route(profile, remote)?;
         assert_eq!(seen.errors, [""; 0], "{profile:?}");
         assert_eq!(seen.handshakes[0].2, profile.name());
         assert!(seen.clients.iter().all(|(_, clean)| *clean), "{seen:?}");
     }
-    // They restart and have forgotten everything. Some never ask for a bootstrap; they are told
-    // again because nothing was acknowledged for longer than a heartbeat's period (W-22).
+    // Simulate a restart of the remotes that loses all routes. Some releases never ask for a full
+    // sync; they get one because nothing was acknowledged for over a heartbeat interval (W-22).
     std::thread::sleep(TTL / 2);
     remotes.iter().for_each(Upstream::forget);
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
-        let seen = knows(profile, remote)?;
-        // On a slow machine it may be told more than once.
+        let seen = wait_for_route(profile, remote)?;
+        // On a slow machine, the handshake may be repeated more than once.
         let mut runs: Vec<_> = seen.handshakes.iter().map(|handshake| &handshake.1).collect();
         assert!(runs.len() >= 2, "{profile:?}");
         runs.dedup();
-        assert_eq!(runs.len(), 1, "{profile:?}: the same run");
+        assert_eq!(runs.len(), 1, "{profile:?}: one incarnation");
     }
     for profile in Profile::ALL {
         accepted(&us, profile.name())?;
@@ -110,10 +110,10 @@ fn each_release_as_upstream_learns_our_routes_and_takes_our_messages() -> anyhow
     Ok(())
 }
 
-// The remote is the downstream: it reports routes, we forward to it; and it forwards to us.
+// EMQX is the downstream: it sends its routes and we forward to it. It also forwards to us.
 #[test]
-fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
-    let (us, remotes) = ours(&Setup::default())?;
+fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Result<()> {
+    let (us, remotes) = cluster_with_remotes(&Setup::default())?;
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(port, "sub")?;
     subscriber.subscribe("#", 2)?;
@@ -121,7 +121,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
         let name = profile.name();
         let mut peer = Downstream::connect(profile, port, name, "us")?;
-        // The rows of W-13.
+        // These handshakes follow the rules of W-13.
         assert_eq!(peer.handshake(1_000)?, accepted(true), "{profile:?}");
         if profile.repeats_handshake() {
             assert_eq!(peer.handshake(1_000)?, accepted(false), "on the same connection");
@@ -131,7 +131,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
         let routes = if profile == Profile::P1 { 1 } else { 2 };
         routes_learnt(&us.nodes[0], name, routes)?;
 
-        // We forward one copy to it, whatever the number of its routes that match.
+        // We forward one copy, however many of the remote's routes match.
         let mut publisher = Client::simple(port, "pub")?;
         assert_eq!(publisher.publish("want/1", name.as_bytes(), 2)?, 0);
         let (message, hop_qos) = eventually(SETTLE, || {
@@ -143,7 +143,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
         assert_eq!(message.from.as_str(), "pub");
         assert_eq!(subscriber.payload()?, name.as_bytes());
 
-        // It forwards with the QoS of its release; the message keeps its own. A repeat is dropped.
+        // Its hop QoS varies by release; the message keeps its own QoS. Duplicates are dropped.
         let topic = format!("{name}/news");
         let news = record(&topic, 7, Qos::ExactlyOnce);
         let unwanted = record("elsewhere", 8, Qos::AtLeastOnce);
@@ -156,7 +156,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
             other => anyhow::bail!("{profile:?}: {other:?}"),
         }
 
-        // It comes again with the same run, then with a newer one, then with an older one.
+        // The remote reconnects with the same incarnation, then a newer one, then an older one.
         peer = Downstream::connect(profile, port, name, "us")?;
         assert_eq!(peer.handshake(1_000)?, accepted(false), "{profile:?}");
         assert!(peer.routes(vec![RouteOp::delete("want/2", "want/+")])? < 0x80);
@@ -165,7 +165,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
         peer = Downstream::connect(profile, port, name, "us")?;
         assert_eq!(peer.handshake(1_500)?, Answer::Disconnected(0x83), "{profile:?}");
 
-        // Lies and garbage end the connection and nothing else (W-25).
+        // Malformed control messages close only their own connection (W-25).
         for garbage in [&b"\x83\x61\x01"[..], b"", b"\x83\x50\x7f\xff\xff\xff\x78\x9c\x03"] {
             peer = Downstream::connect(profile, port, name, "us")?;
             peer.handshake(3_000)?;
@@ -179,7 +179,7 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
 #[test]
 fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Result<()> {
     let setup = Setup { config: "links.routes_max = 1500".into(), ..Setup::default() };
-    let (us, _remotes) = ours(&setup)?;
+    let (us, _remotes) = cluster_with_remotes(&setup)?;
     let (node, profile) = (&us.nodes[0], Profile::P1);
     let mut peer = Downstream::connect(profile, node.mqtt_port(), profile.name(), "us")?;
     peer.handshake(1_000)?;
@@ -192,7 +192,7 @@ fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Resul
     assert_eq!(publisher.publish(&filters[0], b"deleted", 1)?, 0x10);
     assert_eq!(publisher.publish(&filters[999], b"wanted", 1)?, 0);
 
-    // At the cap, the first parts stay.
+    // When a batch exceeds `routes_max`, its first parts remain applied.
     let more: Vec<_> = filters.iter().map(|filter| format!("more/{filter}")).collect();
     assert_eq!(peer.compressed_routes(more.iter().map(|it| RouteOp::add(it, it)).collect())?, 0x97);
     assert_eq!(publisher.publish(&more[0], b"stored", 1)?, 0);
@@ -200,9 +200,10 @@ fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Resul
     Ok(())
 }
 
-// What our clusters say to each other is shorter than what EMQX reads (`message::COMPACT_OFFER`).
+// SpanMQ clusters exchange a compact message format that EMQX cannot read
+// (`message::COMPACT_OFFER`), so buffered messages must be converted.
 #[test]
-fn what_waits_for_one_of_ours_can_go_to_an_emqx_instead() -> anyhow::Result<()> {
+fn backlog_buffered_for_spanmq_can_be_redirected_to_emqx() -> anyhow::Result<()> {
     let (us, mut eu) = linked(&Setup::default(), 1, 1, &["t/#"])?;
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(eu.nodes[0].mqtt_port(), "sub")?;
@@ -222,7 +223,7 @@ fn what_waits_for_one_of_ours_can_go_to_an_emqx_instead() -> anyhow::Result<()> 
         anyhow::ensure!(messages.len() >= 8, "{messages:?}");
         Ok(messages)
     })?;
-    // Nobody may have acknowledged the first one yet.
+    // The first message may be resent, if the remote was killed before it acknowledged it.
     let payloads = came.iter().map(|(message, _)| message.payload.clone());
     let payloads: Vec<_> = payloads.skip_while(|payload| payload == "1").collect();
     assert_eq!(payloads, (2..=9).map(|number| number.to_string()).collect::<Vec<_>>());
@@ -230,9 +231,9 @@ fn what_waits_for_one_of_ours_can_go_to_an_emqx_instead() -> anyhow::Result<()> 
     Ok(())
 }
 
-// Only a link is told of it.
+// The offer is a user property in CONNACK, which ordinary clients must not get.
 #[test]
-fn only_a_forwarding_connection_is_offered_the_compact_form() -> anyhow::Result<()> {
+fn only_link_forwarders_are_offered_the_compact_message_format() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
     let offers = |client_id: &str| -> anyhow::Result<bool> {
         let (_, answer) = Client::try_connect(us.nodes[0].mqtt_port(), &Connect::new(client_id))?;
@@ -247,9 +248,9 @@ fn only_a_forwarding_connection_is_offered_the_compact_form() -> anyhow::Result<
     Ok(())
 }
 
-// W-21: a remote of another name
+// W-21: the remote's cluster name differs from the name of the link.
 #[test]
-fn a_remote_with_another_name_than_the_link_is_reported() -> anyhow::Result<()> {
+fn mismatch_between_link_name_and_remote_cluster_name_is_reported() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
     let remote = Upstream::start("its-real-name", Profile::P5)?;
     let server = remote.address().to_string();
@@ -257,7 +258,7 @@ fn a_remote_with_another_name_than_the_link_is_reported() -> anyhow::Result<()> 
     let link =
         link_becomes(&us, "eu", |link| link["reason"]["code"] == "bad_remote_cluster_link_name")?;
     assert_eq!(link["replication_status"], "rejected");
-    // And the other way round: it means somebody else.
+    // The reverse case: an incoming handshake is addressed to another cluster name.
     let port = us.nodes[0].mqtt_port();
     let mut peer = Downstream::connect(Profile::P5, port, "eu", "somebody-else")?;
     let refused = |reason: &str| Answer::Result(InitResult::Refused { reason: reason.into() });
@@ -267,7 +268,7 @@ fn a_remote_with_another_name_than_the_link_is_reported() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Terms that claim, nest or inflate to more than anybody should take.
+/// Erlang terms with huge declared lengths, deep nesting or a decompression bomb, and garbage.
 fn hostile() -> Vec<Vec<u8>> {
     let mut bomb = record("t/x", 1, Qos::AtLeastOnce);
     bomb.payload = vec![0; 48 << 20].into();
@@ -285,9 +286,9 @@ fn hostile() -> Vec<Vec<u8>> {
     all
 }
 
-// W-25, W-40
+// W-25, W-40: invalid payloads on both the route topic and the message topic.
 #[test]
-fn hostile_payloads_are_answered_and_cost_no_memory() -> anyhow::Result<()> {
+fn hostile_link_payloads_are_rejected_with_bounded_memory() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
     create_link(&us, &json!({"name": "eu", "server": "127.0.0.1:1", "topics": ["t/#"]}))?;
     let port = us.nodes[0].mqtt_port();
@@ -307,19 +308,19 @@ fn hostile_payloads_are_answered_and_cost_no_memory() -> anyhow::Result<()> {
             assert_eq!(peer.send_garbage(&payload)?, 0x83);
         }
     }
-    // The highest it ever had: one bomb alone would be 48 MB.
+    // This is peak memory. Decompressing a single bomb would add 48 MB.
     let grown = resident_kb()? - before;
     assert!(grown < 30_000, "{grown} kB more");
     Ok(())
 }
 
-// W-43, O-6: the clock of the remote is an hour behind ours, or ahead of it
+// W-43, O-6: the remote's clock is an hour behind or ahead of ours.
 #[test]
-fn messages_of_a_remote_with_another_clock_come_and_expire_by_their_own_time() -> anyhow::Result<()>
+fn messages_from_a_remote_with_clock_skew_expire_by_their_timestamps() -> anyhow::Result<()>
 {
     const HOUR_MS: i64 = 3_600_000;
     let us = Setup::default().start("us", 1)?;
-    // Its node speaks to us; nobody listens there.
+    // Only the inbound direction is tested, so nothing listens at the link's server address.
     create_link(&us, &json!({"name": "eu", "server": "127.0.0.1:1", "topics": ["t/#"]}))?;
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(port, "sub")?;
@@ -336,7 +337,7 @@ fn messages_of_a_remote_with_another_clock_come_and_expire_by_their_own_time() -
     peer.forward(&[
         at(1, -HOUR_MS, None),
         at(2, HOUR_MS, None),
-        // By our clock it has expired long ago, which is why clocks must agree.
+        // By our clock, this message expired long ago. This is why the clocks must agree.
         at(3, -HOUR_MS, Some(60)),
         at(4, HOUR_MS, Some(60)),
         at(5, 0, Some(60)),
@@ -347,9 +348,9 @@ fn messages_of_a_remote_with_another_clock_come_and_expire_by_their_own_time() -
     subscriber.expect_silence()
 }
 
-// W-5: a broker that speaks MQTT 3.1.1 only, and one that hangs up
+// W-5: one server supports only MQTT 3.1.1, and the other closes the connection without a reply.
 #[test]
-fn a_port_that_is_no_mqtt_5_listener_is_named_as_such() -> anyhow::Result<()> {
+fn link_to_a_server_without_mqtt_5_reports_the_reason() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
     let answers =
         [("old", &[0x20, 2, 0, 1][..], "peer_not_mqtt5"), ("mute", &[], "connection_lost")];

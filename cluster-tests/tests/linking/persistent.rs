@@ -1,5 +1,5 @@
-//! What persistent sessions want, told to the remote by every node in its own name: none is missing
-//! while a node is away, and none stays when nobody wants it any more.
+//! Every node announces the routes of persistent sessions to the remote under its own name. A route
+//! survives the loss of a node, and disappears with its last subscription.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 const TTL: Duration = Duration::from_secs(6);
 
-/// Waits until exactly these nodes tell `remote` of the filter.
-fn told_by(remote: &Cluster, link: &str, filter: &str, nodes: &[&str]) -> anyhow::Result<()> {
+/// Waits until exactly these nodes announce the filter to `remote`.
+fn announced_by(remote: &Cluster, link: &str, filter: &str, nodes: &[&str]) -> anyhow::Result<()> {
     let path = format!("/cluster/links/link/{link}/routes");
     eventually(SETTLE, || {
         let routes = remote.nodes[0].rest().get(&path)?.expect(200)?;
@@ -25,28 +25,28 @@ fn told_by(remote: &Cluster, link: &str, filter: &str, nodes: &[&str]) -> anyhow
 }
 
 #[test]
-fn every_node_tells_of_persistent_sessions_and_any_may_go() -> anyhow::Result<()> {
+fn every_node_announces_persistent_routes_so_they_survive_a_crash() -> anyhow::Result<()> {
     let (mut a, b) = linked(&Setup::short_ttl(TTL), 3, 1, &["g/#"])?;
     let names: Vec<String> = a.nodes.iter().map(|node| node.options.name.clone()).collect();
     let [one, two, three] = [0, 1, 2].map(|at| names[at].as_str());
     let keeper = Connect::new("keeper").persistent();
     Client::connect(a.nodes[0].mqtt_port(), &keeper)?.0.subscribe("g/1", 1)?;
-    told_by(&b, "a", "g/1", &[one, two, three])?;
+    announced_by(&b, "a", "g/1", &[one, two, three])?;
     a.nodes[2].kill();
-    told_by(&b, "a", "g/1", &[one, two])?;
+    announced_by(&b, "a", "g/1", &[one, two])?;
     let mut publisher = Client::simple(b.nodes[0].mqtt_port(), "pub")?;
     assert_eq!(publisher.publish("g/1", b"kept", 1)?, 0);
     let mut back = Client::connect(a.nodes[1].mqtt_port(), &keeper)?.0;
     assert_eq!(back.payload()?, b"kept");
     a.nodes[2].start()?;
-    told_by(&b, "a", "g/1", &[one, two, three])?;
+    announced_by(&b, "a", "g/1", &[one, two, three])?;
     back.unsubscribe("g/1")?;
     routes_learnt(&b.nodes[0], "a", 0)
 }
 
-// W-11: each run of a node is a new one for the remote, which forgets what the run before has told.
+// W-11: a restarted node has a new incarnation, so the remote drops the routes of the old one.
 #[test]
-fn what_nobody_wants_any_more_is_forgotten_though_the_remote_and_then_all_nodes_were_away()
+fn route_removed_during_an_outage_is_dropped_after_both_sides_restart()
 -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let keeper = Connect::new("keeper").persistent();
@@ -66,5 +66,5 @@ fn what_nobody_wants_any_more_is_forgotten_though_the_remote_and_then_all_nodes_
     b.nodes[0].start()?;
     running(&a, "b")?;
     routes_learnt(&b.nodes[0], "a", 1)?;
-    told_by(&b, "a", "g/2", &[&a.nodes[0].options.name])
+    announced_by(&b, "a", "g/2", &[&a.nodes[0].options.name])
 }

@@ -1,4 +1,4 @@
-//! Trying a link before it is stored, and counting anew.
+//! Testing a link's settings without storing them, and resetting a link's metrics.
 
 use cluster_tests::client::Client;
 use cluster_tests::harness::Cluster;
@@ -17,13 +17,13 @@ fn steps(report: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_trial_takes_every_step_stores_nothing_and_leaves_a_live_link_alone() -> anyhow::Result<()> {
+fn link_test_runs_all_steps_without_affecting_the_existing_link() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let report = probe(&a, &link_body("a", &b, &["g/#"]))?;
     assert_eq!(report["ok"], true, "{report:#}");
     assert_eq!(steps(&report), ["dns", "tcp", "connack", "suback", "handshake"]);
     assert!(report["connack"]["receive_maximum"].as_u64() >= Some(1), "{report:#}");
-    // The live link under the same prefix did not notice.
+    // The test did not disturb the running link, which has the same client ID prefix.
     running(&a, "b")?;
     let events = a.nodes[0].rest().get("/cluster/links/link/b/events")?.expect(200)?.to_string();
     assert!(!events.contains("disconnected"), "{events}");
@@ -33,7 +33,7 @@ fn a_trial_takes_every_step_stores_nothing_and_leaves_a_live_link_alone() -> any
 }
 
 #[test]
-fn a_trial_that_fails_says_at_which_step_and_what_to_do() -> anyhow::Result<()> {
+fn failed_link_test_reports_the_step_and_a_remedy() -> anyhow::Result<()> {
     let a = Setup::default().start("a", 1)?;
     let b = Setup::default().start("b", 1)?;
     let mut body = link_body("a", &b, &["g/#"]);
@@ -60,9 +60,9 @@ fn a_trial_that_fails_says_at_which_step_and_what_to_do() -> anyhow::Result<()> 
     Ok(())
 }
 
-//
+// the forwarding counters must add up to `matched`, also after a reset.
 #[test]
-fn a_reset_begins_all_counters_anew_and_the_sums_hold() -> anyhow::Result<()> {
+fn metrics_reset_zeroes_the_link_counters_and_keeps_them_consistent() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
@@ -77,7 +77,7 @@ fn a_reset_begins_all_counters_anew_and_the_sums_hold() -> anyhow::Result<()> {
     a.nodes[0].rest().put(path, &json!({}))?.expect(204)?;
     let zero = metrics_become(&a.nodes[0], "b", |m| m["forwarding"]["matched"] == 0)?;
     assert_eq!(zero["forwarding"]["success"], 0, "{zero:#}");
-    assert_eq!(zero["routers"], 1, "routes are no counter");
+    assert_eq!(zero["routers"], 1, "the route count is not reset");
     publisher.publish("g/x", b"after", 1)?;
     let after = metrics_become(&a.nodes[0], "b", |m| m["forwarding"]["success"] == 1)?;
     assert!(adds_up(&after), "{after:#}");

@@ -1,4 +1,4 @@
-//! Links whose nodes die, stand still and come back, under load.
+//! Links under load while nodes crash, freeze and restart.
 #![allow(clippy::print_stderr, reason = "counted duplicates are worth showing")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +18,11 @@ use serde_json::json;
 
 const RESTARTS: u8 = 5;
 const EACH: u8 = 20;
-/// Longest wait until everything that was acknowledged has arrived.
+/// Timeout for all acknowledged messages to arrive.
 const CATCH_UP: Duration = Duration::from_secs(60);
 
 #[test]
-fn what_is_acknowledged_right_after_a_restart_crosses() -> anyhow::Result<()> {
+fn messages_acknowledged_right_after_a_restart_are_forwarded() -> anyhow::Result<()> {
     let (mut a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
@@ -32,7 +32,7 @@ fn what_is_acknowledged_right_after_a_restart_crosses() -> anyhow::Result<()> {
     for restart in 0..RESTARTS {
         a.nodes[0].kill();
         a.nodes[0].spawn()?;
-        // As soon as anybody answers, long before the node says that it is ready.
+        // Connect as soon as the listener accepts, long before the node reports that it is ready.
         let mut publisher = eventually(Duration::from_secs(20), || {
             Client::simple(port, &format!("early{restart}"))
         })?;
@@ -50,31 +50,31 @@ fn what_is_acknowledged_right_after_a_restart_crosses() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One connection of one publisher: whose order counts.
+/// Publisher number and connection number. Message order is checked within each such stream.
 type Stream = (u8, u16);
 
-/// What publishers and the subscriber have seen.
+/// State shared by the publisher threads and the subscriber thread.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
-    /// Messages acknowledged, per connection.
+    /// Number of acknowledged messages per publisher connection.
     acknowledged: Mutex<BTreeMap<Stream, u16>>,
     received: Mutex<Received>,
 }
 
-/// A test thread that has failed shows in its own result.
+/// Locks and ignores poisoning, because a thread that panicked fails the test anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Default)]
 struct Received {
-    /// The number behind the highest that came, per connection.
+    /// The highest received sequence number plus one, per publisher connection.
     next: BTreeMap<Stream, u16>,
-    repeated: usize,
-    /// What is still to come although a later one is there.
+    duplicates: usize,
+    /// Messages that are missing although a later one has arrived.
     gaps: BTreeSet<(Stream, u16)>,
-    /// The last one that came behind later ones.
+    /// Description of the most recent message that arrived out of order.
     late: Option<String>,
 }
 
@@ -86,9 +86,9 @@ impl Received {
         let next = self.next.entry(stream).or_default();
         match number.cmp(next) {
             std::cmp::Ordering::Less if self.gaps.remove(&(stream, number)) => {
-                self.late = Some(format!("{stream:?}: {number} came behind later ones"));
+                self.late = Some(format!("{stream:?}: {number} arrived out of order"));
             }
-            std::cmp::Ordering::Less => self.repeated += 1,
+            std::cmp::Ordering::Less => self.duplicates += 1,
             std::cmp::Ordering::Equal => *next += 1,
             std::cmp::Ordering::Greater => {
                 self.gaps.extend((*next..number).map(|missing| (stream, missing)));
@@ -99,21 +99,21 @@ impl Received {
 }
 
 impl Load {
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// Publishes in order through one node, with a new connection whenever that has died.
+    /// Publishes numbered messages to one node, and reconnects whenever a publish fails.
     fn publish(&self, port: u16, name: u8) {
         for run in 0_u16.. {
-            if !self.goes_on() {
+            if !self.is_running() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(20));
             let Ok(mut client) = Client::simple(port, &format!("pub-{name}")) else { continue };
             for number in 0_u16.. {
                 let ([r1, r2], [n1, n2]) = (run.to_be_bytes(), number.to_be_bytes());
-                if !self.goes_on()
+                if !self.is_running()
                     || !matches!(client.publish("g/x", &[name, r1, r2, n1, n2], 1), Ok(0))
                 {
                     break;
@@ -124,13 +124,13 @@ impl Load {
         }
     }
 
-    /// Reads a persistent session on one node, again and again.
+    /// Receives from a persistent session until the test stops, reconnecting when necessary.
     fn read(&self, port: u16, connect: &Connect) {
-        while self.goes_on() {
+        while self.is_running() {
             std::thread::sleep(Duration::from_millis(20));
             let Ok((mut client, _)) = Client::connect(port, connect) else { continue };
             let mut is_open = true;
-            while is_open && self.goes_on() {
+            while is_open && self.is_running() {
                 let mut payloads = Vec::new();
                 is_open = client.read_until_silence(&mut payloads).is_ok();
                 let mut received = lock(&self.received);
@@ -141,8 +141,9 @@ impl Load {
         }
     }
 
-    /// Waits until everything that is acknowledged by now has come; in order, but when a node of the
-    /// remote has died with what it had taken (docs/guarantees.md).
+    /// Waits until all messages acknowledged so far have arrived. With `in_order`, also checks
+    /// their order, which only the crash of a remote node with undelivered messages may break
+    /// (docs/guarantees.md).
     fn catches_up(&self, after: &str, in_order: bool) -> anyhow::Result<()> {
         let sent = lock(&self.acknowledged).clone();
         let mut missing = BTreeMap::new();
@@ -161,7 +162,7 @@ impl Load {
     }
 }
 
-/// A link from each cluster to all nodes of the other.
+/// Links the clusters in both directions, each link listing all nodes of its remote.
 fn link_all(a: &Cluster, b: &Cluster) -> anyhow::Result<()> {
     for (local, remote) in [(a, b), (b, a)] {
         let servers = remote.nodes.iter().map(|node| format!("127.0.0.1:{}", node.mqtt_port()));
@@ -173,22 +174,23 @@ fn link_all(a: &Cluster, b: &Cluster) -> anyhow::Result<()> {
     running(b, "a")
 }
 
-// Any node of either side dies, then all of a side at once
+// Kills each node of both clusters in turn, and then all nodes of each cluster at once.
 #[test]
-fn between_clusters_of_three_nothing_acknowledged_is_lost_whoever_dies() -> anyhow::Result<()> {
-    under_load(everybody_dies)
+fn node_crashes_in_linked_clusters_lose_no_acknowledged_message() -> anyhow::Result<()> {
+    under_load(kill_each_node)
 }
 
-// A rolling restart of both sides: who stops answers for nothing that it does not hand on
+// A rolling restart of both clusters. A stopping node must acknowledge only messages that it also
+// passes on.
 #[test]
-fn between_clusters_of_three_nothing_acknowledged_is_lost_whoever_stops() -> anyhow::Result<()> {
-    under_load(everybody_stops)
+fn rolling_restart_of_linked_clusters_loses_no_acknowledged_message() -> anyhow::Result<()> {
+    under_load(restart_each_node)
 }
 
-/// Publishes on all nodes of a cluster for a persistent session of another one, while `trouble` has
-/// its way with the nodes of both.
+/// Publishes on all nodes of one cluster to a persistent session in another, while `inject_faults`
+/// stops or kills nodes of both.
 fn under_load(
-    trouble: fn(&mut Cluster, &mut Cluster, &Load) -> anyhow::Result<()>,
+    inject_faults: fn(&mut Cluster, &mut Cluster, &Load) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let setup = Setup::default();
     let (mut a, mut b) = (setup.start("a", 3)?, setup.start("b", 3)?);
@@ -205,7 +207,7 @@ fn under_load(
             let load = &load;
             scope.spawn(move || load.publish(*port, name));
         }
-        let result = trouble(&mut a, &mut b, &load);
+        let result = inject_faults(&mut a, &mut b, &load);
         load.stop.store(true, Ordering::Relaxed);
         result
     })?;
@@ -213,7 +215,7 @@ fn under_load(
     running(&b, "a")?;
     let received = lock(&load.received);
     let all: usize = received.next.values().map(|count| usize::from(*count)).sum();
-    eprintln!("{all} messages, none lost, {} came twice", received.repeated);
+    eprintln!("{all} messages, none lost, {} came twice", received.duplicates);
     let metrics = metrics_become(&a.nodes[0], "b", |metrics| metrics["forwarding"].is_object())?;
     for count in ["dropped", "failed"] {
         assert_eq!(metrics["forwarding"][count], 0, "{metrics:#}");
@@ -221,7 +223,7 @@ fn under_load(
     Ok(())
 }
 
-fn everybody_stops(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Result<()> {
+fn restart_each_node(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Result<()> {
     for at in 0..3 {
         for cluster in [&mut *b, &mut *a] {
             let name =
@@ -235,11 +237,11 @@ fn everybody_stops(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Res
     Ok(())
 }
 
-fn everybody_dies(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Result<()> {
+fn kill_each_node(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Result<()> {
     for at in 0..3 {
         for cluster in [&mut *b, &mut *a] {
             let name =
-                format!("the death of {} of {}", cluster.nodes[at].options.name, cluster.name);
+                format!("the crash of {} of {}", cluster.nodes[at].options.name, cluster.name);
             std::thread::sleep(Duration::from_millis(300));
             cluster.nodes[at].kill();
             std::thread::sleep(Duration::from_millis(700));
@@ -250,7 +252,7 @@ fn everybody_dies(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Resu
     for cluster in [&mut *b, &mut *a] {
         cluster.nodes.iter_mut().for_each(Node::kill);
         std::thread::sleep(Duration::from_millis(300));
-        // One alone has no quorum, so they start together.
+        // A single node has no quorum, so spawn all before waiting for any to be ready.
         cluster.nodes.iter_mut().try_for_each(Node::spawn)?;
         cluster.nodes.iter_mut().try_for_each(Node::wait_ready)?;
         load.catches_up(&format!("the restart of {}", cluster.name), true)?;
@@ -258,9 +260,9 @@ fn everybody_dies(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Resu
     Ok(())
 }
 
-// W-33: a refusal is final, so a node that does not know its links yet must not say any
+// W-33: a refusal is final, so a node must not refuse link messages before it has loaded its links.
 #[test]
-fn a_remote_that_has_just_started_refuses_nothing_that_waits_for_it() -> anyhow::Result<()> {
+fn starting_remote_does_not_refuse_buffered_messages() -> anyhow::Result<()> {
     let (a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let connect = Connect::new("keeper").persistent();
     Client::connect(b.nodes[0].mqtt_port(), &connect)?.0.subscribe("g/#", 1)?;
@@ -270,7 +272,7 @@ fn a_remote_that_has_just_started_refuses_nothing_that_waits_for_it() -> anyhow:
     for number in 0..EACH {
         assert_eq!(publisher.publish("g/x", &[number], 1)?, 0);
     }
-    // It listens long before it has read its links.
+    // The fail point makes the node accept connections 3 s before it has loaded its links.
     let late = ("FAILPOINTS".to_owned(), "links::list=sleep(3000)".to_owned());
     b.nodes[0].options.env.push(late);
     b.nodes[0].start()?;
@@ -281,9 +283,9 @@ fn a_remote_that_has_just_started_refuses_nothing_that_waits_for_it() -> anyhow:
     Ok(())
 }
 
-// A remote that stands still for longer than its actors live, and goes on as if nothing had been
+// The remote is frozen with SIGSTOP for longer than the TTL of link actors, and then resumes.
 #[test]
-fn a_remote_that_stood_still_gets_everything_once_and_in_order() -> anyhow::Result<()> {
+fn frozen_remote_receives_all_messages_once_and_in_order_after_resuming() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     let (a, b) = linked(&Setup::short_ttl(TTL), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
@@ -305,7 +307,7 @@ fn a_remote_that_stood_still_gets_everything_once_and_in_order() -> anyhow::Resu
     running(&b, "a")
 }
 
-/// Bytes of all files below a folder.
+/// Total size of all files below `dir`, in bytes.
 fn bytes_below(dir: &std::path::Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -315,10 +317,10 @@ fn bytes_below(dir: &std::path::Path) -> u64 {
     entries.map(size).sum()
 }
 
-// docs/guarantees.md: a slow node and the death of another one do not change the order over a link
+// A slow node plus the crash of another must not reorder link messages (docs/guarantees.md).
 #[test]
-fn what_lay_in_a_spool_for_a_slow_node_keeps_its_order_when_its_node_dies() -> anyhow::Result<()> {
-    // More than the system would still pass on for a dead node.
+fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> anyhow::Result<()> {
+    // More than the kernel's socket buffers would still deliver after the sender is killed.
     const PAYLOAD_BYTES: usize = 900_000;
     let (a, mut b) = linked(&Setup::default().config("session.copies = 1"), 1, 3, &["g/#"])?;
     let (mut keeper, _) =
@@ -333,19 +335,19 @@ fn what_lay_in_a_spool_for_a_slow_node_keeps_its_order_when_its_node_dies() -> a
             Ok(())
         })
     };
-    // The way from node to node is open: one that has never been there would count as away.
+    // Establish the connection between the nodes first; a peer that never connected counts as down.
     publish(0..1)?;
     assert_eq!(keeper.payload()?.first(), Some(&0));
     b.nodes[1].signal(Signal::SIGSTOP)?;
     publish(1..10)?;
-    // The node that the link leads to has written all of it for the one that stands still.
+    // Wait until the node that receives from the link has spooled all messages for the frozen node.
     let spools = b.nodes[0].data_dir().join("peers");
     eventually(SETTLE, || {
         let bytes = bytes_below(&spools);
         anyhow::ensure!(bytes > 9 * PAYLOAD_BYTES as u64, "{bytes} bytes in the spools");
         Ok(())
     })?;
-    // Enough for an acknowledgement, and too short for a node to count as away.
+    // Long enough for an acknowledgement, but too short for the frozen node to count as down.
     std::thread::sleep(Duration::from_millis(500));
     b.nodes[0].kill();
     b.nodes[1].signal(Signal::SIGCONT)?;
@@ -362,7 +364,7 @@ fn what_lay_in_a_spool_for_a_slow_node_keeps_its_order_when_its_node_dies() -> a
 }
 
 #[test]
-fn a_node_that_has_lost_a_vital_part_of_its_links_ends_and_its_links_go_on() -> anyhow::Result<()> {
+fn panic_in_a_critical_link_task_exits_the_node_and_links_resume_on_restart() -> anyhow::Result<()> {
     let (mut a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let node = &mut a.nodes[0];
     node.judge_log();
@@ -378,7 +380,7 @@ fn a_node_that_has_lost_a_vital_part_of_its_links_ends_and_its_links_go_on() -> 
         assert_eq!(subscriber.payload()?, point.as_bytes());
         let panic = json!({ "actions": "1*panic" });
         node.rest().put(&format!("/debug/fail-points/{point}"), &panic)?.expect(204)?;
-        // What meets the panic is not acknowledged.
+        // The message that triggers the panic is not acknowledged, so ignore the result.
         let _ = publisher.publish("g/t", b"met", 1);
         let (code, log) = node.wait_exit(Duration::from_secs(20))?;
         assert_eq!(code, Some(70), "{log}");

@@ -1,5 +1,5 @@
-//! What a link says about itself: after a write, when its buffer cannot be used, when nobody is bound
-//! to the remote's name, and when a node is away.
+//! Link status: after a configuration change, with an unusable buffer, without an `inbound` rule
+//! for the remote, and with a node down.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,22 +17,22 @@ fn codes(link: &Value) -> Vec<&str> {
     warnings.iter().filter_map(|warning| warning["code"].as_str()).collect()
 }
 
-// C-16
+// C-16: the API responds once the link has connected or failed, or after `start_timeout`.
 #[test]
-fn a_write_answers_with_what_came_of_the_pool() -> anyhow::Result<()> {
+fn link_create_and_update_return_the_result_of_the_connection_attempt() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let rest = a.nodes[0].rest();
     let created = rest.post("/cluster/links?style=emqx", &link_body("a", &b, &["t"]))?;
     let created = created.expect(201)?;
     assert_eq!(created["status"], "connected", "{created:#}");
-    // A port where nobody listens: the first attempt has failed when the answer comes.
+    // Nothing listens on this port, so the first attempt fails before the API responds.
     let closed = free_port()?;
     let changed = change_link(&a, "b", &json!({ "server": closed.to_string() }))?;
     assert_eq!(changed["status"], "disconnected", "{changed:#}");
-    // And not why its former server refused it.
+    // The reason is the new error, not the refusal by the previous server.
     assert_eq!(changed["reason"]["code"], "connection_refused", "{changed:#}");
-    // A pool that connects for ever is waited for as long as `start_timeout` says.
+    // If the server never replies, the API responds after `start_timeout`.
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
     let opts = json!({ "start_timeout": "300ms" });
     let fields = json!({ "server": silent.local_addr()?.to_string(), "resource_opts": opts });
@@ -44,7 +44,7 @@ fn a_write_answers_with_what_came_of_the_pool() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_buffer_that_cannot_be_opened_is_named_and_heals_without_a_restart() -> anyhow::Result<()> {
+fn unusable_link_buffer_is_reported_and_recovers_without_a_restart() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let folder = a.nodes[0].data_dir().join("links/b");
@@ -69,7 +69,7 @@ fn a_buffer_that_cannot_be_opened_is_named_and_heals_without_a_restart() -> anyh
     running(&a, "b")?;
     assert_eq!(publisher.publish("t", b"kept", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"kept");
-    // O-1: the message is in the histogram once it is acknowledged.
+    // O-1: the latency histogram counts the message once the remote has acknowledged it.
     eventually(SETTLE, || {
         let text = a.nodes[0].rest().get("/prometheus/stats")?.text;
         let name = "spanmq_cluster_link_forward_latency_seconds";
@@ -83,14 +83,14 @@ fn a_buffer_that_cannot_be_opened_is_named_and_heals_without_a_restart() -> anyh
     })
 }
 
-// C-10, C-16
+// C-10, C-16: every node must be able to read the link's certificate files.
 #[test]
-fn a_certificate_that_another_node_does_not_have_is_refused() -> anyhow::Result<()> {
+fn link_is_refused_if_its_certificate_file_is_missing_on_a_node() -> anyhow::Result<()> {
     let a = Setup::default().start("a", 2)?;
     let folder = |at: usize| a.nodes[at].data_dir().join("../ca.pem");
     let authority = rcgen::generate_simple_self_signed(vec!["ca".to_owned()])?.cert.pem();
     std::fs::write(folder(0), &authority)?;
-    // Nodes run in folders of their own, so it is another file on each.
+    // Each node has its own working directory, so the relative path names a different file on each.
     let ssl = json!({ "enable": true, "cacertfile": "ca.pem" });
     let body = json!({ "name": "b", "server": "127.0.0.1:1", "topics": [], "ssl": ssl });
     let rest = a.nodes[0].rest();
@@ -104,23 +104,23 @@ fn a_certificate_that_another_node_does_not_have_is_refused() -> anyhow::Result<
     Ok(())
 }
 
-//
+// without an `inbound` rule, the link warns and suggests one.
 #[test]
-fn a_remote_that_no_rule_binds_is_warned_of_with_the_rule_to_paste() -> anyhow::Result<()> {
+fn link_without_an_inbound_rule_warns_and_suggests_a_working_one() -> anyhow::Result<()> {
     let (a, _b) = linked(&Setup::default(), 1, 1, &["t"])?;
     let link = link_becomes(&a, "b", |link| codes(link).contains(&"peer_not_bound"))?;
     let warning = &link["warnings"][0];
     let advice = warning["advice"].as_str().unwrap_or_default();
     let rule = advice.find('{').map(|at| &advice[at..]).unwrap_or_default();
     let rule: Value = serde_json::from_str(rule)?;
-    // Pasted as it is, it admits the remote as it comes.
+    // The suggested rule, applied unchanged, clears the warning and still admits the remote.
     change_link(&a, "b", &rule)?;
     link_becomes(&a, "b", |link| codes(link).is_empty() && link["status"] == "running")?;
     Ok(())
 }
 
 #[test]
-fn with_a_node_down_the_status_is_inconsistent_and_the_metrics_are_answered() -> anyhow::Result<()>
+fn node_outage_makes_link_status_inconsistent_but_metrics_stay_available() -> anyhow::Result<()>
 {
     let (mut a, _b) = linked(&Setup::default(), 3, 1, &["t"])?;
     a.nodes[2].kill();
@@ -139,7 +139,7 @@ fn with_a_node_down_the_status_is_inconsistent_and_the_metrics_are_answered() ->
 }
 
 #[test]
-fn both_dialects_have_the_same_effect_and_the_list_keeps_its_order() -> anyhow::Result<()> {
+fn both_rest_api_styles_store_the_same_link_and_list_in_creation_order() -> anyhow::Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     let rest = a.nodes[0].rest();
@@ -162,7 +162,7 @@ fn both_dialects_have_the_same_effect_and_the_list_keeps_its_order() -> anyhow::
         rest.get("/cluster/links/link/m")?.expect(200)?,
         rest.get("/cluster/links/d")?.expect(200)?,
     );
-    // What differs by name, and what changes by the moment.
+    // Skip the fields that depend on the link's name or change over time.
     let own = [
         "name",
         "clientid",
@@ -189,13 +189,13 @@ fn both_dialects_have_the_same_effect_and_the_list_keeps_its_order() -> anyhow::
 }
 
 #[test]
-fn a_leader_that_dies_during_updates_and_a_bootstrap_leaves_nothing_half_done() -> anyhow::Result<()>
+fn leader_crash_during_link_update_and_route_sync_leaves_consistent_state() -> anyhow::Result<()>
 {
     const FILTERS: u64 = 2_000;
     let (mut a, b) = linked(&Setup::default(), 3, 1, &["t/#"])?;
     let dies = a.leader()?;
     let asked = (dies + 1) % 3;
-    // The bootstrap goes on while the leader dies.
+    // Kill the leader while the remote is still sending its full set of routes.
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "many")?;
     for number in 0..FILTERS {
         subscriber.subscribe(&format!("t/{number}"), 1)?;
@@ -204,7 +204,7 @@ fn a_leader_that_dies_during_updates_and_a_bootstrap_leaves_nothing_half_done() 
             a.nodes[dies].kill();
         }
     }
-    // Whatever is answered: the link is as before or as wanted, on all nodes the same.
+    // Whatever the response, all nodes must agree on either the old or the new configuration.
     let rest = a.nodes[asked].rest();
     let mut body = rest.get("/cluster/links/link/b?consistency=local")?.expect(200)?;
     body["topics"] = json!(["t/#", "v/#"]);
@@ -232,9 +232,9 @@ fn a_leader_that_dies_during_updates_and_a_bootstrap_leaves_nothing_half_done() 
     subscriber.expect_silence()
 }
 
-// W-11: as if the node's clock had been an hour ahead until now.
+// W-11: a stored incarnation one hour in the future simulates a clock that was set back.
 #[test]
-fn after_its_clock_went_back_a_node_s_actors_come_back() -> anyhow::Result<()> {
+fn link_reconnects_after_the_node_clock_is_set_back() -> anyhow::Result<()> {
     let (mut a, b) = linked(&Setup::default(), 1, 1, &["t"])?;
     let file = a.nodes[0].data_dir().join("links/incarnations");
     a.nodes[0].kill();
@@ -248,7 +248,7 @@ fn after_its_clock_went_back_a_node_s_actors_come_back() -> anyhow::Result<()> {
     std::fs::write(&file, text.lines().map(ahead_of).collect::<String>())?;
     a.nodes[0].start()?;
     running(&a, "b")?;
-    // The clock is right again, an hour behind what the remote has seen.
+    // Restart again. The clock is still an hour behind the incarnation that the remote has seen.
     a.nodes[0].kill();
     a.nodes[0].start()?;
     running(&a, "b")?;
@@ -261,16 +261,16 @@ fn after_its_clock_went_back_a_node_s_actors_come_back() -> anyhow::Result<()> {
     Ok(())
 }
 
-// O-2
+// O-2: each node publishes link status and metrics below `$SYS/brokers/NODE/links/`.
 #[test]
-fn the_state_of_a_link_is_told_under_sys_and_kept_for_late_subscribers() -> anyhow::Result<()> {
+fn link_status_is_published_on_sys_topics_also_to_late_subscribers() -> anyhow::Result<()> {
     let acl = format!("{{allow, {{clientid, \"monitor\"}}, subscribe, [\"$SYS/#\"]}}.\n{ACL}");
     let setup = Setup::default().file("acl.conf", &acl).config("sys_topics.sys_msg_interval = 1s");
     let (a, _b) = linked(&setup, 1, 1, &["t"])?;
     let node = a.nodes[0].options.name.clone();
     let mut monitor = Client::simple(a.nodes[0].mqtt_port(), "monitor")?;
     monitor.subscribe(&format!("$SYS/brokers/{node}/links/b/+"), 0)?;
-    let told = |monitor: &mut Client| -> anyhow::Result<(String, Vec<u8>)> {
+    let next_message = |monitor: &mut Client| -> anyhow::Result<(String, Vec<u8>)> {
         match monitor.message()? {
             Packet::Publish { topic, payload, .. } => Ok((topic, payload)),
             other => anyhow::bail!("{other:?}"),
@@ -282,7 +282,7 @@ fn the_state_of_a_link_is_told_under_sys_and_kept_for_late_subscribers() -> anyh
     };
     let (mut first, mut metrics) = (None, None);
     while first.is_none() || metrics.is_none() {
-        let (topic, payload) = told(&mut monitor)?;
+        let (topic, payload) = next_message(&mut monitor)?;
         match topic.rsplit('/').next() {
             Some("status") => first = Some(status(&payload)?),
             _ => metrics = Some(serde_json::from_slice::<Value>(&payload)?),
@@ -292,30 +292,30 @@ fn the_state_of_a_link_is_told_under_sys_and_kept_for_late_subscribers() -> anyh
     assert_eq!(metrics.map(|m| m["forwarding"]["matched"].clone()), Some(json!(0)));
     change_link(&a, "b", &json!({ "enable": false }))?;
     loop {
-        let (topic, payload) = told(&mut monitor)?;
+        let (topic, payload) = next_message(&mut monitor)?;
         if topic.ends_with("/status") && status(&payload)? == "disconnected" {
             break;
         }
     }
     a.nodes[0].rest().delete("/cluster/links/link/b")?.expect(204)?;
     loop {
-        let (topic, payload) = told(&mut monitor)?;
+        let (topic, payload) = next_message(&mut monitor)?;
         if topic.ends_with("/status") && payload.is_empty() {
             return Ok(());
         }
     }
 }
 
-// Lag and latency of a link, and the events of all its nodes
+// Covers the buffer and latency metrics of a link, and its event list.
 #[test]
-fn how_far_a_link_lags_behind_is_told_and_events_come_from_all_nodes() -> anyhow::Result<()> {
+fn link_backlog_latency_and_events_are_gathered_from_all_nodes() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 2, 1, &["t"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("t", 1)?;
     routes_learnt(&a.nodes[1], "b", 1)?;
     let rest = a.nodes[0].rest();
     rest.post("/cluster/links/link/b/pause", &json!({}))?.expect(200)?;
-    // It waits on the other node than the one that is asked.
+    // The message is buffered on the second node, while the metrics are read from the first.
     eventually(SETTLE, || {
         let paused = a.nodes[1].rest().get("/cluster/links/b?consistency=local")?.expect(200)?;
         anyhow::ensure!(paused["paused"] == true, "{paused:#}");
@@ -323,9 +323,9 @@ fn how_far_a_link_lags_behind_is_told_and_events_come_from_all_nodes() -> anyhow
     })?;
     let mut publisher = Client::simple(a.nodes[1].mqtt_port(), "pub")?;
     assert_eq!(publisher.publish("t", &[b'x'; 1000], 1)?, 0);
-    let waits = metrics_become(&a.nodes[0], "b", |m| m["buffer"]["messages"] == 1)?;
-    assert!(waits["buffer"]["bytes"].as_u64() >= Some(200), "{waits:#}");
-    assert!(waits["buffer"]["oldest_at_ms"].is_u64(), "{waits:#}");
+    let buffered = metrics_become(&a.nodes[0], "b", |m| m["buffer"]["messages"] == 1)?;
+    assert!(buffered["buffer"]["bytes"].as_u64() >= Some(200), "{buffered:#}");
+    assert!(buffered["buffer"]["oldest_at_ms"].is_u64(), "{buffered:#}");
     rest.post("/cluster/links/link/b/resume", &json!({}))?.expect(200)?;
     assert_eq!(subscriber.payload()?.len(), 1000);
     let done = metrics_become(&a.nodes[0], "b", |m| m["buffer"]["messages"] == 0)?;

@@ -1,4 +1,4 @@
-//! Changing and deleting links while they work (C-15). Enabling and disabling: `user_guide`.
+//! Changing and deleting running links (C-15). See `user_guide` for enabling and disabling.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use cluster_tests::harness::links::{
 use serde_json::json;
 
 #[test]
-fn changed_topics_stop_what_is_unwanted_at_once_and_keep_what_stays() -> anyhow::Result<()> {
+fn topic_change_blocks_removed_filters_at_once_and_keeps_the_others() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["keep/#", "old/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("#", 1)?;
@@ -20,7 +20,7 @@ fn changed_topics_stop_what_is_unwanted_at_once_and_keep_what_stays() -> anyhow:
     assert_eq!(subscriber.payload()?, b"0");
 
     change_link(&b, "a", &json!({"topics": ["keep/#", "new/#"]}))?;
-    // At once, although the remote's routes lag: the inbound filter counts (W-41).
+    // The inbound filter drops this topic at once, although the sender still has its route (W-41).
     publisher.publish("old/x", b"unwanted", 1)?;
     let (mut sent, mut seen) = (0_u16, Vec::new());
     let start = Instant::now();
@@ -30,14 +30,14 @@ fn changed_topics_stop_what_is_unwanted_at_once_and_keep_what_stays() -> anyhow:
         seen.push(subscriber.payload()?);
         assert!(start.elapsed() < SETTLE, "the new filter never arrived");
     }
-    // No gap for a filter that stayed, and nothing of the one that went.
+    // The unchanged filter lost no message, and none arrived for the removed filter.
     assert_eq!(seen, (0..sent).map(|n| n.to_be_bytes().to_vec()).collect::<Vec<_>>());
     assert_eq!(subscriber.payload()?, b"new");
     subscriber.expect_silence()
 }
 
 #[test]
-fn a_link_deleted_under_traffic_delivers_nothing_more_and_the_peer_sees_refusals()
+fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals()
 -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
@@ -65,9 +65,9 @@ fn a_link_deleted_under_traffic_delivers_nothing_more_and_the_peer_sees_refusals
     subscriber.expect_silence()
 }
 
-// C-15, R-7
+// C-15, R-7: the forwarding counters must still add up after the pool is resized.
 #[test]
-fn what_waits_survives_a_change_of_the_pool_and_the_sums_still_hold() -> anyhow::Result<()> {
+fn backlog_and_counters_survive_a_pool_size_change() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;

@@ -1,4 +1,4 @@
-//! Values that cross a link: retained ones, expired ones, and those of thousands of topics.
+//! Retained, expiring and batched messages over a link, and a link with thousands of topics.
 
 use std::time::{Duration, Instant};
 
@@ -7,9 +7,9 @@ use cluster_tests::harness::eventually;
 use cluster_tests::harness::links::{Setup, change_link, linked, routes_learnt, running};
 use serde_json::json;
 
-// W-42
+// W-42: a message from a link only goes to the local subscribers.
 #[test]
-fn a_retained_value_of_the_remote_is_not_kept_here() -> anyhow::Result<()> {
+fn retained_message_from_a_link_is_delivered_but_not_retained() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut live = Client::simple(b.nodes[0].mqtt_port(), "live")?;
     live.subscribe("g/#", 1)?;
@@ -17,7 +17,8 @@ fn a_retained_value_of_the_remote_is_not_kept_here() -> anyhow::Result<()> {
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
     assert_eq!(publisher.publish_retained("g/lamp", b"ON", 1)?, 0);
     assert_eq!(live.payload()?, b"ON");
-    // A later value would not come here while nobody is subscribed.
+    // A retained copy would go stale, because updates cross the link only while there is a
+    // subscriber.
     let mut late = Client::simple(b.nodes[0].mqtt_port(), "late")?;
     late.subscribe("g/#", 1)?;
     late.expect_silence()?;
@@ -30,7 +31,7 @@ fn a_retained_value_of_the_remote_is_not_kept_here() -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_expires_while_the_link_waits_does_not_cross() -> anyhow::Result<()> {
+fn message_that_expires_in_the_link_buffer_is_not_forwarded() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
@@ -44,11 +45,11 @@ fn what_expires_while_the_link_waits_does_not_cross() -> anyhow::Result<()> {
         let id = publisher.send_publish("g/t", payload, 1, false, properties)?;
         assert_eq!(publisher.finish_publish(id, 1)?, 0);
     }
-    // The time that is tested.
+    // Sleep until the first message has expired.
     std::thread::sleep(Duration::from_millis(1_100).saturating_sub(begun.elapsed()));
     a.nodes[0].rest().post("/cluster/links/link/b/resume", &json!({}))?.expect(200)?;
     assert_eq!(subscriber.payload()?, b"lasting");
-    // The remote drops an expired message too, so only the sender shows that it has not crossed.
+    // The remote would drop an expired message too, so check the sender's metrics.
     let sent = |metrics: &serde_json::Value| {
         metrics["forwarding"]["success"] == 1 && metrics["forwarding"]["dropped_expired"] == 1
     };
@@ -57,11 +58,11 @@ fn what_expires_while_the_link_waits_does_not_cross() -> anyhow::Result<()> {
 }
 
 #[test]
-fn messages_that_travel_together_have_fates_of_their_own() -> anyhow::Result<()> {
+fn each_message_in_a_link_batch_gets_its_own_result() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 1\n\
                   limits { session_stored_messages = 1, session_overflow = drop_newest }";
     let (a, b) = linked(&Setup::default().config(config), 1, 1, &["g/#"])?;
-    // Its queue takes two.
+    // This offline session can queue two messages: one in memory and one on disk.
     let away = Connect::new("away").persistent();
     let (mut client, _) = Client::connect(b.nodes[0].mqtt_port(), &away)?;
     client.subscribe("g/away", 1)?;
@@ -79,8 +80,8 @@ fn messages_that_travel_together_have_fates_of_their_own() -> anyhow::Result<()>
     eventually(Duration::from_secs(20), || {
         let metrics = a.nodes[0].rest().get("/cluster/links/b/metrics")?.expect(200)?;
         let forwarding = &metrics["metrics"]["forwarding"];
-        let fates = [&forwarding["success"], &forwarding["failed"], &forwarding["inflight"]];
-        anyhow::ensure!(fates == [3, 2, 0], "{metrics}");
+        let results = [&forwarding["success"], &forwarding["failed"], &forwarding["inflight"]];
+        anyhow::ensure!(results == [3, 2, 0], "{metrics}");
         Ok(())
     })
 }

@@ -1,4 +1,4 @@
-//! mosquitto and RabbitMQ as processes of a test, on loopback, with their data in a temporary folder.
+//! Runs mosquitto and RabbitMQ as child processes, on loopback and with a temporary data directory.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -12,10 +12,10 @@ use nix::unistd::Pid;
 
 use cluster_tests::harness::tools::{Running, missing, program};
 
-/// Debian's script in `/usr/sbin` would switch to the system's user and folders.
+/// The real start script. Debian's wrapper in `/usr/sbin` would use the system's user and folders.
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
-/// RabbitMQ takes seconds on an idle machine, and minutes on a crowded one.
+/// Start timeout. RabbitMQ needs seconds on an idle machine, and minutes on a busy one.
 const START_LIMIT: std::time::Duration = PATIENCE.saturating_mul(3);
 
 pub(crate) trait Remote {
@@ -33,7 +33,8 @@ pub(crate) struct Foreign {
 }
 
 impl Foreign {
-    /// None where it is not installed. `files` are in its working directory.
+    /// Starts mosquitto with `files` in its working directory. Returns `None` if it is not
+    /// installed.
     pub(crate) fn mosquitto(config: &str, files: &[(&str, &str)]) -> Result<Option<Self>> {
         if program("mosquitto").is_none() {
             missing("mosquitto", "apt-get install mosquitto");
@@ -101,11 +102,12 @@ impl Remote for Foreign {
         self.port
     }
 
-    /// In good order: mosquitto saves its sessions only then.
+    /// Stops the broker with SIGTERM, because mosquitto saves its sessions only on a clean
+    /// shutdown.
     fn stop(&mut self) -> Result<()> {
-        let child = self.child.as_mut().context("it does not run")?;
+        let child = self.child.as_mut().context("the broker is not running")?;
         kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM)?;
-        eventually(PATIENCE, || child.try_wait()?.context("it still runs"))?;
+        eventually(PATIENCE, || child.try_wait()?.context("the broker is still running"))?;
         self.child = None;
         Ok(())
     }
@@ -116,7 +118,8 @@ impl Remote for Foreign {
         self.command.current_dir(self.dir.path()).process_group(0);
         self.child =
             Some(self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
-        // With use_username_as_clientid, mosquitto wants a username. RabbitMQ knows this one.
+        // mosquitto needs a username with `use_username_as_clientid`; `guest` is RabbitMQ's
+        // default.
         let ready = Connect::new("ready").v311().login("guest", "guest");
         let ready = eventually(START_LIMIT, || Client::connect(self.port, &ready));
         ready.map(drop).with_context(|| fs::read_to_string(path).unwrap_or_default())

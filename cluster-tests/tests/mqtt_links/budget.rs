@@ -1,4 +1,5 @@
-//! Traffic classes and the cap, on both kinds of link. `cluster-tests classes` adds faults.
+//! Traffic classes and rate and volume caps, on cluster links and MQTT links. The `cluster-tests
+//! classes` scenario also injects faults.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use cluster_tests::harness::{Fault, Node, on_node};
 use crate::brokers::Foreign;
 use crate::*;
 
-/// A site that sends `up/#` to a hub with a subscriber.
+/// A site that sends `up/#` through a fault proxy to a hub with a subscriber.
 struct Linked {
     site: Cluster,
     _hub: Cluster,
@@ -18,7 +19,7 @@ struct Linked {
     reader: Client,
 }
 
-/// Runs a case on a cluster link and on an MQTT link at once.
+/// Runs a test case on a cluster link and on an MQTT link in parallel.
 fn on_both(nodes: usize, settings: Value, case: fn(Linked) -> Result<()>) -> Result<()> {
     let runs = ["link", "mqtt"].map(|protocol| {
         let settings = settings.clone();
@@ -31,7 +32,7 @@ fn on_both(nodes: usize, settings: Value, case: fn(Linked) -> Result<()>) -> Res
 impl Linked {
     fn start(protocol: &str, nodes: usize, mut settings: Value) -> Result<Self> {
         let (site, hub) = (Setup::default().start("site", nodes)?, single(HUB)?);
-        // With the large buffers of loopback, as of a TLS proxy or a modem.
+        // This proxy keeps the large loopback socket buffers, like a TLS proxy or a modem.
         let line = proxy(port(&hub))?;
         let reader = listener(port(&hub), "up/#")?;
         if protocol == "link" {
@@ -65,7 +66,7 @@ impl Linked {
     }
 }
 
-/// Publishes messages of 1,000 bytes that do not compress.
+/// Publishes `count` incompressible messages of 1,000 bytes each.
 fn noise(node: &Node, topic: &str, count: usize) -> Result<()> {
     let mut publisher = client(node.mqtt_port())?;
     (0..count).try_for_each(|_| {
@@ -79,7 +80,7 @@ fn alarms() -> Value {
 }
 
 #[test]
-fn an_alarm_passes_a_backlog_even_behind_a_proxy_with_large_buffers() -> Result<()> {
+fn high_priority_message_overtakes_a_backlog_despite_large_proxy_buffers() -> Result<()> {
     on_both(1, json!({ "classes": alarms() }), |mut linked| {
         linked.cut()?;
         noise(&linked.site.nodes[0], "up/bulk", 900)?;
@@ -91,7 +92,7 @@ fn an_alarm_passes_a_backlog_even_behind_a_proxy_with_large_buffers() -> Result<
         while linked.reader.payload()? != b"fire" {
             before += 1;
         }
-        ensure!(before <= sent + 40, "{before} came before the alarm, {sent} had left at its time");
+        ensure!(before <= sent + 40, "{before} came before the alarm, {sent} were sent before it");
         let metrics =
             linked.metrics(|it| it["classes"][1]["buffer"]["drain_s"].as_u64() > Some(5))?;
         let bytes = |class: usize| metrics["classes"][class]["line_bytes"].as_u64().unwrap_or(0);
@@ -110,7 +111,7 @@ fn an_alarm_passes_a_backlog_even_behind_a_proxy_with_large_buffers() -> Result<
 }
 
 #[test]
-fn only_the_latest_values_cross_after_an_outage_and_a_kill() -> Result<()> {
+fn latest_only_class_sends_one_value_per_topic_after_an_outage_and_crash() -> Result<()> {
     let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
     on_both(1, json!({ "classes": classes }), |mut linked| {
         linked.cut()?;
@@ -132,7 +133,7 @@ fn only_the_latest_values_cross_after_an_outage_and_a_kill() -> Result<()> {
 }
 
 #[test]
-fn a_used_up_volume_holds_all_but_exempt_classes_also_after_a_restart() -> Result<()> {
+fn exhausted_volume_cap_blocks_non_exempt_classes_across_a_restart() -> Result<()> {
     let settings = json!({ "classes": alarms(), "cap": { "volume": "100KB/month" } });
     on_both(3, settings, |mut linked| {
         linked.site.nodes.iter().try_for_each(|node| noise(node, "up/bulk", 100))?;
@@ -147,7 +148,7 @@ fn a_used_up_volume_holds_all_but_exempt_classes_also_after_a_restart() -> Resul
         while !crossed.contains(&b"fire"[..]) {
             crossed.insert(linked.reader.payload()?);
         }
-        // Logins and routes take their part, and each node may add a last message.
+        // Logins and routes also use up volume, and each node may exceed it by one message.
         ensure!((60..=106).contains(&crossed.len()), "{} have crossed", crossed.len());
         linked.metrics(|it| it["volume"]["used"].as_u64() >= Some(102_400))?;
         linked.reader.expect_silence()?;
@@ -159,9 +160,9 @@ fn a_used_up_volume_holds_all_but_exempt_classes_also_after_a_restart() -> Resul
     })
 }
 
-/// A slow machine only makes it take longer, so the time is a safe lower bound.
+/// Checks only a lower bound on the duration, which a slow machine cannot violate.
 #[test]
-fn all_nodes_together_keep_to_the_rate() -> Result<()> {
+fn link_rate_cap_applies_to_the_sum_of_all_nodes() -> Result<()> {
     on_both(3, json!({ "cap": { "rate": "50KB/s" } }), |mut linked| {
         let start = Instant::now();
         for (node, count) in linked.site.nodes.iter().zip([40, 240, 20]) {
@@ -174,7 +175,7 @@ fn all_nodes_together_keep_to_the_rate() -> Result<()> {
 }
 
 #[test]
-fn mosquitto_keeps_the_new_retained_value_that_overtook_an_old_one() -> Result<()> {
+fn older_retained_value_sent_late_does_not_overwrite_a_newer_one_at_mosquitto() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let line = proxy(broker.port)?;
     let class = |name: &str, topic: &str, priority: u8| json!({ "name": name, "topics": [topic], "priority": priority });
@@ -194,8 +195,8 @@ fn mosquitto_keeps_the_new_retained_value_that_overtook_an_old_one() -> Result<(
     site.nodes[0].kill();
     site.nodes[0].start()?;
     line.heal();
-    hears(&mut reader, &["up/t=new", "up/gone=", "up/t=old", "up/gone=old"])?;
+    expect_messages(&mut reader, &["up/t=new", "up/gone=", "up/t=old", "up/gone=old"])?;
     let mut late = listener(broker.port, "up/#")?;
-    hears(&mut late, &["up/t=new"])?;
+    expect_messages(&mut late, &["up/t=new"])?;
     late.expect_silence()
 }

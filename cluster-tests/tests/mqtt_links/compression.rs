@@ -8,7 +8,7 @@ use crate::brokers::Foreign;
 use crate::*;
 
 const COUNT: usize = 200;
-/// Accepts the offer of compression.
+/// The packet with which a link client accepts the broker's offer of compression.
 const ACCEPTANCE: &[u8] = b"\x30\x06\0\x02$z\0\x01";
 
 fn reading(number: usize) -> String {
@@ -19,7 +19,8 @@ fn reading(number: usize) -> String {
     )
 }
 
-/// Sends readings, and returns the bytes that each took on the site's line in one `direction`.
+/// Sends sensor readings, and returns the average bytes per message on the site's link in
+/// `direction`.
 fn bytes_each(
     site: &Cluster,
     direction: &str,
@@ -37,7 +38,7 @@ fn bytes_each(
         writer.publish(&format!("{topic}/{}", number % 5), reading(number).as_bytes(), 1)?;
     }
     for number in 0..COUNT {
-        hears(reader, &[&format!("{topic}/{}={}", number % 5, reading(number))])?;
+        expect_messages(reader, &[&format!("{topic}/{}={}", number % 5, reading(number))])?;
     }
     Ok((bytes()? - before) / COUNT as u64)
 }
@@ -64,7 +65,7 @@ fn a_cluster_link_compresses_until_it_is_turned_off() -> Result<()> {
 }
 
 #[test]
-fn an_mqtt_link_compresses_both_ways_also_when_its_connection_is_relayed() -> Result<()> {
+fn mqtt_link_compresses_both_directions_also_when_relayed() -> Result<()> {
     let hub = Setup::default().start(HUB, 2)?;
     let line = proxy(port(&hub))?;
     let site = site(line.address().port(), json!({}))?;
@@ -92,7 +93,7 @@ fn an_mqtt_link_compresses_both_ways_also_when_its_connection_is_relayed() -> Re
 }
 
 #[test]
-fn large_messages_and_a_hub_that_stops_reading_lose_nothing_and_keep_their_order() -> Result<()> {
+fn compressed_link_to_a_rate_limited_hub_delivers_large_messages_in_order() -> Result<()> {
     let limits = r#"listeners.tcp.default { messages_rate = "100/s", limit_links = true }"#;
     let hub = Setup::default().config(limits).start(HUB, 1)?;
     let site = site(port(&hub), json!({ "compression": "always" }))?;
@@ -110,7 +111,7 @@ fn large_messages_and_a_hub_that_stops_reading_lose_nothing_and_keep_their_order
 }
 
 #[test]
-fn a_damaged_carrier_ends_its_own_connection_only() -> Result<()> {
+fn corrupt_compressed_packet_closes_only_its_own_connection() -> Result<()> {
     let hub = single(HUB)?;
     let mut other = listener(port(&hub), "t")?;
     let as_link = Connect::new("link").property(Property::User("spanmq-link".into(), "1".into()));
@@ -121,7 +122,7 @@ fn a_damaged_carrier_ends_its_own_connection_only() -> Result<()> {
     let last = link.expect_close(PATIENCE)?;
     assert!(matches!(last.last(), Some(Packet::Disconnect { code: 0x82, .. }) | None), "{last:?}");
     publish(port(&hub), "t", "later")?;
-    hears(&mut other, &["t=plain", "t=later"])
+    expect_messages(&mut other, &["t=plain", "t=later"])
 }
 
 #[test]

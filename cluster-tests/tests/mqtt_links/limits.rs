@@ -1,4 +1,4 @@
-//! Remotes that cannot do everything. None of it may stop the link or make it reconnect for ever.
+//! Remote brokers with limited features. No limit may stall the link or cause a reconnect loop.
 
 use cluster_tests::client::Property;
 use cluster_tests::harness::links::{adds_up, change_link, metrics_become};
@@ -7,7 +7,7 @@ use crate::brokers::Foreign;
 use crate::*;
 
 #[test]
-fn a_remote_without_qos_1_and_retained_messages_still_gets_everything() -> Result<()> {
+fn remote_without_qos_1_or_retain_support_receives_downgraded_messages() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("max_qos 0\nretain_available false", &[])? else {
         return Ok(());
     };
@@ -15,12 +15,13 @@ fn a_remote_without_qos_1_and_retained_messages_still_gets_everything() -> Resul
     let mut there = client(broker.port)?;
     there.subscribe("up/#", 0)?;
     client(port(&site))?.publish_retained("up/x", b"1", 2)?;
-    hears(&mut there, &["up/x=1"])?;
+    expect_messages(&mut there, &["up/x=1"])?;
     warns(&site, "qos_downgraded")?;
     warns(&site, "retain_unavailable")?;
-    // Until TCP has acknowledged it, the next connection would send it again, at QoS 1.
+    // Wait for the TCP acknowledgement; before it, a new connection would resend the message at QoS
+    // 1.
     metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 1)?;
-    // MQTT 3.1.1 cannot tell, so the link has to be told.
+    // An MQTT 3.1.1 broker cannot announce that it lacks retain, so the link must be configured.
     change_link(
         &site,
         HUB,
@@ -28,11 +29,11 @@ fn a_remote_without_qos_1_and_retained_messages_still_gets_everything() -> Resul
     )?;
     link_becomes(&site, HUB, |link| link["session"]["version"] == "3.1.1")?;
     client(port(&site))?.publish_retained("up/x", b"2", 0)?;
-    hears(&mut there, &["up/x=2"])
+    expect_messages(&mut there, &["up/x=2"])
 }
 
 #[test]
-fn a_message_that_is_too_large_for_the_remote_does_not_block_the_next() -> Result<()> {
+fn oversized_outbound_message_does_not_block_the_next() -> Result<()> {
     for (limit, version, word) in [
         ("max_packet_size 500", "5.0", "packet_too_large"),
         ("message_size_limit 500", "5.0", "packet_too_large"),
@@ -43,7 +44,7 @@ fn a_message_that_is_too_large_for_the_remote_does_not_block_the_next() -> Resul
         let mut there = listener(broker.port, "up/#")?;
         publish(port(&site), "up/large", &"x".repeat(600))?;
         publish(port(&site), "up/small", "1")?;
-        hears(&mut there, &["up/small=1"])?;
+        expect_messages(&mut there, &["up/small=1"])?;
         assert!(warns(&site, word)?["warnings"].to_string().contains("up/large"));
         metrics_become(&site.nodes[0], HUB, |it| {
             adds_up(it) && it["forwarding"]["failed_reasons"][word] == 1
@@ -53,19 +54,19 @@ fn a_message_that_is_too_large_for_the_remote_does_not_block_the_next() -> Resul
 }
 
 #[test]
-fn a_message_that_is_too_large_for_us_does_not_block_the_next() -> Result<()> {
+fn oversized_inbound_message_does_not_block_the_next() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let site = site(broker.port, json!({}))?;
     let mut here = listener(port(&site), "down/#")?;
     subscribed(&site, 1)?;
     publish(broker.port, "down/large", &"x".repeat(2 << 20))?;
     publish(broker.port, "down/small", "1")?;
-    hears(&mut here, &["down/small=1"])?;
+    expect_messages(&mut here, &["down/small=1"])?;
     warns(&site, "inbound_unusable").map(drop)
 }
 
 #[test]
-fn a_backlog_keeps_to_the_receive_maximum_and_leaves_out_what_has_expired() -> Result<()> {
+fn backlog_respects_the_receive_maximum_and_skips_expired_messages() -> Result<()> {
     let hub = Setup::default().config("mqtt.max_inflight = 2").start(HUB, 1)?;
     let site = site(port(&hub), json!({}))?;
     let (mut there, mut here, rest) =
@@ -76,7 +77,7 @@ fn a_backlog_keeps_to_the_receive_maximum_and_leaves_out_what_has_expired() -> R
     (0..300).try_for_each(|n| here.publish("up/x", n.to_string().as_bytes(), 1).map(drop))?;
     metrics_become(&site.nodes[0], HUB, |it| it["buffer"]["lag_ms"].as_u64() > Some(1_000))?;
     rest.post("/cluster/links/link/hub/resume", &json!({}))?.expect(200)?;
-    (0..300).try_for_each(|n| hears(&mut there, &[&format!("up/x={n}")]))?;
+    (0..300).try_for_each(|n| expect_messages(&mut there, &[&format!("up/x={n}")]))?;
     let metrics = metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 300)?;
     assert_eq!(
         [&metrics["forwarding"]["retried"], &metrics["forwarding"]["dropped_expired"]],
@@ -86,7 +87,7 @@ fn a_backlog_keeps_to_the_receive_maximum_and_leaves_out_what_has_expired() -> R
 }
 
 #[test]
-fn a_session_left_by_a_bridge_in_the_middle_of_qos_2_is_taken_over() -> Result<()> {
+fn link_takes_over_a_bridge_session_with_unfinished_qos_2_flows() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (mut former, _) = Client::connect(broker.port, &Connect::new("site").persistent())?;
     former.subscribe("down/#", 2)?;
@@ -98,8 +99,8 @@ fn a_session_left_by_a_bridge_in_the_middle_of_qos_2_is_taken_over() -> Result<(
     let mut here = listener(port(&site), "down/#")?;
     link(&site, broker.port, json!({}))?;
     publish(broker.port, "down/x", "2")?;
-    hears(&mut here, &["down/x=1", "down/x=2"])?;
+    expect_messages(&mut here, &["down/x=1", "down/x=2"])?;
     let mut there = listener(broker.port, "up/y")?;
     publish(port(&site), "up/y", "3")?;
-    hears(&mut there, &["up/y=3"])
+    expect_messages(&mut there, &["up/y=3"])
 }

@@ -1,5 +1,5 @@
-//! Links with `protocol = mqtt` against real brokers, and prefixes, retained sync and transit over both
-//! kinds of link. Also links to HTTP and Kafka.
+//! Links with `protocol = mqtt` against real brokers, and links to HTTP and Kafka. Prefixes,
+//! retained sync and transit are tested on both cluster links and MQTT links.
 
 mod brokers;
 mod budget;
@@ -38,7 +38,7 @@ fn proxy(port: u16) -> Result<FaultProxy> {
     FaultProxy::start(([127, 0, 0, 1], port).into())
 }
 
-/// An MQTT link that receives `down/#` and sends `up/#`, unless `more` says otherwise.
+/// Request body for an MQTT link that receives `down/#` and sends `up/#`; `more` overrides fields.
 fn body(port: u16, more: Value) -> Value {
     let server = format!("127.0.0.1:{port}");
     let mut body = json!({ "name": HUB, "protocol": "mqtt", "server": server, "topics": ["down/#"], "send": ["up/#"] });
@@ -51,7 +51,7 @@ fn link(local: &Cluster, port: u16, more: Value) -> Result<()> {
     running(local, made["name"].as_str().unwrap_or_default())
 }
 
-/// A cluster of one with a running link.
+/// Starts a single-node cluster with a running MQTT link to `port`.
 fn site(port: u16, more: Value) -> Result<Cluster> {
     let site = single("site")?;
     link(&site, port, more)?;
@@ -68,7 +68,7 @@ fn listener(port: u16, filter: &str) -> Result<Client> {
     Ok(client)
 }
 
-/// A persistent session in the version that every broker speaks.
+/// Connects with a persistent session over MQTT 3.1.1, which every tested broker supports.
 fn keeper(port: u16) -> Result<Client> {
     let connect = Connect { resume: true, ..Connect::new("keeper").v311() };
     eventually(SETTLE, || Ok(Client::connect(port, &connect)?.0))
@@ -87,12 +87,12 @@ fn next(client: &mut Client) -> Result<Received> {
     Ok(message)
 }
 
-/// The next messages are exactly these, each as `topic=payload`.
-fn hears(client: &mut Client, expected: &[&str]) -> Result<()> {
+/// Checks that the next messages are exactly `expected`, each written as `topic=payload`.
+fn expect_messages(client: &mut Client, expected: &[&str]) -> Result<()> {
     for expected in expected {
         let message = next(client)?;
         let heard = format!("{}={}", message.topic, String::from_utf8_lossy(&message.payload));
-        ensure!(heard == *expected, "expected {expected}, heard {heard:.100}");
+        ensure!(heard == *expected, "expected {expected}, received {heard:.100}");
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ fn is_down(local: &Cluster, name: &str) -> Result<Value> {
     link_becomes(local, name, |link| link["status"] == "disconnected")
 }
 
-/// Waits until the session of a link at a SpanMQ remote has exactly these filters.
+/// Waits until the link's session at a SpanMQ remote has exactly these filters.
 fn has_filters(remote: &Cluster, client_id: &str, expected: &[&str]) -> Result<()> {
     eventually(SETTLE, || {
         let found = remote.nodes[0]

@@ -1,4 +1,5 @@
-//! A remote that derives the client id from the login: a second connection gets the link's session.
+//! A remote that uses the username as client ID, so that any second connection with the link's
+//! login takes over the link's session.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +9,7 @@ use cluster_tests::harness::Fault;
 use crate::brokers::Foreign;
 use crate::*;
 
-/// The broker, and a publisher at it.
+/// Starts mosquitto with `use_username_as_clientid`, and connects a publisher to it.
 fn remote() -> Result<Option<(Foreign, Client)>> {
     let config = "use_username_as_clientid true\nmax_queued_messages 0";
     let Some(broker) = Foreign::mosquitto(config, &[])? else { return Ok(None) };
@@ -17,7 +18,7 @@ fn remote() -> Result<Option<(Foreign, Client)>> {
 }
 
 #[test]
-fn a_link_test_leaves_the_session_and_what_waits_in_it() -> Result<()> {
+fn link_test_preserves_the_remote_session_and_its_queued_messages() -> Result<()> {
     for version in ["5.0", "3.1.1"] {
         let Some((broker, mut there)) = remote()? else { return Ok(()) };
         let (line, more) =
@@ -33,7 +34,7 @@ fn a_link_test_leaves_the_session_and_what_waits_in_it() -> Result<()> {
             .post("/cluster/links/test", &body(broker.port, more))?
             .expect(200)?;
         line.heal();
-        hears(&mut here, &["down/x=waits"])?;
+        expect_messages(&mut here, &["down/x=waits"])?;
         assert!(
             tested["ok"] == true && tested["warnings"][0]["code"] == "clientid_shared",
             "{tested}"
@@ -43,7 +44,7 @@ fn a_link_test_leaves_the_session_and_what_waits_in_it() -> Result<()> {
 }
 
 #[test]
-fn a_link_test_leaves_no_session_where_ids_are_kept_apart() -> Result<()> {
+fn link_test_leaves_no_session_at_a_remote_with_separate_client_ids() -> Result<()> {
     let (hub, site) = (single(HUB)?, single("site")?);
     for version in ["5.0", "3.1.1", "5.0"] {
         let body = body(port(&hub), json!({ "mqtt": { "version": version } }));
@@ -54,7 +55,7 @@ fn a_link_test_leaves_no_session_where_ids_are_kept_apart() -> Result<()> {
 }
 
 #[test]
-fn retained_sync_stops_comparing_and_loses_no_message() -> Result<()> {
+fn retained_sync_stops_on_a_shared_client_id_without_losing_messages() -> Result<()> {
     let Some((broker, mut there)) = remote()? else { return Ok(()) };
     let site = single("site")?;
     let mut here = listener(port(&site), "down/#")?;

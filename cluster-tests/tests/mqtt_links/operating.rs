@@ -1,4 +1,4 @@
-//! An MQTT link on the command line and in the configuration file.
+//! Managing an MQTT link from the command line and the configuration file.
 
 use cluster_tests::harness::links::{change_link, routes_learnt};
 use cluster_tests::harness::on_node;
@@ -6,7 +6,7 @@ use cluster_tests::harness::on_node;
 use crate::*;
 
 #[test]
-fn the_command_line_makes_shows_tests_and_explains_an_mqtt_link() -> Result<()> {
+fn cli_creates_shows_tests_and_explains_an_mqtt_link() -> Result<()> {
     let (hub, site) = (single(HUB)?, single("site")?);
     let says = |words: &str, code, expected: &str| -> Result<()> {
         let (out, err) = on_node(&site.nodes[0], &words.split(' ').collect::<Vec<_>>(), code)?;
@@ -33,7 +33,7 @@ fn the_command_line_makes_shows_tests_and_explains_an_mqtt_link() -> Result<()> 
     subscribed(&site, 1)?;
     has_filters(&hub, "site", &["p17/down/#"])?;
 
-    // A setting that the file no longer names goes back to its default.
+    // `link apply` resets each setting that the file omits to its default.
     let file = site.nodes[0].data_dir().join("links.json");
     std::fs::write(&file, json!([body(port(&hub), json!({ "retained": "sync" }))]).to_string())?;
     on_node(&site.nodes[0], &["link", "apply", &file.to_string_lossy()], 0)?;
@@ -41,7 +41,7 @@ fn the_command_line_makes_shows_tests_and_explains_an_mqtt_link() -> Result<()> 
 }
 
 #[test]
-fn a_link_of_the_file_runs_and_keeps_its_buffer_when_it_changes_protocol() -> Result<()> {
+fn link_from_the_config_file_keeps_its_buffer_across_a_protocol_change() -> Result<()> {
     let hub = single(HUB)?;
     let config = format!(
         r#"cluster.links = [{{ name = hub, protocol = mqtt, server = "127.0.0.1:{}", topics = [], send = ["up/#"], retained = off, mqtt.version = 5.0 }}]"#,
@@ -50,7 +50,7 @@ fn a_link_of_the_file_runs_and_keeps_its_buffer_when_it_changes_protocol() -> Re
     let site = Setup::default().config(&config).start("site", 1)?;
     let mut there = listener(port(&hub), "up/#")?;
     publish(port(&site), "up/x", "first")?;
-    hears(&mut there, &["up/x=first"])?;
+    expect_messages(&mut there, &["up/x=first"])?;
     let rest = site.nodes[0].rest();
     rest.post("/cluster/links/link/hub/pause", &json!({}))?.expect(200)?;
     publish(port(&site), "up/x", "waits")?;
@@ -62,11 +62,11 @@ fn a_link_of_the_file_runs_and_keeps_its_buffer_when_it_changes_protocol() -> Re
     )?;
     routes_learnt(&site.nodes[0], HUB, 1)?;
     rest.post("/cluster/links/link/hub/resume", &json!({}))?.expect(200)?;
-    hears(&mut there, &["up/x=waits"])
+    expect_messages(&mut there, &["up/x=waits"])
 }
 
 #[test]
-fn two_sites_with_one_client_id_are_told() -> Result<()> {
+fn two_sites_with_the_same_client_id_cause_a_conflict_warning() -> Result<()> {
     let hub = single(HUB)?;
     let (first, second) = (site(port(&hub), json!({}))?, single("site")?);
     create_link(&second, &body(port(&hub), json!({})))?;

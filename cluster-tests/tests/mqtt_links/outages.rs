@@ -1,5 +1,5 @@
-//! A cluster of three against each kind of remote: both directions, an outage of each side, and the
-//! death of the node that runs the link.
+//! A three-node cluster linked to each kind of remote broker: traffic in both directions, an outage
+//! of each side, and a crash of the node that holds the link's connection.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,15 @@ use nix::sys::signal::Signal;
 use crate::brokers::{Foreign, Remote};
 use crate::*;
 
-/// More than mosquitto and RabbitMQ allow under way.
+/// Messages per batch; more than the in-flight windows of mosquitto and RabbitMQ.
 const BURST: u32 = 40;
 
-/// Numbered messages of one direction, by topic; each topic has one publisher.
+/// Counts the numbered messages sent and received in one direction, per topic. Each topic has one
+/// publisher.
 #[derive(Default)]
 struct Flow {
     sent: BTreeMap<String, u32>,
-    heard: BTreeMap<String, u32>,
+    delivered: BTreeMap<String, u32>,
 }
 
 impl Flow {
@@ -41,20 +42,20 @@ impl Flow {
         alive.try_for_each(|(index, node)| self.send(node.mqtt_port(), &format!("up/{index}")))
     }
 
-    /// Everything arrives, and nothing before its predecessor. Repeats are allowed.
+    /// Checks that all sent messages arrive in order. Duplicates are allowed.
     fn arrives(&mut self, port: u16) -> Result<()> {
         let (mut client, mut tries) = (keeper(port)?, 0..3);
-        while self.heard != self.sent {
+        while self.delivered != self.sent {
             let Ok(message) = next(&mut client) else {
-                // The session may be moving to another node.
+                // Reconnect and retry, because the session may be moving to another node.
                 tries
                     .next()
-                    .with_context(|| format!("sent {:?}, heard {:?}", self.sent, self.heard))?;
+                    .with_context(|| format!("sent {:?}, received {:?}", self.sent, self.delivered))?;
                 client = keeper(port)?;
                 continue;
             };
             let number: u32 = String::from_utf8(message.payload)?.parse()?;
-            let due = self.heard.entry(message.topic.clone()).or_default();
+            let due = self.delivered.entry(message.topic.clone()).or_default();
             ensure!(number <= *due, "{}: {number} came before {due}", message.topic);
             *due += u32::from(number == *due);
         }
@@ -62,15 +63,15 @@ impl Flow {
     }
 }
 
-fn runner(site: &Cluster) -> Result<usize> {
+fn connected_node(site: &Cluster) -> Result<usize> {
     let link = link_becomes(site, HUB, |link| link["session"]["subscriptions"] == 1)?;
     site.nodes
         .iter()
         .position(|node| link["session"]["node"] == *node.options.name)
-        .context("no runner")
+        .context("no node holds the link's connection")
 }
 
-fn survive(remote: &mut dyn Remote) -> Result<()> {
+fn survive_outages(remote: &mut dyn Remote) -> Result<()> {
     let (mut site, line) = (
         Setup::default().config("cluster.lost_after = 3s").start("site", 3)?,
         proxy(remote.port())?,
@@ -104,9 +105,10 @@ fn survive(remote: &mut dyn Remote) -> Result<()> {
     site.nodes.iter_mut().try_for_each(Node::wait_ready)?;
     up.arrives(remote.port()).and(down.arrives(port(&site))).context("after our outage")?;
 
-    // The runner dies for good, with messages under way in both directions and in its buffer.
+    // Kill the node that holds the link's connection and leave it down. It has messages in its
+    // buffer and in flight in both directions.
     site.wait_for_copies()?;
-    let first = runner(&site)?;
+    let first = connected_node(&site)?;
     line.set(Fault::partition());
     up.send_from_each(&site)?;
     down.send(remote.port(), "down/x")?;
@@ -114,11 +116,12 @@ fn survive(remote: &mut dyn Remote) -> Result<()> {
     line.heal();
     up.send_from_each(&site)?;
     down.send(remote.port(), "down/x")?;
-    let second = site.nodes[runner(&site)?].mqtt_port();
-    up.arrives(remote.port()).and(down.arrives(second)).context("after the runner's death")
+    let second = site.nodes[connected_node(&site)?].mqtt_port();
+    up.arrives(remote.port()).and(down.arrives(second)).context("after the link's failover")
 }
 
-/// With the same topics in both directions, each side hears each message once.
+/// Checks that each side receives each message once when the link sends and receives the same
+/// topics.
 fn has_no_echo(remote: u16, version: &str, prevention: &str) -> Result<()> {
     let more = json!({ "clientid": prevention, "topics": ["both/#"], "send": ["both/#"], "mqtt": { "version": version } });
     let site = site(remote, more)?;
@@ -126,29 +129,29 @@ fn has_no_echo(remote: u16, version: &str, prevention: &str) -> Result<()> {
     assert_eq!(subscribed(&site, 1)?["session"]["loop_prevention"], prevention);
     for (number, from) in [port(&site), remote, port(&site), remote].into_iter().enumerate() {
         publish(from, "both/x", &number.to_string())?;
-        listeners.iter_mut().try_for_each(|it| hears(it, &[&format!("both/x={number}")]))?;
+        listeners.iter_mut().try_for_each(|it| expect_messages(it, &[&format!("both/x={number}")]))?;
     }
     Ok(())
 }
 
 #[test]
-fn nothing_is_lost_or_echoed_with_spanmq() -> Result<()> {
+fn mqtt_link_to_spanmq_survives_outages_without_loss_or_echo() -> Result<()> {
     let mut hub = single(HUB)?;
     has_no_echo(hub.port(), "auto", "no_local")?;
     has_no_echo(hub.port(), "3.1.1", "bridge_bit")?;
-    survive(&mut hub)
+    survive_outages(&mut hub)
 }
 
 #[test]
-fn nothing_is_lost_or_echoed_with_mosquitto() -> Result<()> {
+fn mqtt_link_to_mosquitto_survives_outages_without_loss_or_echo() -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("persistence true", &[])? else { return Ok(()) };
     has_no_echo(broker.port, "auto", "no_local")?;
     has_no_echo(broker.port, "3.1.1", "bridge_bit")?;
-    survive(&mut broker)
+    survive_outages(&mut broker)
 }
 
 #[test]
-fn nothing_is_lost_with_rabbitmq_and_topics_that_would_loop_are_refused() -> Result<()> {
+fn mqtt_link_to_rabbitmq_survives_outages_and_refuses_looping_topics() -> Result<()> {
     let Some(mut broker) = Foreign::rabbitmq()? else { return Ok(()) };
     let site = single("other")?;
     let overlapping = body(
@@ -165,11 +168,11 @@ fn nothing_is_lost_with_rabbitmq_and_topics_that_would_loop_are_refused() -> Res
     change_link(&site, HUB, &json!({ "password": "wrong" }))?;
     link_becomes(&site, HUB, |link| link["reason"]["code"] == "login_refused")?;
     drop(site);
-    survive(&mut broker)
+    survive_outages(&mut broker)
 }
 
 #[test]
-fn a_line_that_falls_silent_is_noticed_by_the_keepalive() -> Result<()> {
+fn keepalive_detects_a_network_partition() -> Result<()> {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
     let site = site(line.address().port(), json!({ "mqtt": { "keepalive": "2s" } }))?;
@@ -180,14 +183,14 @@ fn a_line_that_falls_silent_is_noticed_by_the_keepalive() -> Result<()> {
 }
 
 #[test]
-fn a_runner_that_freezes_is_replaced_and_gives_way_when_it_wakes() -> Result<()> {
+fn mqtt_link_fails_over_from_a_frozen_node_and_survives_its_return() -> Result<()> {
     let (hub, mut site, mut up) =
         (single(HUB)?, Setup::default().start("site", 3)?, Flow::default());
     keeper(port(&hub))?.subscribe("up/#", 1)?;
     keeper(port(&site))?.subscribe("down/#", 1)?;
     link(&site, port(&hub), json!({}))?;
-    // The first node answers the test's questions.
-    let frozen = runner(&site)?;
+    // The helpers query the first node, so move the node to be frozen to the last position.
+    let frozen = connected_node(&site)?;
     site.nodes.swap(frozen, 2);
     up.send(port(&site), "up/0")?;
     site.nodes[2].signal(Signal::SIGSTOP)?;

@@ -1,4 +1,5 @@
-//! A client subscribes to its response topic and publishes a request as soon as it has the SUBACK.
+//! Request/response over a link: a client subscribes to its response topic, and publishes the
+//! request as soon as it has the SUBACK.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ const CLIENTS: usize = 40;
 const REQUESTS_EACH: usize = 25;
 const UNANNOUNCED: &str = "spanmq_subscribes_unannounced_total";
 
-/// Publishes to the topic that each request names, until one is empty.
+/// Replies on the topic named in each request's payload. An empty request stops it.
 fn respond(mut responder: Client) -> Result<()> {
     loop {
         let topic = String::from_utf8(responder.received()?.payload)?;
@@ -23,7 +24,7 @@ fn respond(mut responder: Client) -> Result<()> {
     }
 }
 
-/// Every second client has its session on another node than its connection.
+/// Connects a persistent client. For odd numbers, its session is on another node and it is relayed.
 fn requester(local: &Cluster, name: &str, number: usize) -> Result<Client> {
     let port = |number: usize| local.nodes[number % local.nodes.len()].mqtt_port();
     let connect = Connect::new(name).persistent();
@@ -31,7 +32,7 @@ fn requester(local: &Cluster, name: &str, number: usize) -> Result<Client> {
     Ok(Client::connect(port(number + number % 2), &connect)?.0)
 }
 
-/// A thousand requests without delay, and a thousand with a round trip of 150 ms.
+/// Checks 1,000 requests without added latency, and 1,000 with a round trip of 150 ms.
 fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
     let mut responder = client(remote_port)?;
     responder.subscribe("up/request", 0)?;
@@ -42,7 +43,7 @@ fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> 
             let topic = format!("down/{name}/{request}");
             client.subscribe(&topic, 0)?;
             client.send_publish("up/request", topic.as_bytes(), 1, false, &[])?;
-            // While one subscription replaces another, a reply may come twice.
+            // Skip duplicate replies, which can occur while one subscription replaces another.
             while client.received().map_err(|it| it.context(topic.clone()))?.topic != topic {}
             client.unsubscribe(&topic)?;
         }
@@ -61,7 +62,7 @@ fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> 
     responder.join().expect("no panic")
 }
 
-/// Links `local` for `down/#` and `remote` for `up/#`, each through a line of its own.
+/// Links `local` for `down/#` and `remote` for `up/#`, each through its own fault proxy.
 fn cluster_link(local: &Cluster, remote: &Cluster) -> Result<[FaultProxy; 2]> {
     let half = |from: &Cluster, to: &Cluster, topic| -> Result<FaultProxy> {
         let (line, mut body) = (proxy(port(to))?, link_body(&from.name, to, &[topic]));
@@ -95,18 +96,18 @@ fn a_suback_waits_only_for_a_link_that_is_up_and_covers_its_filter() -> Result<(
     let (local, remote) = (single("site")?, single(HUB)?);
     let lines = cluster_link(&local, &remote)?;
     let mut client = client(port(&local))?;
-    let mut waits_in_vain = |filter| -> Result<bool> {
+    let mut suback_times_out = |filter| -> Result<bool> {
         let before = local.nodes[0].metric(UNANNOUNCED)?;
         client.subscribe(filter, 1)?;
         Ok(local.nodes[0].metric(UNANNOUNCED)? > before)
     };
     lines[0].set(Fault::partition());
-    assert!(waits_in_vain("down/1")?);
-    assert!(!waits_in_vain("elsewhere")?);
+    assert!(suback_times_out("down/1")?);
+    assert!(!suback_times_out("elsewhere")?);
     lines[0].set(Fault::reset());
     link_becomes(&local, HUB, |link| link["status"] != "running")?;
     eventually(SETTLE, || {
-        ensure!(!waits_in_vain("down/2")?, "the link is down, and still holds a SUBACK");
+        ensure!(!suback_times_out("down/2")?, "the link is down, and still holds a SUBACK");
         Ok(())
     })
 }

@@ -1,4 +1,4 @@
-//! `retained = sync`, over both kinds of link.
+//! Syncing retained messages (`retained = sync`) over cluster links and MQTT links.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use cluster_tests::harness::links::metrics_become;
 use crate::brokers::{Foreign, Remote};
 use crate::*;
 
-/// Writes `topic=payload` one after the other, in different milliseconds.
+/// Publishes each `topic=payload` as a retained message, with distinct millisecond timestamps.
 pub(crate) fn retain(port: u16, values: &[&str]) -> Result<()> {
     let mut client = client(port)?;
     for (topic, payload) in values.iter().filter_map(|value| value.split_once('=')) {
@@ -20,7 +20,7 @@ pub(crate) fn retain(port: u16, values: &[&str]) -> Result<()> {
 }
 
 /// Waits until a new subscriber gets exactly these retained messages.
-pub(crate) fn retains(port: u16, expected: &[&str]) -> Result<()> {
+pub(crate) fn wait_for_retained(port: u16, expected: &[&str]) -> Result<()> {
     eventually(SETTLE, || {
         let (mut client, mut found) = (client(port)?, Vec::new());
         client.subscribe("#", 0)?;
@@ -35,8 +35,8 @@ pub(crate) fn retains(port: u16, expected: &[&str]) -> Result<()> {
     })
 }
 
-/// Asks without subscribing.
-pub(crate) fn counts(cluster: &Cluster, count: usize) -> Result<()> {
+/// Waits until the cluster has `count` retained messages. Uses REST, so it adds no subscription.
+pub(crate) fn wait_for_retained_count(cluster: &Cluster, count: usize) -> Result<()> {
     eventually(SETTLE, || {
         let found = cluster.nodes[0].rest().get("/retainer/messages?limit=10000")?.expect(200)?;
         let found = found["data"].as_array().map_or(0, Vec::len);
@@ -46,46 +46,46 @@ pub(crate) fn counts(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[test]
-fn values_of_mosquitto_are_mirrored_under_the_prefix_and_so_are_deletions_during_a_cut()
+fn mosquitto_retained_values_and_deletions_sync_under_the_local_prefix()
 -> Result<()> {
     for version in ["5.0", "3.1.1"] {
         let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
         retain(broker.port, &["down/a=1", "down/b=1", "other=1"])?;
         let line = proxy(broker.port)?;
-        // Without a session, nothing waits at the remote: only the comparison can find the changes.
+        // Without a session, the remote queues nothing, so only retained sync can find the changes.
         let mqtt = json!({ "version": version, "session_expiry": "0s" });
         let site = site(
             line.address().port(),
             json!({ "retained": "sync", "local_prefix": "m/", "mqtt": mqtt }),
         )?;
-        counts(&site, 2)?;
+        wait_for_retained_count(&site, 2)?;
         retain(broker.port, &["down/c=1"])?;
-        counts(&site, 3)?;
+        wait_for_retained_count(&site, 3)?;
         line.set(Fault::reset());
         is_down(&site, HUB)?;
         retain(broker.port, &["down/a=", "down/b=2"])?;
         line.heal();
-        retains(port(&site), &["m/down/b=2", "m/down/c=1"])?;
+        wait_for_retained(port(&site), &["m/down/b=2", "m/down/c=1"])?;
     }
     Ok(())
 }
 
 #[test]
-fn more_values_than_fit_into_a_queue_of_the_remote_all_arrive() -> Result<()> {
+fn retained_sync_fetches_more_values_than_the_remote_queue_holds() -> Result<()> {
     let (hub, broker) = (single(HUB)?, Foreign::mosquitto("", &[])?);
     for remote in broker.iter().map(Remote::port).chain([port(&hub)]) {
         let mut writer = client(remote)?;
         for n in 0..2_500 {
             writer.publish_retained(&format!("down/{n}"), &[b'x'; 200], u8::from(n % 100 == 99))?;
         }
-        counts(&site(remote, json!({ "retained": "sync" }))?, 2_500)?;
+        wait_for_retained_count(&site(remote, json!({ "retained": "sync" }))?, 2_500)?;
     }
     Ok(())
 }
 
-/// A new cluster takes about a second to reach the feature level of its members. From then on it
-/// reports deletions to a comparing link.
-fn stamps_writes(cluster: &Cluster) -> Result<()> {
+/// Waits until the cluster reports retained deletions to a syncing link. That starts about a second
+/// after a new cluster forms, when it reaches the feature level of its members.
+fn wait_for_deletion_tracking(cluster: &Cluster) -> Result<()> {
     eventually(SETTLE, || {
         retain(port(cluster), &["probe="])?;
         let mut reader = Client::simple(port(cluster), "test:retained")?;
@@ -95,11 +95,11 @@ fn stamps_writes(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Both sides write and delete the same topics during a cut, in either order.
+/// Both sides write and delete the same topics during a network cut; the later write must win.
 fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Result<()> {
-    [a, b].into_iter().try_for_each(stamps_writes)?;
+    [a, b].into_iter().try_for_each(wait_for_deletion_tracking)?;
     retain(port(a), &["s/3=old", "s/4=old", "s/5=old", "s/6=old"])?;
-    counts(b, 4)?;
+    wait_for_retained_count(b, 4)?;
     lines.iter().for_each(|line| line.set(Fault::reset()));
     is_down(a, &b.name)?;
     retain(port(a), &["s/1=early", "s/3=early", "s/5="])?;
@@ -108,11 +108,11 @@ fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Resul
     lines.iter().for_each(FaultProxy::heal);
     [a, b, a]
         .into_iter()
-        .try_for_each(|side| retains(port(side), &["s/1=late", "s/2=late", "s/5=late", "s/6=late"]))
+        .try_for_each(|side| wait_for_retained(port(side), &["s/1=late", "s/2=late", "s/5=late", "s/6=late"]))
 }
 
 #[test]
-fn the_later_write_wins_on_both_sides_of_an_mqtt_link() -> Result<()> {
+fn later_retained_write_wins_on_both_sides_of_an_mqtt_link() -> Result<()> {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
     let site = site(
@@ -123,7 +123,7 @@ fn the_later_write_wins_on_both_sides_of_an_mqtt_link() -> Result<()> {
 }
 
 #[test]
-fn the_later_write_wins_on_both_sides_of_the_link_protocol() -> Result<()> {
+fn later_retained_write_wins_on_both_sides_of_a_cluster_link() -> Result<()> {
     let (a, b) = (single("a")?, single("b")?);
     retain(port(&a), &["s/3=from before the link"])?;
     let lines = [proxy(port(&b))?, proxy(port(&a))?];
@@ -135,12 +135,12 @@ fn the_later_write_wins_on_both_sides_of_the_link_protocol() -> Result<()> {
         )?;
     }
     running(&a, "b")?;
-    counts(&b, 1)?;
+    wait_for_retained_count(&b, 1)?;
     the_later_write_wins(&a, &b, &lines)
 }
 
 #[test]
-fn with_mosquitto_the_last_to_arrive_there_wins_and_our_values_return_after_it_lost_them()
+fn retained_sync_with_mosquitto_restores_lost_values_and_last_arrival_wins()
 -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (site, line) = (single("site")?, proxy(broker.port)?);
@@ -150,10 +150,10 @@ fn with_mosquitto_the_last_to_arrive_there_wins_and_our_values_return_after_it_l
         line.address().port(),
         json!({ "retained": "sync", "topics": ["#"], "send": ["#"] }),
     )?;
-    retains(broker.port, &["ours=1"])?;
+    wait_for_retained(broker.port, &["ours=1"])?;
     broker.stop()?;
     broker.start()?;
-    retains(broker.port, &["ours=1"])?;
+    wait_for_retained(broker.port, &["ours=1"])?;
     line.set(Fault::reset());
     is_down(&site, HUB)?;
     retain(port(&site), &["both=site"])?;
@@ -161,11 +161,11 @@ fn with_mosquitto_the_last_to_arrive_there_wins_and_our_values_return_after_it_l
     line.heal();
     [broker.port, port(&site)]
         .into_iter()
-        .try_for_each(|side| retains(side, &["both=site", "ours=1"]))
+        .try_for_each(|side| wait_for_retained(side, &["both=site", "ours=1"]))
 }
 
 #[test]
-fn without_sync_nothing_is_stored_and_a_reconnect_replays_nothing() -> Result<()> {
+fn without_sync_inbound_retained_values_are_neither_stored_nor_replayed() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let line = proxy(broker.port)?;
     retain(broker.port, &["down/old=0"])?;
@@ -179,17 +179,17 @@ fn without_sync_nothing_is_stored_and_a_reconnect_replays_nothing() -> Result<()
         line.heal();
         running(&site, HUB)?;
         retain(broker.port, &[&down])?;
-        hears(&mut here, &[&down])?;
+        expect_messages(&mut here, &[&down])?;
         metrics_become(&site.nodes[0], HUB, |it| it["inbound"]["delivered"] == round)?;
         retain(port(&site), &[&up])?;
-        hears(&mut there, &[&up])?;
+        expect_messages(&mut there, &[&up])?;
         metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == round)?;
     }
-    retains(port(&site), &["up/x=2"])
+    wait_for_retained(port(&site), &["up/x=2"])
 }
 
 #[test]
-fn a_value_that_the_remote_would_not_retain_is_sent_only_once() -> Result<()> {
+fn resync_does_not_resend_a_value_that_the_remote_cannot_retain() -> Result<()> {
     for (config, flag) in [("retain_available false", true), ("", false)] {
         let Some(broker) = Foreign::mosquitto(config, &[])? else { return Ok(()) };
         let site = Setup::default().config("links.resync_interval = 1s").start("site", 1)?;
@@ -201,7 +201,7 @@ fn a_value_that_the_remote_would_not_retain_is_sent_only_once() -> Result<()> {
             json!({ "retained": "sync", "topics": ["s/#"], "send": ["s/#"], "mqtt": mqtt }),
         )?;
         retain(port(&site), &["s/1=once"])?;
-        hears(&mut there, &["s/1=once"])?;
+        expect_messages(&mut there, &["s/1=once"])?;
         let readers = || broker.log().matches("site:retained disconnected").count();
         let before = readers();
         eventually(SETTLE, || {
@@ -209,13 +209,13 @@ fn a_value_that_the_remote_would_not_retain_is_sent_only_once() -> Result<()> {
             Ok(())
         })?;
         publish(port(&site), "s/2", "last")?;
-        hears(&mut there, &["s/2=last"])?;
+        expect_messages(&mut there, &["s/2=last"])?;
     }
     Ok(())
 }
 
 #[test]
-fn a_remote_that_forbids_the_comparison_is_named_and_live_values_still_arrive() -> Result<()> {
+fn denied_retained_sync_warns_and_live_retained_values_still_arrive() -> Result<()> {
     let rules = r#"{deny, {clientid, "site:retained"}, subscribe, ["down/#"]}. {allow, all}."#;
     let hub = Setup::default().file("acl.conf", rules).start(HUB, 1)?;
     let site = site(port(&hub), json!({ "retained": "sync" }))?;
@@ -225,5 +225,5 @@ fn a_remote_that_forbids_the_comparison_is_named_and_live_values_still_arrive() 
         "{warnings}"
     );
     retain(port(&hub), &["down/a=1"])?;
-    counts(&site, 1)
+    wait_for_retained_count(&site, 1)
 }

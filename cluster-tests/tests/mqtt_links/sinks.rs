@@ -1,4 +1,5 @@
-//! Links to HTTP and Kafka. `cluster-tests sinks` adds an outage and the loss of a node.
+//! Links to HTTP and Kafka. The `cluster-tests sinks` scenario also covers an outage and the loss
+//! of a node.
 
 mod http;
 mod kafka;
@@ -12,7 +13,8 @@ use cluster_tests::harness::receiver::{Receiver, response};
 
 use crate::*;
 
-/// A cluster of one whose link sends `up/#`, unless `more` says otherwise. It need not run.
+/// Starts a single-node cluster with a link that sends `up/#`; `more` overrides fields. Does not
+/// wait for the link to run.
 fn sending(protocol: &str, server: &str, more: Value) -> Result<Cluster> {
     let site = single("site")?;
     let mut link = json!({ "name": HUB, "protocol": protocol, "server": server, "send": ["up/#"], "dead_letter_topic": "up/dead" });
@@ -21,7 +23,7 @@ fn sending(protocol: &str, server: &str, more: Value) -> Result<Cluster> {
     Ok(site)
 }
 
-/// Waits until the link is down for this reason, with advice.
+/// Waits until the link is disconnected with this reason code and some advice.
 fn fails_with(site: &Cluster, code: &str) -> Result<()> {
     let is_so =
         |link: &Value| link["reason"]["code"] == code && link["reason"]["advice"].is_string();
@@ -35,7 +37,8 @@ fn publish_numbers(site: &Cluster, numbers: impl IntoIterator<Item = usize>) -> 
         .try_for_each(|number| client.publish("up/n", number.to_string().as_bytes(), 1).map(drop))
 }
 
-/// Waits until the buffer is empty, with these counts.
+/// Waits until the link's buffer is empty and its `success` and `failed` counters have these
+/// values.
 fn settles(site: &Cluster, success: u64, failed: u64) -> Result<Value> {
     metrics_become(&site.nodes[0], HUB, |it| {
         let forwarding = &it["forwarding"];
@@ -50,7 +53,8 @@ fn dead_letter(reader: &mut Client) -> Result<Value> {
     Ok(serde_json::from_slice(&next(reader)?.payload)?)
 }
 
-/// Writes `ca`, and `server` and `client` with their keys. Returns the `ssl` section of a link that uses them.
+/// Writes the certificates `ca`, `server` and `client`, and the keys of the last two, to `dir`.
+/// Returns the `ssl` section of a link that uses them.
 fn certificates(dir: &Path) -> Result<Value> {
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

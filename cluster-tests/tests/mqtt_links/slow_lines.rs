@@ -1,4 +1,4 @@
-//! Both kinds of link on a line of 20 kB/s.
+//! Cluster links and MQTT links over a connection limited to 20 kB/s.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::*;
 
 const BYTES_PER_S: u32 = 20_000;
 
-/// A site that sends `up/#` over a slow line, to a hub with a subscriber.
+/// A site that sends `up/#` through a bandwidth-limited proxy to a hub with a subscriber.
 struct Slow {
     site: Cluster,
     _hub: Cluster,
@@ -45,8 +45,8 @@ impl Slow {
         Ok(())
     }
 
-    /// The large message takes 35 s, which is longer than a message may go unacknowledged.
-    fn carries_a_large_message(mut self) -> Result<()> {
+    /// Sends a message that takes 35 s to transfer, which exceeds the acknowledgement timeout.
+    fn forwards_a_large_message(mut self) -> Result<()> {
         let large: Vec<u8> = (0..35 * BYTES_PER_S).map(|_| rand::random()).collect();
         let mut publisher = client(port(&self.site))?;
         for payload in [&large[..], b"behind"] {
@@ -58,7 +58,7 @@ impl Slow {
         self.has_not_reconnected()
     }
 
-    /// Publishes twice as fast as the line carries.
+    /// Publishes at twice the available bandwidth, and expects a backlog warning and an alarm.
     fn warns_of_a_growing_backlog(mut self) -> Result<()> {
         let (mut publisher, mut sent) = (client(port(&self.site))?, 0);
         let rest = self.site.nodes[0].rest();
@@ -83,7 +83,7 @@ impl Slow {
         })?;
         let metrics = metrics_become(&self.site.nodes[0], HUB, |_| true)?;
         let successes = metrics["forwarding"]["success"].as_u64();
-        ensure!(successes < Some(sent * 3 / 4), "{successes:?} of {sent} cannot have left");
+        ensure!(successes < Some(sent * 3 / 4), "{successes:?} of {sent} exceed the bandwidth");
         self.line.heal();
         (0..sent).try_for_each(|_| self.subscriber.payload().map(drop))?;
         metrics_become(&self.site.nodes[0], HUB, |it| it["forwarding"]["success"] == sent)?;
@@ -91,10 +91,10 @@ impl Slow {
     }
 }
 
-/// In one test, since all four mostly wait.
+/// Runs both cases on both link protocols in parallel, because they mostly wait.
 #[test]
-fn a_large_message_and_a_qos_0_backlog_cross_without_a_reconnect() -> Result<()> {
-    let cases = [Slow::carries_a_large_message, Slow::warns_of_a_growing_backlog];
+fn slow_link_forwards_a_large_message_and_a_backlog_without_reconnecting() -> Result<()> {
+    let cases = [Slow::forwards_a_large_message, Slow::warns_of_a_growing_backlog];
     let runs = ["link", "mqtt"].map(|protocol| {
         let run = move |case: fn(Slow) -> Result<()>| {
             Slow::start(protocol).and_then(case).map_err(|error| error.context(protocol))

@@ -1,4 +1,5 @@
-//! Remotes that echo, pace or limit. Each is a mosquitto behind a relay that changes its packets.
+//! Remote brokers that echo messages, throttle or enforce quotas. Each is simulated by a mosquitto
+//! behind a proxy that rewrites packets.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -9,7 +10,7 @@ use cluster_tests::harness::Fault;
 use cluster_tests::harness::links::change_link;
 
 use crate::brokers::{Foreign, Remote};
-use crate::retained::{counts, retain, retains};
+use crate::retained::{wait_for_retained_count, retain, wait_for_retained};
 use crate::*;
 
 const CONNECT: u8 = 1;
@@ -17,14 +18,16 @@ const PUBLISH: u8 = 3;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 
-/// Sees the type and body of each packet in one direction of one connection. False ends the connection.
+/// Inspects or edits each packet (type and body) in one direction of a connection. Returning false
+/// closes the connection.
 type Filter = Box<dyn FnMut(u8, &mut Vec<u8>) -> bool + Send>;
 
 fn passes() -> Filter {
     Box::new(|_, _| true)
 }
 
-/// Returns the port of a relay to `broker`. `filters` makes those towards it and from it.
+/// Starts a proxy to `broker` and returns its port. For each connection, `filters` creates the
+/// filter towards the broker and the one from it.
 fn relay(broker: &Foreign, filters: fn() -> (Filter, Filter)) -> Result<u16> {
     let (listener, target) = (TcpListener::bind("127.0.0.1:0")?, broker.port);
     let port = listener.local_addr()?.port();
@@ -79,7 +82,7 @@ fn store(port: u16, topics: impl Iterator<Item = String>) -> Result<()> {
 }
 
 #[test]
-fn a_remote_that_echoes_despite_the_bridge_bit_doubles_nothing() -> Result<()> {
+fn echo_from_a_remote_that_ignores_the_bridge_bit_is_filtered_out() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let echoing = relay(&broker, || {
         let clear_bit = |kind, body: &mut Vec<u8>| {
@@ -94,15 +97,15 @@ fn a_remote_that_echoes_despite_the_bridge_bit_doubles_nothing() -> Result<()> {
     for payload in ["1", "1", "2"] {
         publish(port(&site), "t/a", payload)?;
     }
-    hears(&mut there, &["t/a=1", "t/a=1", "t/a=2"])?;
+    expect_messages(&mut there, &["t/a=1", "t/a=1", "t/a=2"])?;
     publish(broker.port, "t/a", "from there")?;
-    hears(&mut here, &["t/a=1", "t/a=1", "t/a=2", "t/a=from there"])?;
+    expect_messages(&mut here, &["t/a=1", "t/a=1", "t/a=2", "t/a=from there"])?;
     assert_eq!(warns(&site, "remote_echoes")?["session"]["loop_prevention"], "echo_filter");
     Ok(())
 }
 
 #[test]
-fn retained_sync_waits_for_a_remote_that_paces_its_values() -> Result<()> {
+fn retained_sync_completes_with_a_remote_that_pauses_between_values() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     store(broker.port, (0..300).map(|number| format!("down/{number}")))?;
     let pacing = relay(&broker, || {
@@ -118,11 +121,11 @@ fn retained_sync_waits_for_a_remote_that_paces_its_values() -> Result<()> {
     })?;
     let site = site(pacing, json!({ "retained": "sync" }))?;
     assert_eq!(sync_ends(&site, "complete")?["retained_sync"]["received"], 300);
-    counts(&site, 300)
+    wait_for_retained_count(&site, 300)
 }
 
 #[test]
-fn retained_sync_keeps_what_it_got_from_a_connection_that_broke() -> Result<()> {
+fn interrupted_retained_sync_keeps_the_values_received_so_far() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     store(broker.port, (0..300).map(|number| format!("down/{number}")))?;
     let breaking = relay(&broker, || {
@@ -135,10 +138,10 @@ fn retained_sync_keeps_what_it_got_from_a_connection_that_broke() -> Result<()> 
     })?;
     let site = site(breaking, json!({ "retained": "sync" }))?;
     sync_ends(&site, "incomplete")?;
-    counts(&site, 200)
+    wait_for_retained_count(&site, 200)
 }
 
-/// The filters of a SUBSCRIBE or UNSUBSCRIBE of MQTT 3.1.1.
+/// Parses the topic filters of an MQTT 3.1.1 SUBSCRIBE or UNSUBSCRIBE.
 fn filters(kind: u8, body: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = &body[2..];
     std::iter::from_fn(|| {
@@ -150,13 +153,14 @@ fn filters(kind: u8, body: &[u8]) -> Vec<Vec<u8>> {
     .collect()
 }
 
-/// As AWS IoT Core is documented: 50 subscriptions, and no retained messages for a wildcard.
+/// Simulates the documented limits of AWS IoT Core: at most 50 subscriptions, and no retained
+/// messages for wildcard filters.
 fn hosted_broker() -> (Filter, Filter) {
     let mut held = BTreeSet::new();
     let limit = move |kind, body: &mut Vec<u8>| {
         if kind == SUBSCRIBE {
             held.extend(filters(kind, body));
-            // The filter then matches nothing.
+            // Replace `#` with `-`, so that a wildcard filter matches nothing.
             body.iter_mut().skip(2).filter(|it| **it == b'#').for_each(|it| *it = b'-');
         } else if kind == UNSUBSCRIBE {
             filters(kind, body).iter().for_each(|filter| _ = held.remove(filter));
@@ -167,7 +171,7 @@ fn hosted_broker() -> (Filter, Filter) {
 }
 
 #[test]
-fn retained_sync_adapts_to_a_quota_and_warns_of_unanswered_wildcards() -> Result<()> {
+fn retained_sync_respects_a_subscription_quota_and_warns_of_ignored_wildcards() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let topics = || (0..130).map(|number| format!("down/{number}"));
     store(broker.port, topics())?;
@@ -185,19 +189,19 @@ fn retained_sync_adapts_to_a_quota_and_warns_of_unanswered_wildcards() -> Result
 }
 
 #[test]
-fn a_link_that_only_sends_restores_its_values_at_a_remote_that_starts_empty() -> Result<()> {
+fn send_only_link_restores_retained_values_after_the_remote_loses_them() -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let site = single("site")?;
     retain(port(&site), &["up/a=1", "up/b=2", "other=3"])?;
     link(&site, broker.port, json!({ "topics": [], "retained": "sync" }))?;
-    retains(broker.port, &["up/a=1", "up/b=2"])?;
+    wait_for_retained(broker.port, &["up/a=1", "up/b=2"])?;
     broker.stop()?;
     broker.start()?;
-    retains(broker.port, &["up/a=1", "up/b=2"])
+    wait_for_retained(broker.port, &["up/a=1", "up/b=2"])
 }
 
 #[test]
-fn a_backlog_at_the_remote_comes_in_at_the_pace_of_a_subscriber() -> Result<()> {
+fn inbound_backlog_reaches_a_slow_subscriber_without_loss() -> Result<()> {
     const COUNT: usize = 3_000;
     let config = "max_queued_messages 0\nmax_inflight_messages 0";
     let Some(broker) = Foreign::mosquitto(config, &[])? else { return Ok(()) };
@@ -212,7 +216,7 @@ fn a_backlog_at_the_remote_comes_in_at_the_pace_of_a_subscriber() -> Result<()> 
     line.heal();
     for number in 0..COUNT {
         assert_eq!(next(&mut subscriber)?.payload, number.to_be_bytes());
-        // 1 ms for each message, in few enough sleeps that a busy machine does not stretch them.
+        // Read at 1 ms per message. A few long sleeps stay more accurate on a busy machine.
         if number % 50 == 0 {
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -1,4 +1,4 @@
-//! The session at the remote has just the subscriptions that somebody here needs.
+//! An MQTT link subscribes at the remote only to the topics that local clients need.
 
 use cluster_tests::harness::Fault;
 use cluster_tests::harness::links::{change_link, metrics_become};
@@ -7,7 +7,7 @@ use crate::brokers::{Foreign, Remote};
 use crate::*;
 
 #[test]
-fn only_what_somebody_wants_is_subscribed_and_only_for_as_long() -> Result<()> {
+fn link_subscribes_at_the_remote_only_while_local_subscribers_exist() -> Result<()> {
     let hub = single(HUB)?;
     let site = site(port(&hub), json!({}))?;
     has_filters(&hub, "site", &[])?;
@@ -15,7 +15,7 @@ fn only_what_somebody_wants_is_subscribed_and_only_for_as_long() -> Result<()> {
     has_filters(&hub, "site", &["down/alarm"])?;
     publish(port(&hub), "down/noise", "1")?;
     publish(port(&hub), "down/alarm", "2")?;
-    hears(&mut narrow, &["down/alarm=2"])?;
+    expect_messages(&mut narrow, &["down/alarm=2"])?;
     metrics_become(&site.nodes[0], HUB, |it| it["inbound"]["received"] == 1)?;
     let wide = listener(port(&site), "#")?;
     has_filters(&hub, "site", &["down/#"])?;
@@ -26,19 +26,19 @@ fn only_what_somebody_wants_is_subscribed_and_only_for_as_long() -> Result<()> {
 }
 
 #[test]
-fn the_first_link_of_a_single_node_asks_for_what_clients_had_subscribed_before() -> Result<()> {
+fn first_link_of_a_single_node_subscribes_for_existing_subscribers() -> Result<()> {
     let (hub, site) = (single(HUB)?, single("site")?);
     let mut early = listener(port(&site), "down/early")?;
     link(&site, port(&hub), json!({}))?;
     has_filters(&hub, "site", &["down/early"])?;
     publish(port(&hub), "down/early", "1")?;
-    hears(&mut early, &["down/early=1"])?;
+    expect_messages(&mut early, &["down/early=1"])?;
     drop(early);
     has_filters(&hub, "site", &[])
 }
 
 #[test]
-fn filters_dropped_during_an_outage_leave_the_session_and_deleting_the_link_ends_it() -> Result<()>
+fn remote_session_drops_filters_removed_offline_and_ends_with_the_link() -> Result<()>
 {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
@@ -54,7 +54,7 @@ fn filters_dropped_during_an_outage_leave_the_session_and_deleting_the_link_ends
     line.heal();
     Remote::start(&mut site)?;
     has_filters(&hub, "site", &["/kept/#"])?;
-    hears(&mut keeper(port(&site))?, &["/kept/x=2"])?;
+    expect_messages(&mut keeper(port(&site))?, &["/kept/x=2"])?;
     site.nodes[0].rest().delete("/cluster/links/link/hub")?.expect(204)?;
     eventually(SETTLE, || hub.nodes[0].rest().get("/clients/site")?.expect(404)).map(drop)
 }
@@ -71,11 +71,11 @@ fn overlapping_subscribers_cause_no_duplicates_and_a_lost_session_is_rebuilt() -
     subscribed(&site, 1)?;
     publish(broker.port, "down/a/b", "1")?;
     publish(broker.port, "down/a/b", "2")?;
-    listeners.iter_mut().try_for_each(|it| hears(it, &["down/a/b=1", "down/a/b=2"]))
+    listeners.iter_mut().try_for_each(|it| expect_messages(it, &["down/a/b=1", "down/a/b=2"]))
 }
 
 #[test]
-fn a_remote_that_allows_few_subscriptions_gets_a_wide_one() -> Result<()> {
+fn link_uses_a_wildcard_when_it_exceeds_the_remote_subscription_limit() -> Result<()> {
     let hub = Setup::default()
         .config("mqtt.max_subscriptions = 4\nlimits.session_expiry = 2h")
         .start(HUB, 1)?;
@@ -86,11 +86,11 @@ fn a_remote_that_allows_few_subscriptions_gets_a_wide_one() -> Result<()> {
     warns(&site, "subscriptions_widened")?;
     assert_eq!(warns(&site, "session_shortened")?["session"]["session_expiry_s"], 7_200);
     publish(port(&hub), "down/11", "x")?;
-    hears(&mut many, &["down/11=x"])
+    expect_messages(&mut many, &["down/11=x"])
 }
 
 #[test]
-fn what_the_remote_forbids_is_named_and_the_rest_still_crosses() -> Result<()> {
+fn topics_denied_by_the_remote_cause_warnings_and_others_are_forwarded() -> Result<()> {
     let rules = r#"{allow, all, all, ["down/open", "up/open"]}."#;
     let hub = Setup::default().file("acl.conf", rules).start(HUB, 1)?;
     let site = site(port(&hub), json!({}))?;
@@ -100,7 +100,7 @@ fn what_the_remote_forbids_is_named_and_the_rest_still_crosses() -> Result<()> {
     let mut there = listener(port(&hub), "up/open")?;
     publish(port(&site), "up/closed", "1")?;
     publish(port(&site), "up/open", "2")?;
-    hears(&mut there, &["up/open=2"])?;
+    expect_messages(&mut there, &["up/open=2"])?;
     assert!(warns(&site, "publish_refused")?["warnings"].to_string().contains("up/closed"));
     Ok(())
 }

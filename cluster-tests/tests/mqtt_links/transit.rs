@@ -1,4 +1,5 @@
-//! Prefixes, transit and loops, over both kinds of link.
+//! Topic prefixes, forwarding from link to link (transit) and loop prevention, on cluster links and
+//! MQTT links.
 
 use cluster_tests::client::Property;
 use cluster_tests::harness::links::{change_link, link_body, metrics_become, routes_learnt};
@@ -7,7 +8,8 @@ use crate::*;
 
 const RESPONSE_TOPIC: u8 = 8;
 
-/// One half of a link that speaks the link protocol; it wants nothing unless `more` says so.
+/// Creates the cluster link from `local` to `remote`. It receives no topics unless `more` sets
+/// some.
 pub(crate) fn half(local: &Cluster, remote: &Cluster, more: Value) -> Result<()> {
     let mut body = link_body(&local.name, remote, &[]);
     spanmq_link_protocol::config::merge(&mut body, &more);
@@ -15,7 +17,7 @@ pub(crate) fn half(local: &Cluster, remote: &Cluster, more: Value) -> Result<()>
 }
 
 #[test]
-fn two_plants_with_equal_topics_do_not_meet_and_replies_find_their_way() -> Result<()> {
+fn prefixes_separate_sites_with_equal_topics_and_apply_to_response_topics() -> Result<()> {
     let (hub, one) = (single(HUB)?, single("one")?);
     half(&hub, &one, json!({ "topics": ["up/#"], "local_prefix": "p1/" }))?;
     half(&one, &hub, json!({ "topics": ["down/#"] }))?;
@@ -42,16 +44,16 @@ fn two_plants_with_equal_topics_do_not_meet_and_replies_find_their_way() -> Resu
             request.property(RESPONSE_TOPIC),
             Some(&Property::Text(RESPONSE_TOPIC, reply.clone()))
         );
-        // With all properties of the request, as some frameworks do.
+        // The reply copies all properties of the request, as some frameworks do.
         let id = centre.send_publish(&reply, name.as_bytes(), 1, false, &request.properties)?;
         centre.finish_publish(id, 1)?;
-        hears(plant, &[&format!("down/reply={name}")])?;
+        expect_messages(plant, &[&format!("down/reply={name}")])?;
     }
     Ok(())
 }
 
 #[test]
-fn in_a_ring_of_transit_links_each_hears_a_message_once_and_routes_end_with_their_subscribers()
+fn ring_of_transit_links_delivers_once_and_removes_unused_routes()
 -> Result<()> {
     let ring = [single("a")?, single("b")?, single("c")?];
     let pairs = || (0..3).map(|n| (&ring[n], &ring[(n + 1) % 3]));
@@ -66,7 +68,7 @@ fn in_a_ring_of_transit_links_each_hears_a_message_once_and_routes_end_with_thei
     routes(2)?;
     for from in ring.iter().chain(&ring) {
         publish(port(from), "g/x", &from.name)?;
-        listeners.iter_mut().try_for_each(|it| hears(it, &[&format!("g/x={}", from.name)]))?;
+        listeners.iter_mut().try_for_each(|it| expect_messages(it, &[&format!("g/x={}", from.name)]))?;
     }
     metrics_become(&ring[2].nodes[0], "a", |it| it["inbound"]["looped"] == 2)?;
     drop(listeners);
@@ -84,28 +86,28 @@ fn a_message_goes_from_an_mqtt_link_to_another_link_only_with_transit() -> Resul
     routes_learnt(&site.nodes[0], "far", 1)?;
     subscribed(&site, 1)?;
     client(port(&hub))?.publish("down/x", b"stays", 0)?;
-    hears(&mut near, &["down/x=stays"])?;
+    expect_messages(&mut near, &["down/x=stays"])?;
     drop(near);
     change_link(&site, HUB, &json!({ "transit": true }))?;
     has_filters(&hub, "site", &["down/x"])?;
     publish(port(&hub), "down/x", "goes on")?;
-    hears(&mut beyond, &["down/x=goes on"])?;
+    expect_messages(&mut beyond, &["down/x=goes on"])?;
 
     let mut centre = listener(port(&hub), "up/#")?;
     routes_learnt(&far.nodes[0], "site", 1)?;
     publish(port(&far), "up/x", "back")?;
-    hears(&mut centre, &["up/x=back"])
+    expect_messages(&mut centre, &["up/x=back"])
 }
 
 #[test]
-fn two_clusters_of_one_name_that_send_each_other_everything_do_not_loop() -> Result<()> {
+fn same_named_clusters_forwarding_all_topics_to_each_other_do_not_loop() -> Result<()> {
     let twins = [single("twin")?, single("twin")?];
     link(&twins[0], port(&twins[1]), json!({ "topics": [], "send": ["#"] }))?;
     link(&twins[1], port(&twins[0]), json!({ "topics": [], "send": ["#"] }))?;
     let mut listeners = [listener(port(&twins[0]), "#")?, listener(port(&twins[1]), "#")?];
     for number in 0..4 {
         publish(port(&twins[number % 2]), "x", &number.to_string())?;
-        listeners.iter_mut().try_for_each(|it| hears(it, &[&format!("x={number}")]))?;
+        listeners.iter_mut().try_for_each(|it| expect_messages(it, &[&format!("x={number}")]))?;
     }
     Ok(())
 }

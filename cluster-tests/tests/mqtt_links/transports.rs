@@ -1,4 +1,4 @@
-//! TLS with client certificates, ALPN, and WebSocket.
+//! MQTT links over TLS (with client certificates and ALPN) and over WebSocket.
 
 use std::net::TcpListener;
 
@@ -14,19 +14,19 @@ fn identity() -> Result<(String, String)> {
     Ok((made.cert.pem(), made.signing_key.serialize_pem()))
 }
 
-/// Messages of many frames and records cross in both directions.
+/// Checks both directions with a message that spans many WebSocket frames or TLS records.
 fn crosses(site: &Cluster, remote: u16) -> Result<()> {
     let (mut here, mut there) = (listener(port(site), "down/#")?, listener(remote, "up/#")?);
     subscribed(site, 1)?;
     let large = "x".repeat(300_000);
     publish(port(site), "up/x", &large)?;
     publish(remote, "down/x", &large)?;
-    hears(&mut there, &[&format!("up/x={large}")])?;
-    hears(&mut here, &[&format!("down/x={large}")])
+    expect_messages(&mut there, &[&format!("up/x={large}")])?;
+    expect_messages(&mut here, &[&format!("down/x={large}")])
 }
 
 #[test]
-fn mosquitto_is_reached_with_a_client_certificate_and_over_websocket() -> Result<()> {
+fn link_connects_to_mosquitto_over_mutual_tls_and_over_websocket() -> Result<()> {
     let (server, own, tls, ws) =
         (identity()?, identity()?, free_port()?.port(), free_port()?.port());
     let config = format!(
@@ -51,7 +51,7 @@ fn mosquitto_is_reached_with_a_client_certificate_and_over_websocket() -> Result
 }
 
 #[test]
-fn websocket_works_inside_tls_and_a_wrong_path_is_named() -> Result<()> {
+fn link_runs_over_secure_websocket_and_reports_a_wrong_path() -> Result<()> {
     let (cert, key) = identity()?;
     let config = r#"listeners.wss.default { bind = "127.0.0.1:0", ssl_options { certfile = "DIR/cert", keyfile = "DIR/key" } }"#;
     let hub =

@@ -1,4 +1,4 @@
-//! Who may do what, on one node with users and rules (A3–A6).
+//! Authentication and authorization on a single node with users and ACL rules (A3–A6).
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const USERS: &str = "user_id,password,is_superuser\n\
     watch,watch-secret,false\n\
     root,root-secret,true\n";
 
-/// The widest rule comes last: it must not open what it does not name.
+/// The catch-all rules come last. They do not name `$SYS` or `$LINK`, so must not allow them.
 const RULES: &str = r##"
 {deny, {username, "bob"}, all, ["secret/#", "ann/#"]}.
 {deny, {username, "bob"}, publish, ["read/only"]}.
@@ -55,7 +55,7 @@ fn client(node: &Lease, version: Version, user: &str, id: &str) -> anyhow::Resul
     Ok(Client::connect(node.mqtt_port(), &login(version, user, id))?.0)
 }
 
-/// What CONNECT is answered; 0 = let in.
+/// Returns the CONNACK code (0 means admitted). A refused connection must be closed.
 fn code(node: &Lease, connect: &Connect) -> anyhow::Result<u8> {
     match Client::try_connect(node.mqtt_port(), connect)? {
         (mut client, Packet::ConnAck { code, session_present: false, .. }) if code != 0 => {
@@ -69,7 +69,7 @@ fn code(node: &Lease, connect: &Connect) -> anyhow::Result<u8> {
 
 // A3, and [MQTT-3.1.4-2] [MQTT-3.2.2-6] [MQTT-3.2.2-7] [MQTT311-3.2.2-4] [MQTT311-3.2.2-5]
 #[test]
-fn nobody_comes_in_without_the_right_password() -> anyhow::Result<()> {
+fn login_without_the_correct_password_is_refused() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         assert_eq!(code(&node, &login(version, "ann", "right"))?, 0);
@@ -110,9 +110,9 @@ const REFUSED_FILTERS: [&str; 9] = [
     "$share/g/$LINK/cluster/route/x",
 ];
 
-// A4
+// A4: catch-all ACL rules do not allow subscriptions to `$SYS` or `$LINK` topics.
 #[test]
-fn ordinary_clients_cannot_subscribe_below_sys_and_link() -> anyhow::Result<()> {
+fn ordinary_clients_cannot_subscribe_to_sys_or_link_topics() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut client = client(&node, version, "ann", "below")?;
@@ -128,12 +128,12 @@ fn ordinary_clients_cannot_subscribe_below_sys_and_link() -> anyhow::Result<()> 
 
 // A4, and [MQTT311-3.3.5-2]
 #[test]
-fn ordinary_clients_cannot_publish_below_sys_and_link() -> anyhow::Result<()> {
+fn ordinary_clients_cannot_publish_to_sys_or_link_topics() -> anyhow::Result<()> {
     let node = node();
     let topics = ["$SYS/x", "$LINK/x", "$LINK/cluster/route/x", "$LINK/cluster/msg/x"];
     for version in VERSIONS {
         let mut watch = client(&node, version, "watch", "spy")?;
-        // Not all of `$LINK/#`: other tests on this node publish there.
+        // Subscribe to the exact topics, because other tests on this node publish below `$LINK/`.
         for topic in topics {
             watch.subscribe(topic, 0)?;
         }
@@ -143,9 +143,10 @@ fn ordinary_clients_cannot_publish_below_sys_and_link() -> anyhow::Result<()> {
                 for retain in [false, true] {
                     let id = ann.send_publish(topic, b"forged", qos, retain, &[])?;
                     let code = ann.finish_publish(id, qos)?;
-                    // 3.1.1 has no way to say no: the answer is plain, the message is gone.
-                    let told = if version == Version::V5 && qos > 0 { 0x87 } else { 0 };
-                    assert_eq!(code, told, "{version:?} {topic} QoS {qos}");
+                    // MQTT 3.1.1 cannot report a refusal, so the message is acknowledged and
+                    // dropped.
+                    let expected = if version == Version::V5 && qos > 0 { 0x87 } else { 0 };
+                    assert_eq!(code, expected, "{version:?} {topic} QoS {qos}");
                 }
             }
         }
@@ -160,16 +161,16 @@ fn ordinary_clients_cannot_publish_below_sys_and_link() -> anyhow::Result<()> {
     Ok(())
 }
 
-// A4
+// A4: not even a superuser may set a will on a `$SYS` or `$LINK` topic.
 #[test]
-fn wills_below_sys_and_link_are_refused_at_connect() -> anyhow::Result<()> {
+fn wills_on_sys_or_link_topics_are_refused_at_connect() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         for user in ["ann", "root"] {
             for topic in ["$SYS/x", "$LINK/cluster/msg/x", "$LINK/x"] {
                 let connect = login(version, user, "undertaker").will(topic, b"x", 1, true);
-                let told = if version == Version::V5 { 0x87 } else { 5 };
-                assert_eq!(code(&node, &connect)?, told, "{version:?} {user} {topic}");
+                let expected = if version == Version::V5 { 0x87 } else { 5 };
+                assert_eq!(code(&node, &connect)?, expected, "{version:?} {user} {topic}");
             }
         }
     }
@@ -178,7 +179,7 @@ fn wills_below_sys_and_link_are_refused_at_connect() -> anyhow::Result<()> {
 
 // A4, and [MQTT-4.7.2-1] [MQTT311-4.7.2-1]
 #[test]
-fn wildcards_reach_nothing_below_sys_and_link_even_for_a_superuser() -> anyhow::Result<()> {
+fn leading_wildcards_match_no_sys_or_link_topics_even_for_a_superuser() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut root = client(&node, version, "root", "wide")?;
@@ -210,9 +211,9 @@ fn wildcards_reach_nothing_below_sys_and_link_even_for_a_superuser() -> anyhow::
     Ok(())
 }
 
-// A5
+// A5: one SUBSCRIBE may mix allowed and denied filters.
 #[test]
-fn each_filter_of_a_subscribe_is_checked_alone_and_a_refused_one_is_not_stored()
+fn filters_are_authorized_individually_and_denied_ones_are_not_stored()
 -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
@@ -233,8 +234,8 @@ fn each_filter_of_a_subscribe_is_checked_alone_and_a_refused_one_is_not_stored()
         let mut ann = client(&node, version, "ann", "alone-pub")?;
         for _ in 0..2 {
             for topic in ["secret/a", "secret/b"] {
-                let told = ann.publish(topic, b"x", 1)?;
-                assert_eq!(told, if version == Version::V5 { 0x10 } else { 0 }, "{topic}");
+                let ack_code = ann.publish(topic, b"x", 1)?;
+                assert_eq!(ack_code, if version == Version::V5 { 0x10 } else { 0 }, "{topic}");
             }
             bob.expect_silence()?;
             for topic in ["open/a", "open/b", "open/c", "open/d"] {
@@ -243,7 +244,7 @@ fn each_filter_of_a_subscribe_is_checked_alone_and_a_refused_one_is_not_stored()
                     matches!(bob.message()?, Packet::Publish { topic: got, .. } if got == topic)
                 );
             }
-            // Nor was it stored with the session.
+            // The second iteration checks that the refused filters were not stored in the session.
             bob.disconnect()?;
             let (back, present) = Client::connect(node.mqtt_port(), &connect)?;
             assert!(present);
@@ -255,9 +256,9 @@ fn each_filter_of_a_subscribe_is_checked_alone_and_a_refused_one_is_not_stored()
     Ok(())
 }
 
-// A5: a filter wider than the denied one must not bring its messages along.
+// A5: wildcard and shared filters must not bypass a deny rule.
 #[test]
-fn a_denied_topic_is_not_read_through_a_wider_filter_that_names_it() -> anyhow::Result<()> {
+fn wildcard_and_shared_filters_on_denied_topics_are_refused() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let mut bob = client(&node, version, "bob", "wider")?;
@@ -266,21 +267,21 @@ fn a_denied_topic_is_not_read_through_a_wider_filter_that_names_it() -> anyhow::
             assert_eq!(bob.subscribe_with(&[(filter, 0)], &[])?, [refused], "{filter}");
         }
         assert_eq!(bob.subscribe_with(&[("read/only", 0)], &[])?, [0]);
-        let told = bob.publish("read/only", b"x", 1)?;
-        assert_eq!(told, if version == Version::V5 { 0x87 } else { 0 });
+        let ack_code = bob.publish("read/only", b"x", 1)?;
+        assert_eq!(ack_code, if version == Version::V5 { 0x87 } else { 0 });
         bob.expect_silence()?;
     }
     Ok(())
 }
 
-// A6
+// A6: the will topic is authorized at CONNECT.
 #[test]
-fn a_will_needs_the_right_to_publish_it() -> anyhow::Result<()> {
+fn will_requires_publish_permission_for_its_topic() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let connect = login(version, "bob", "heir").will("secret/will", b"x", 1, false);
-        let told = if version == Version::V5 { 0x87 } else { 5 };
-        assert_eq!(code(&node, &connect)?, told);
+        let expected = if version == Version::V5 { 0x87 } else { 5 };
+        assert_eq!(code(&node, &connect)?, expected);
         let connect = login(version, "bob", "heir").will("open/will", b"x", 1, false);
         let mut ann = client(&node, version, "ann", "mourner")?;
         ann.subscribe("open/will", 1)?;
@@ -290,23 +291,23 @@ fn a_will_needs_the_right_to_publish_it() -> anyhow::Result<()> {
     Ok(())
 }
 
-// A6
+// A6: a session belongs to the user who created it.
 #[test]
-fn a_session_is_taken_over_only_by_its_owner() -> anyhow::Result<()> {
+fn another_user_cannot_take_over_a_session() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let owner = login(version, "ann", "house").persistent();
         let (mut ann, _) = Client::connect(node.mqtt_port(), &owner)?;
         ann.subscribe("house/t", 1)?;
-        let told = if version == Version::V5 { 0x87 } else { 5 };
+        let expected = if version == Version::V5 { 0x87 } else { 5 };
         for clean in [false, true] {
             let thief = Connect { resume: !clean, ..login(version, "bob", "house") };
-            assert_eq!(code(&node, &thief)?, told, "{version:?} clean {clean}");
+            assert_eq!(code(&node, &thief)?, expected, "{version:?} clean {clean}");
         }
         ann.expect_silence()?;
         ann.disconnect()?;
         let thief = Connect { resume: true, ..login(version, "bob", "house") };
-        assert_eq!(code(&node, &thief)?, told, "{version:?}, the owner away");
+        assert_eq!(code(&node, &thief)?, expected, "{version:?}, the owner is offline");
         let (mut ann, present) = Client::connect(node.mqtt_port(), &owner)?;
         assert!(present, "the session is untouched");
         ann.publish("house/t", b"x", 1)?;
@@ -315,9 +316,9 @@ fn a_session_is_taken_over_only_by_its_owner() -> anyhow::Result<()> {
     Ok(())
 }
 
-// A6
+// A6: the ACL has a rule with the `${clientid}` placeholder.
 #[test]
-fn a_client_id_with_wildcards_or_slashes_widens_no_rule() -> anyhow::Result<()> {
+fn wildcards_or_slashes_in_a_client_id_do_not_widen_acl_rules() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let refused = if version == Version::V5 { 0x87 } else { 0x80 };
@@ -337,12 +338,12 @@ fn a_client_id_with_wildcards_or_slashes_widens_no_rule() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// `secret`, as it is stored: 19 MiB for each check.
+/// The Argon2id hash of the password `secret`. Each verification uses 19 MiB.
 const STORED: &str = "$argon2id$v=19$m=19456,t=2,p=1$ASNFZ4mrze8BI0VniavN7w$\
     AyBHjXKT6i0uwFvRxkeKaJ4K1Ir66t7M3JZFNDTdY/c";
 
 #[test]
-fn many_logins_at_once_take_no_more_memory_than_a_few() -> anyhow::Result<()> {
+fn concurrent_argon2_logins_use_bounded_memory() -> anyhow::Result<()> {
     const CLIENTS: usize = 30;
     let dir = tempfile::tempdir()?;
     let config = "authentication = [{ bootstrap_file = \"users.csv\", bootstrap_type = hash
@@ -362,7 +363,7 @@ fn many_logins_at_once_take_no_more_memory_than_a_few() -> anyhow::Result<()> {
     let port = node.mqtt_port();
     let clients = (0..CLIENTS).map(|n| {
         let connect = Connect::new(&format!("c{n}")).login(&format!("u{n}"), "secret");
-        // One that had to wait for too long comes again.
+        // A client whose login waited too long is refused, so retry.
         std::thread::spawn(move || {
             eventually(Duration::from_secs(120), || Client::connect(port, &connect).map(drop))
         })
@@ -370,28 +371,28 @@ fn many_logins_at_once_take_no_more_memory_than_a_few() -> anyhow::Result<()> {
     for client in clients.collect::<Vec<_>>() {
         client.join().expect("no panic")?;
     }
-    let pid = node.pid().context("it runs")?;
+    let pid = node.pid().context("the node runs")?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let highest = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("VmHWM")?;
     let kib: usize = highest.trim().trim_end_matches("kB").trim().parse()?;
-    // Eight checks at a time, and the node itself. All at once would take 570 MiB alone.
+    // Allows for the node and eight concurrent hashes. Hashing all 30 at once would need 570 MiB.
     assert!(kib < 400 << 10, "{} MiB", kib >> 10);
     Ok(())
 }
 
 #[test]
-fn the_log_names_client_topic_and_rule_of_what_was_refused() -> anyhow::Result<()> {
+fn acl_denial_is_logged_with_client_topic_and_rule() -> anyhow::Result<()> {
     let node = node();
     let mut bob = client(&node, Version::V311, "bob", "told")?;
-    let mourned = login(Version::V311, "bob", "mourned").will("secret/will", b"x", 0, false);
-    // Beside the refusals of other tests a line may be left out, and comes with the next attempt.
+    let with_will = login(Version::V311, "bob", "mourned").will("secret/will", b"x", 0, false);
+    // The log is rate-limited and shared with other tests, so retry until the line appears.
     for (id, topic) in
         [("told", "secret/sent"), ("told", "secret/asked"), ("mourned", "secret/will")]
     {
         eventually(CLOSE, || {
             assert_eq!(bob.publish("secret/sent", b"x", 1)?, 0);
             assert_eq!(bob.subscribe_with(&[("secret/asked", 0)], &[])?, [0x80]);
-            assert_eq!(code(&node, &mourned)?, 5);
+            assert_eq!(code(&node, &with_will)?, 5);
             let log = node.log();
             let parts = [id, topic, "acl.conf:2"];
             let found = log.lines().any(|line| parts.iter().all(|part| line.contains(part)));

@@ -1,4 +1,4 @@
-//! Clients that show a certificate: what it proves, and what it does not.
+//! TLS client certificates: their use as usernames, and the reporting of handshake failures.
 
 mod revocation;
 
@@ -41,7 +41,8 @@ impl Authority {
         Ok((params.signed_by(&key, &self.issuer)?, key))
     }
 
-    /// A node with a listener that wants certificates, and with a rule for one user name.
+    /// Starts a node whose TLS listener requires client certificates. Only the user `allowed` may
+    /// use the topic `t`.
     fn node(&self, dir: &Path, name_from: &str, allowed: &str) -> anyhow::Result<Cluster> {
         let (certificate, key) = self.issue("broker")?;
         let file = |name: &str| dir.join(name).display().to_string();
@@ -98,7 +99,7 @@ impl Authority {
     }
 }
 
-/// The next packet.
+/// Reads the next MQTT packet, whose body must be shorter than 128 bytes.
 fn read(stream: &mut Stream) -> anyhow::Result<Packet> {
     let mut head = [0; 2];
     stream.read_exact(&mut head)?;
@@ -108,7 +109,7 @@ fn read(stream: &mut Stream) -> anyhow::Result<Packet> {
     Packet::read(head[0], &body, Version::V5)
 }
 
-/// Code of the CONNACK.
+/// Sends CONNECT and returns the CONNACK code.
 fn connect(stream: &mut Stream, connect: &Connect) -> anyhow::Result<u8> {
     stream.write_all(&connect.encode())?;
     match read(stream)? {
@@ -117,7 +118,7 @@ fn connect(stream: &mut Stream, connect: &Connect) -> anyhow::Result<u8> {
     }
 }
 
-/// Code of the SUBACK for `t`.
+/// Subscribes to `t` and returns the SUBACK code.
 fn subscribe(stream: &mut Stream) -> anyhow::Result<u8> {
     stream.write_all(b"\x82\x07\0\x01\0\0\x01t\0")?;
     match read(stream)? {
@@ -127,7 +128,7 @@ fn subscribe(stream: &mut Stream) -> anyhow::Result<u8> {
 }
 
 #[test]
-fn a_certificate_can_be_the_user_name() -> anyhow::Result<()> {
+fn certificate_cn_or_dn_can_serve_as_the_username() -> anyhow::Result<()> {
     let authority = Authority::new()?;
     for (from, name) in [
         ("cn", "sensor-7"),
@@ -139,7 +140,7 @@ fn a_certificate_can_be_the_user_name() -> anyhow::Result<()> {
         let node = &cluster.nodes[0];
         let address = node.addresses().mqtt["ssl:certified"];
         let mut stream = authority.dial(address, "sensor-7")?;
-        // What CONNECT says does not count.
+        // The name in the certificate overrides the username in CONNECT.
         let liar = Connect { username: Some("admin".into()), ..Connect::new("c") };
         assert_eq!(connect(&mut stream, &liar)?, 0);
         assert_eq!(node.rest().get("/clients/c")?.expect(200)?["username"], name);
@@ -152,7 +153,7 @@ fn a_certificate_can_be_the_user_name() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_certificate_proves_no_other_user_name() -> anyhow::Result<()> {
+fn username_that_differs_from_the_certificate_is_refused() -> anyhow::Result<()> {
     let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
     let cluster = authority.node(dir.path(), "disabled", "admin")?;
     let address = cluster.nodes[0].addresses().mqtt["ssl:certified"];
@@ -167,8 +168,8 @@ fn a_certificate_proves_no_other_user_name() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The line of the log about a client that was not let in.
-fn told(node: &Node, peer: SocketAddr, reason: &str) -> anyhow::Result<()> {
+/// Waits until the node has logged `reason` for the refused connection from `peer`.
+fn expect_logged(node: &Node, peer: SocketAddr, reason: &str) -> anyhow::Result<()> {
     eventually(LIMIT, || {
         let log = node.log();
         let line = log.lines().find(|line| line.contains(&format!("peer={peer} ")));
@@ -179,7 +180,7 @@ fn told(node: &Node, peer: SocketAddr, reason: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn whoever_fails_at_tls_is_told_by_an_alert_and_named_in_the_log() -> anyhow::Result<()> {
+fn failed_tls_handshake_sends_an_alert_and_logs_the_reason() -> anyhow::Result<()> {
     let (authority, stranger) = (Authority::new()?, Authority::new()?);
     let dir = tempfile::tempdir()?;
     let cluster = authority.node(dir.path(), "disabled", "admin")?;
@@ -197,23 +198,23 @@ fn whoever_fails_at_tls_is_told_by_an_alert_and_named_in_the_log() -> anyhow::Re
     for (address, own, alert, reason) in [
         (tls, None, "CertificateRequired", "shows no certificate"),
         (tls, Some(own), "UnknownCA", "no authority in cacertfile"),
-        // Another authority of the same name.
+        // Signed by another CA that has the same name as the trusted one.
         (tls, Some(stranger.issue("sensor-7")?), "DecryptError", "but not the key"),
         (tls, Some(expired), "CertificateExpired", "has expired"),
         (plain, Some(authority.issue("sensor-7")?), "UnexpectedMessage", "speaks TLS, and"),
     ] {
         let mut stream = authority.dial_with(address, own)?;
         let peer = stream.sock.local_addr()?;
-        let heard = connect(&mut stream, &Connect::new("c")).err().context("it is refused")?;
-        assert!(format!("{heard:#}").contains(alert), "{alert}: {heard:#}");
-        told(node, peer, reason)?;
+        let failure = connect(&mut stream, &Connect::new("c")).err().context("expected a refusal")?;
+        assert!(format!("{failure:#}").contains(alert), "{alert}: {failure:#}");
+        expect_logged(node, peer, reason)?;
     }
-    // Who does not trust the listener says so, too.
+    // The node also logs when a client rejects the listener's certificate.
     let mut stream = stranger.dial(tls, "sensor-7")?;
     let peer = stream.sock.local_addr()?;
     assert!(connect(&mut stream, &Connect::new("c")).is_err());
-    told(node, peer, "refuses the certificate of this listener")?;
+    expect_logged(node, peer, "refuses the certificate of this listener")?;
     let mut socket = TcpStream::connect(tls)?;
     socket.write_all(&Connect::new("c").encode())?;
-    told(node, socket.local_addr()?, "does not speak TLS")
+    expect_logged(node, socket.local_addr()?, "does not speak TLS")
 }

@@ -1,7 +1,7 @@
-//! Strangers and greedy clients cannot stop, fill or slow a node (L1, L2,
-//! L5–L7, L9, L11). The packets of L3 are in `conformance/malformed.rs`.
+//! Unauthenticated or greedy clients cannot stop a node, exhaust its memory or slow it down (L1,
+//! L2, L5–L7, L9, L11). Malformed packets (L3) are tested in `conformance/malformed.rs`.
 //!
-//! Tests that look at memory have a node of their own.
+//! Tests that measure memory start their own node.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ listeners.ssl.default {
 }
 "#;
 
-/// Has a TLS listener; the rest are the defaults.
+/// A shared node with a TLS listener and otherwise default settings.
 static NODE: LazyLock<SharedNode> = LazyLock::new(|| {
     let options = NodeOptions {
         flags: vec!["--dev".to_owned()],
@@ -49,7 +49,7 @@ fn rss_kib(node: &Node) -> anyhow::Result<i64> {
     line.split_whitespace().nth(1).context("VmRSS has a value")?.parse().context("a number")
 }
 
-// L1: the announcement alone ends the connection; nothing is reserved for the body.
+// L1: the declared length alone closes the connection; no memory is allocated for the body.
 #[test]
 fn a_header_that_announces_256_mib_is_refused_before_the_body() -> anyhow::Result<()> {
     let cluster = Cluster::start("announce", 1)?;
@@ -73,7 +73,7 @@ fn a_header_that_announces_256_mib_is_refused_before_the_body() -> anyhow::Resul
         }
         Ok(())
     };
-    // First rounds fill pools and arenas once.
+    // Warm up buffer pools and allocator arenas before measuring.
     (0..5).try_for_each(|_| round())?;
     let before = rss_kib(node)?;
     (0..20).try_for_each(|_| round())?;
@@ -82,7 +82,7 @@ fn a_header_that_announces_256_mib_is_refused_before_the_body() -> anyhow::Resul
     Ok(())
 }
 
-/// Waits until the server ends the connection, which `feed` tries to keep alive once a second.
+/// Waits until the server closes the connection. Calls `feed` once a second to send more bytes.
 fn is_closed(mut stream: TcpStream, mut feed: impl FnMut(&mut TcpStream)) -> anyhow::Result<()> {
     let start = Instant::now();
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
@@ -90,8 +90,8 @@ fn is_closed(mut stream: TcpStream, mut feed: impl FnMut(&mut TcpStream)) -> any
         let mut byte = [0; 64];
         match stream.read(&mut byte) {
             Ok(0) => return Ok(()),
-            // CONNACK: there was time to finish.
-            Ok(_) => anyhow::ensure!(byte[0] != 0x20, "it was let in"),
+            // 0x20 is a CONNACK, which means that the server waited for the whole CONNECT.
+            Ok(_) => anyhow::ensure!(byte[0] != 0x20, "the client was admitted"),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => feed(&mut stream),
             Err(_) => return Ok(()),
         }
@@ -99,17 +99,17 @@ fn is_closed(mut stream: TcpStream, mut feed: impl FnMut(&mut TcpStream)) -> any
     }
 }
 
-/// Name, where to, which bytes, and whether one byte a second.
+/// A stalled handshake: name, address, bytes to send, and whether to send one byte per second.
 type Slow = (&'static str, SocketAddr, Vec<u8>, bool);
 
-// L2: all of them wait at the same time.
+// L2: the cases run in parallel, because each waits for the connect timeout.
 #[test]
-fn whoever_does_not_finish_connect_in_time_is_closed() -> anyhow::Result<()> {
+fn stalled_tls_handshake_or_connect_times_out() -> anyhow::Result<()> {
     let node = node();
     let tcp = SocketAddr::from(([127, 0, 0, 1], node.mqtt_port()));
     let tls = *node.addresses().mqtt.get("ssl:default").context("the TLS listener")?;
     let connect = Connect::new("slow-header").encode();
-    // The beginning of a ClientHello of TLS 1.2 or 1.3, announced with 512 bytes.
+    // The start of a TLS 1.2 or 1.3 ClientHello with a declared length of 512 bytes.
     let half_hello = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 7, 7, 7];
     let cases: Vec<Slow> = vec![
         ("silence", tcp, vec![], false),
@@ -147,14 +147,14 @@ fn whoever_does_not_finish_connect_in_time_is_closed() -> anyhow::Result<()> {
 
 // L5, and [MQTT-3.1.2-22] [MQTT311-3.1.2-24]
 #[test]
-fn a_capped_keep_alive_is_told_and_enforced() -> anyhow::Result<()> {
+fn server_keep_alive_cap_is_announced_and_enforced() -> anyhow::Result<()> {
     let options = NodeOptions {
         config: Some("mqtt.server_keepalive = 2\n".to_owned()),
         ..NodeOptions::default()
     };
     let cluster = Cluster::start_with("capped", 1, &options)?;
     let node = &cluster.nodes[0];
-    for (asked, told) in [(65_535, Some(2)), (0, Some(2)), (3, Some(2)), (2, None), (1, None)] {
+    for (asked, expected) in [(65_535, Some(2)), (0, Some(2)), (3, Some(2)), (2, None), (1, None)] {
         let connect = Connect { keep_alive_s: asked, ..Connect::new(&format!("asks-{asked}")) };
         let (_, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
         let Packet::ConnAck { code: 0, properties, .. } = connack else {
@@ -164,11 +164,11 @@ fn a_capped_keep_alive_is_told_and_enforced() -> anyhow::Result<()> {
             Property::Two(0x13, seconds) => Some(*seconds),
             _ => None,
         });
-        assert_eq!(got, told, "asked for {asked}");
+        assert_eq!(got, expected, "asked for {asked}");
     }
     for version in VERSIONS {
         let connect = Connect { keep_alive_s: 65_535, version, ..Connect::new("capped") };
-        // The server counts from CONNECT, which it has before we have its answer.
+        // Start timing before CONNECT, because the server's keep-alive timer starts before CONNACK.
         let start = Instant::now();
         let (mut client, _) = Client::connect(node.mqtt_port(), &connect)?;
         let came = client.expect_close(CLOSE)?;
@@ -179,9 +179,9 @@ fn a_capped_keep_alive_is_told_and_enforced() -> anyhow::Result<()> {
     Ok(())
 }
 
-// L5: no keep-alive still has an end.
+// L5: with a keep-alive of 0, `limits.idle_connection` still applies.
 #[test]
-fn a_connection_without_keep_alive_ends_when_it_idles() -> anyhow::Result<()> {
+fn idle_connection_without_keep_alive_is_closed() -> anyhow::Result<()> {
     let options = NodeOptions {
         config: Some("limits.idle_connection = 2s\n".to_owned()),
         ..NodeOptions::default()
@@ -200,7 +200,7 @@ fn levels(count: usize) -> String {
     vec!["l"; count].join("/")
 }
 
-// L6
+// L6: topics and filters may have at most 128 levels.
 #[test]
 fn topics_deeper_than_the_limit_are_refused() -> anyhow::Result<()> {
     let node = node();
@@ -224,7 +224,7 @@ fn topics_deeper_than_the_limit_are_refused() -> anyhow::Result<()> {
     Ok(())
 }
 
-// L6
+// L6: at most 1,000 filters per SUBSCRIBE, and `mqtt.max_subscriptions` per session.
 #[test]
 fn filters_are_limited_per_packet_and_per_session() -> anyhow::Result<()> {
     let options = NodeOptions {
@@ -250,16 +250,16 @@ fn filters_are_limited_per_packet_and_per_session() -> anyhow::Result<()> {
         let codes = send(1_000, 600)?;
         assert!(codes[..500].iter().all(|code| *code == 0), "{version:?}");
         assert!(codes[500..].iter().all(|code| *code == refused), "{version:?}");
-        assert_eq!(send(0, 10)?, vec![0; 10], "known ones may be renewed");
+        assert_eq!(send(0, 10)?, vec![0; 10], "existing filters may be renewed");
         client.disconnect()?;
     }
     Ok(())
 }
 
-// L6: the number of filters must not show in the time of a PUBLISH; how long one match takes is
-// measured by common/topic, here nothing may hang.
+// L6: the cost of a PUBLISH must not grow with the number of filters. This test only checks that
+// nothing hangs; common/topic measures the matching time.
 #[test]
-fn hostile_filters_do_not_stop_publishing() -> anyhow::Result<()> {
+fn thousands_of_wildcard_filters_do_not_stall_publishing() -> anyhow::Result<()> {
     let node = node();
     let mut hostile = Client::simple(node.mqtt_port(), "hostile")?;
     for batch in 0..10 {
@@ -295,9 +295,9 @@ impl ExpectMessage for Client {
     }
 }
 
-// L6, L7: what is announced in CONNACK is enforced.
+// L6, L7: the limits announced in CONNACK are enforced.
 #[test]
-fn aliases_and_unfinished_publishes_far_beyond_what_was_announced_close() -> anyhow::Result<()> {
+fn exceeding_the_topic_alias_or_pending_qos_2_limit_closes_the_connection() -> anyhow::Result<()> {
     let node = node();
     let announced = |id: u8| -> anyhow::Result<(Client, u16)> {
         let (client, connack) = Client::try_connect(node.mqtt_port(), &Connect::new("announced"))?;
@@ -317,25 +317,25 @@ fn aliases_and_unfinished_publishes_far_beyond_what_was_announced_close() -> any
     assert!(matches!(came.as_slice(), [Packet::Disconnect { code: 0x94, .. }]), "{came:?}");
     let (mut client, most) = announced(0x21)?;
     assert_eq!(most, 32);
-    // Clients that send all they have queued at once are borne with, up to `mqtt.max_awaiting_rel`.
-    let borne = 2_000;
-    for id in 1..=borne {
+    // Clients may exceed the Receive Maximum with a backlog, up to `mqtt.max_awaiting_rel`.
+    let tolerated = 2_000;
+    for id in 1..=tolerated {
         client.send(&publish(Version::V5, 0x34, b"unfinished", Some(id), &[], b"x"))?;
         client.ack_code(5, id)?;
     }
     client.expect_silence()?;
-    client.send(&publish(Version::V5, 0x34, b"unfinished", Some(borne + 1), &[], b"x"))?;
+    client.send(&publish(Version::V5, 0x34, b"unfinished", Some(tolerated + 1), &[], b"x"))?;
     let came = client.expect_close(CLOSE)?;
     assert!(matches!(came.as_slice(), [Packet::Disconnect { code: 0x93, .. }]), "{came:?}");
     Ok(())
 }
 
-// L7
+// L7: the client reuses 32 packet IDs and never sends PUBREL.
 #[test]
 fn unfinished_qos_2_publishes_do_not_grow_memory() -> anyhow::Result<()> {
     let cluster = Cluster::start("unfinished", 1)?;
     let node = &cluster.nodes[0];
-    // A persistent session would keep what could be kept.
+    // Use a persistent session, because it keeps the most state.
     let connect = Connect::new("unfinished").persistent();
     let (mut client, _) = Client::connect(node.mqtt_port(), &connect)?;
     let mut send = |count: u32| -> anyhow::Result<()> {
@@ -359,9 +359,9 @@ fn unfinished_qos_2_publishes_do_not_grow_memory() -> anyhow::Result<()> {
     Ok(())
 }
 
-// L9
+// L9: the subscriber is sent 100 MiB and reads none of it.
 #[test]
-fn a_subscriber_that_never_reads_costs_a_bounded_output_and_is_dropped() -> anyhow::Result<()> {
+fn subscriber_that_never_reads_uses_bounded_memory_and_is_disconnected() -> anyhow::Result<()> {
     let cluster = Cluster::start("slow-reader", 1)?;
     let node = &cluster.nodes[0];
     let mut slow = Client::simple(node.mqtt_port(), "slow")?;
@@ -378,19 +378,20 @@ fn a_subscriber_that_never_reads_costs_a_bounded_output_and_is_dropped() -> anyh
             assert_eq!(other.payload()?, number.to_be_bytes());
         }
     }
-    // 100 MiB went by. The output has 1 MiB, the inbox 8 MiB; the rest is what the allocator keeps.
+    // Of 100 MiB, the output buffer may hold 1 MiB and the inbox 8 MiB; the rest is allocator
+    // slack.
     let grown = rss_kib(node)? - before;
     assert!(grown < 24 * 1024, "{grown} KiB more after 100 MiB to a client that does not read");
-    // Writing shows the end of a connection whose input nobody reads.
+    // This client never reads, so only a failing write can reveal that it was disconnected.
     eventually(Duration::from_secs(60), || {
         anyhow::ensure!(slow.send(&[0xc0, 0]).is_err(), "still connected");
         Ok(())
     })
 }
 
-// L10: a node with little memory is filled until it says no; whoever is in stays.
+// L10: fills a node with a low memory limit until it refuses. Existing clients stay connected.
 #[test]
-fn above_the_memory_mark_publishes_and_new_connections_are_refused() -> anyhow::Result<()> {
+fn publishes_and_new_connections_are_refused_above_the_memory_watermark() -> anyhow::Result<()> {
     let options = NodeOptions {
         config: Some("limits.memory_bytes = 256MB\nlimits.memory_high_percent = 75\n".to_owned()),
         ..NodeOptions::default()
@@ -416,9 +417,10 @@ fn above_the_memory_mark_publishes_and_new_connections_are_refused() -> anyhow::
     filler.expect_silence()
 }
 
-// L10: the allocator keeps freed memory, and a node that refuses everything gives it no reason to stop.
+// L10: the allocator caches freed memory. A node that refuses all work must still release it, or it
+// would stay above the limit.
 #[test]
-fn a_node_above_the_memory_mark_serves_again_when_its_queues_are_gone() -> anyhow::Result<()> {
+fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyhow::Result<()> {
     let options = NodeOptions {
         config: Some("limits.memory_bytes = 256MB\n".to_owned()),
         ..NodeOptions::default()
@@ -426,11 +428,11 @@ fn a_node_above_the_memory_mark_serves_again_when_its_queues_are_gone() -> anyho
     let cluster = Cluster::start_with("memory-back", 1, &options)?;
     let node = &cluster.nodes[0];
     let mut filler = Client::simple(node.mqtt_port(), "filler")?;
-    let mut deaf = Vec::new();
+    let mut stalled = Vec::new();
     for number in 0..80 {
         let mut client = Client::simple(node.mqtt_port(), &format!("deaf-{number}"))?;
         client.subscribe(&format!("fill/{number}"), 1)?;
-        deaf.push(client);
+        stalled.push(client);
     }
     let (payload, mut sent) = (vec![b'x'; 100 * 1024], 0);
     while filler.publish(&format!("fill/{}", sent % 80), &payload, 1)? != 0x97 {
@@ -438,15 +440,15 @@ fn a_node_above_the_memory_mark_serves_again_when_its_queues_are_gone() -> anyho
         anyhow::ensure!(sent < 20_000, "{} KiB and no refusal", rss_kib(node)?);
     }
     assert!(Client::try_connect(node.mqtt_port(), &Connect::new("newcomer")).is_err());
-    drop(deaf);
+    drop(stalled);
     eventually(PATIENCE, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
 }
 
-// L11: in a node as it is shipped but for the fail point.
+// L11: the node differs from a release build only by the fail point.
 #[test]
-fn a_panic_in_a_connection_closes_that_one_only_and_is_counted() -> anyhow::Result<()> {
+fn panic_in_a_connection_closes_only_that_connection_and_is_counted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panic", 1)?;
-    // Below: just the panics that were asked for.
+    // Panics are expected, so turn off the harness's log check. They are counted at the end.
     cluster.nodes[0].judge_log();
     let node = &cluster.nodes[0];
     let panics = || -> anyhow::Result<Option<u64>> {

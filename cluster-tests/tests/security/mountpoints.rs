@@ -1,4 +1,4 @@
-//! Tenants by prefix: `mountpoint` on a listener.
+//! Tenant isolation through a topic prefix: the `mountpoint` setting of a listener.
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
@@ -21,7 +21,7 @@ fn of(user: &str, client_id: &str) -> Connect {
 }
 
 #[test]
-fn publishes_subscriptions_retained_messages_and_wills_stay_below_the_prefix() -> Result<()> {
+fn mountpoint_applies_to_publishes_subscriptions_retained_messages_and_wills() -> Result<()> {
     let cluster = start(1, "{allow, all}.", "")?;
     let node = &cluster.nodes[0];
     let mut all = Client::simple(node.mqtt_port(), "all")?;
@@ -34,7 +34,7 @@ fn publishes_subscriptions_retained_messages_and_wills_stay_below_the_prefix() -
     reader.subscribe_with(&[("state", 1), ("$share/g/jobs", 1), ("gone", 1)], &[])?;
     assert_eq!(reader.received()?.topic, "state");
     reader.unsubscribe("state")?;
-    // The second looks like the first with its prefix.
+    // The second topic already looks prefixed, but must get the prefix again.
     for topic in ["state", "t/ann/state", "jobs"] {
         writer.publish(topic, b"", 1)?;
     }
@@ -47,7 +47,7 @@ fn publishes_subscriptions_retained_messages_and_wills_stay_below_the_prefix() -
 }
 
 #[test]
-fn no_name_reaches_the_topics_or_the_session_of_another_tenant() -> Result<()> {
+fn crafted_usernames_cannot_access_another_tenants_topics_or_session() -> Result<()> {
     let cluster = start(1, "{allow, all}.", "")?;
     let node = &cluster.nodes[0];
     tenant(node, &of("ann", "c").persistent())?.subscribe("#", 1)?;
@@ -61,7 +61,7 @@ fn no_name_reaches_the_topics_or_the_session_of_another_tenant() -> Result<()> {
 }
 
 #[test]
-fn rules_see_the_prefix_only_with_include_mountpoint() -> Result<()> {
+fn acl_rules_match_the_prefixed_topic_only_with_include_mountpoint() -> Result<()> {
     let rules = r#"{allow, all, all, ["plain", "t/ann/whole"]}."#;
     for (setting, codes) in
         [("", [0, 0x87]), ("authorization.include_mountpoint = true", [0x87, 0])]
@@ -75,7 +75,7 @@ fn rules_see_the_prefix_only_with_include_mountpoint() -> Result<()> {
 }
 
 #[test]
-fn a_session_keeps_its_prefix_through_a_crash_and_another_node() -> Result<()> {
+fn session_keeps_its_mountpoint_after_a_crash_and_via_another_node() -> Result<()> {
     let mut cluster = start(2, r#"{allow, all, all, ["news", "gone"]}."#, "")?;
     let device = of("ann", "device").persistent();
     tenant(&cluster.nodes[0], &device)?.subscribe("news", 1)?;

@@ -1,11 +1,11 @@
-//! Logins on a real cluster of three: what one node grants counts on all, and so does its end
-//! (A-2, D-4, A1).
+//! REST logins on a three-node cluster: a token from one node is valid on all nodes, and a logout
+//! revokes it on all (A-2, D-4, A1).
 
 use anyhow::Context;
 use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
 use serde_json::{Value, json};
 
-/// Status and body of a call with a bearer token, or without any credentials.
+/// Sends a REST request with an optional bearer token, and returns the response's status and body.
 fn call(
     node: &Node,
     method: &str,
@@ -64,7 +64,7 @@ fn refuses(node: &Node, token: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_login_counts_on_every_node_and_so_does_its_end() -> anyhow::Result<()> {
+fn rest_login_and_logout_apply_to_every_node() -> anyhow::Result<()> {
     let cluster = cluster()?;
     for (n, node) in cluster.nodes.iter().enumerate() {
         let (status, _) = call(node, "GET", "/nodes", None, &json!({}))?;
@@ -78,7 +78,7 @@ fn a_login_counts_on_every_node_and_so_does_its_end() -> anyhow::Result<()> {
         let next = &cluster.nodes[(n + 1) % 3];
         log_out(next, &token)?;
         refuses(next, &token)?;
-        // The others refuse it as soon as they have applied the logout.
+        // The other nodes refuse the token as soon as they have applied the logout.
         cluster.nodes.iter().try_for_each(|node| eventually(PATIENCE, || refuses(node, &token)))?;
     }
     let logs: String = cluster.nodes.iter().map(Node::log).collect();

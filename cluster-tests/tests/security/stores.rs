@@ -1,5 +1,5 @@
-//! What clients can make a node keep has limits, and a flood of strangers leaves nothing behind
-//! (L4, L8); no secret shows in what a node prints or answers (A9).
+//! The state that clients can make a node store is bounded, and a flood of unauthenticated
+//! connections leaks no memory (L4, L8). No secret appears in logs or API responses (A9).
 
 use std::fs;
 use std::net::TcpStream;
@@ -25,9 +25,9 @@ fn rss_kib(node: &Node) -> anyhow::Result<i64> {
     line.split_whitespace().nth(1).context("VmRSS has a value")?.parse().context("a number")
 }
 
-// L4
+// L4: 5,000 connections never send CONNECT, against a limit of 2,000 pending connections.
 #[test]
-fn a_flood_of_connections_that_never_speak_stops_nobody_and_leaves_nothing() -> anyhow::Result<()> {
+fn flood_of_silent_connections_blocks_no_client_and_leaks_no_memory() -> anyhow::Result<()> {
     let cluster = node_with("flood", "limits.pending_connections = 2000")?;
     let node = &cluster.nodes[0];
     let mut inside = Client::simple(node.mqtt_port(), "inside")?;
@@ -52,9 +52,9 @@ fn a_flood_of_connections_that_never_speak_stops_nobody_and_leaves_nothing() -> 
     })
 }
 
-// L8
+// L8: a retained message above either limit is refused with "quota exceeded".
 #[test]
-fn the_retained_store_is_bounded_in_messages_and_in_the_size_of_each() -> anyhow::Result<()> {
+fn retained_store_limits_message_count_and_payload_size() -> anyhow::Result<()> {
     let cluster = node_with(
         "retained-caps",
         "retainer { max_payload_size = 1KB, backend.max_retained_messages = 10 }",
@@ -68,7 +68,7 @@ fn the_retained_store_is_bounded_in_messages_and_in_the_size_of_each() -> anyhow
     assert_eq!(client.publish_retained("r/10", b"x", 1)?, QUOTA_EXCEEDED);
     assert!(matches!(client.publish_retained("r/3", b"replaced", 1)?, 0 | 0x10));
     assert!(matches!(client.publish_retained("r/4", b"", 1)?, 0 | 0x10), "a deletion");
-    assert!(matches!(client.publish_retained("r/10", b"x", 1)?, 0 | 0x10), "there is room");
+    assert!(matches!(client.publish_retained("r/10", b"x", 1)?, 0 | 0x10), "a slot is free");
     let large = vec![b'x'; 2_048];
     assert_eq!(client.publish_retained("r/3", &large, 1)?, QUOTA_EXCEEDED);
     client.subscribe("r/3", 1)?;
@@ -77,7 +77,7 @@ fn the_retained_store_is_bounded_in_messages_and_in_the_size_of_each() -> anyhow
     Ok(())
 }
 
-// An MQTT 3.1.1 client that got no PUBACK would reconnect and send it again, for ever.
+// An MQTT 3.1.1 client must still get a PUBACK, or it would reconnect and resend forever.
 #[test]
 fn a_message_too_large_for_the_raft_log_is_delivered_but_not_retained() -> anyhow::Result<()> {
     let config = "retainer.max_payload_size = 0, mqtt.max_packet_size = 16MB\n\
@@ -98,7 +98,7 @@ fn a_message_too_large_for_the_raft_log_is_delivered_but_not_retained() -> anyho
 }
 
 #[test]
-fn a_will_too_large_for_the_raft_log_exceeds_the_quota() -> anyhow::Result<()> {
+fn will_too_large_for_the_raft_log_is_refused_with_quota_exceeded() -> anyhow::Result<()> {
     let cluster = node_with("will-huge", "mqtt.max_packet_size = 16MB")?;
     let properties = vec![Property::User("k".into(), "x".repeat(65_000)); 140];
     let will = Some(Will { topic: "gone".into(), properties, ..Will::default() });
@@ -109,7 +109,7 @@ fn a_will_too_large_for_the_raft_log_exceeds_the_quota() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_request_too_large_for_the_raft_log_is_told_to_come_in_parts() -> anyhow::Result<()> {
+fn backup_import_too_large_for_the_raft_log_is_refused_with_413() -> anyhow::Result<()> {
     let config = "dashboard { max_body_size = 16MB, default_password = \"a long password\" }";
     let cluster = node_with("restore-huge", config)?;
     let node = &cluster.nodes[0];
@@ -125,9 +125,9 @@ fn a_request_too_large_for_the_raft_log_is_told_to_come_in_parts() -> anyhow::Re
     restore(2)?.expect(204).map(drop)
 }
 
-// L8
+// L8: the session holds 10 messages in memory and 20 on disk; the oldest are evicted.
 #[test]
-fn the_queue_of_a_client_that_is_away_is_bounded_and_the_loss_is_counted() -> anyhow::Result<()> {
+fn offline_client_queue_is_bounded_and_evictions_are_counted() -> anyhow::Result<()> {
     let cluster = node_with(
         "queue-caps",
         "mqtt.max_mqueue_len = 10\nlimits { session_stored_messages = 20 }",
@@ -136,7 +136,7 @@ fn the_queue_of_a_client_that_is_away_is_bounded_and_the_loss_is_counted() -> an
     let keeper = Connect::new("keeper").persistent();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
     client.subscribe("q", 1)?;
-    // Until the node has read the DISCONNECT, a message would go in flight, where nothing evicts it.
+    // Wait for the close. Until then, messages would be in flight, where they cannot be evicted.
     client.send_packet(0xe0, &[])?;
     client.expect_close(Duration::from_secs(20))?;
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
@@ -154,9 +154,9 @@ fn the_queue_of_a_client_that_is_away_is_bounded_and_the_loss_is_counted() -> an
     Ok(())
 }
 
-// L8
+// L8: an oversized will is refused, and a long session expiry is shortened in CONNACK.
 #[test]
-fn wills_and_expiries_have_caps() -> anyhow::Result<()> {
+fn will_size_and_session_expiry_are_capped() -> anyhow::Result<()> {
     let cluster = node_with("caps", "limits { will_bytes = 1KB, session_expiry = 60s }")?;
     let node = &cluster.nodes[0];
     let large = Connect::new("large").will("w", &[b'x'; 2_048], 1, false);
@@ -174,7 +174,7 @@ fn wills_and_expiries_have_caps() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every word that must never be seen again once it was given.
+/// Secrets that the test gives to the node. None may appear in logs or responses.
 const PLANTED: [&str; 4] = [
     "planted-admin-password",
     "planted-link-password",
@@ -182,9 +182,9 @@ const PLANTED: [&str; 4] = [
     "planted-wrong-password",
 ];
 
-// A9
+// A9: secrets must stay out of the log even at trace level.
 #[test]
-fn no_secret_shows_in_logs_answers_or_errors() -> anyhow::Result<()> {
+fn secrets_never_appear_in_logs_responses_or_errors() -> anyhow::Result<()> {
     let cluster = node_with(
         "secrets",
         "log.console.level = trace\ndashboard.default_password = \"planted-admin-password\"",
@@ -200,7 +200,7 @@ fn no_secret_shows_in_logs_answers_or_errors() -> anyhow::Result<()> {
         "username": "link", "password": PLANTED[1],
     });
     keep(rest.post("/cluster/links", &link)?);
-    // Refused: the error quotes the input.
+    // An invalid request, whose error message quotes the input.
     keep(rest.post(
         "/cluster/links",
         &json!({"name": "bad/name", "server": 7, "topics": 1,
@@ -218,11 +218,11 @@ fn no_secret_shows_in_logs_answers_or_errors() -> anyhow::Result<()> {
     for path in ["/cluster/links", "/cluster/links/away", "/clients", "/audit"] {
         keep(rest.get(path)?);
     }
-    assert!(answers.contains("******"), "a secret that is there shows as stars: {answers}");
+    assert!(answers.contains("******"), "a stored secret is shown masked: {answers}");
     let seen = answers + &node.log();
     for secret in PLANTED.into_iter().chain([&*token]) {
         let at = seen.find(secret).map(|at| &seen[at.saturating_sub(200)..at]);
-        assert!(at.is_none(), "{secret} shows behind: {at:?}");
+        assert!(at.is_none(), "{secret} appears after: {at:?}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! mosquitto as a broker with a bridge to us, set up by nothing but an address and its topics.
+//! A mosquitto broker with a bridge to SpanMQ, configured with little more than address and topics.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -11,10 +11,10 @@ use cluster_tests::harness::{Fault, FaultProxy, Node, NodeOptions, eventually, f
 use super::node;
 use cluster_tests::harness::tools::{LIMIT, Running, missing, program};
 
-/// As the settings of a bridge name them.
+/// The values of mosquitto's `bridge_protocol_version` setting.
 const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv50"];
 
-/// A mosquitto whose bridge is called like its folder.
+/// A mosquitto process with one bridge. `name` names both the bridge and the configuration file.
 struct Site {
     name: String,
     port: u16,
@@ -23,7 +23,8 @@ struct Site {
 }
 
 impl Site {
-    /// None where mosquitto is not installed.
+    /// Starts mosquitto with a bridge to port `remote`. Returns `None` if mosquitto is not
+    /// installed.
     fn new(name: &str, version: &str, remote: u16) -> anyhow::Result<Option<Self>> {
         if program("mosquitto").is_none() {
             missing("mosquitto", "apt-get install mosquitto");
@@ -49,7 +50,7 @@ impl Site {
         Ok(())
     }
 
-    /// Waits until the bridge has subscribed to what it wants of us.
+    /// Waits until the bridge has subscribed to both of its inbound filters on `node`.
     fn wait_for(&self, node: &Node) -> anyhow::Result<()> {
         eventually(LIMIT, || {
             let path = format!("/clients?conn_state=connected&like_clientid={}", self.name);
@@ -60,11 +61,11 @@ impl Site {
     }
 }
 
-/// Topic, QoS, retain flag, payload.
-type Came = (String, u8, bool, Vec<u8>);
+/// A received message: topic, QoS, retain flag, payload.
+type ReceivedMessage = (String, u8, bool, Vec<u8>);
 
-/// Everything that a subscriber gets until the message that ends it.
-fn until_the_end(client: &mut Client) -> anyhow::Result<Vec<Came>> {
+/// Collects the messages that a subscriber receives before the one with the payload `end`.
+fn until_the_end(client: &mut Client) -> anyhow::Result<Vec<ReceivedMessage>> {
     let mut came = Vec::new();
     loop {
         let message = client.received()?;
@@ -75,7 +76,7 @@ fn until_the_end(client: &mut Client) -> anyhow::Result<Vec<Came>> {
     }
 }
 
-/// What a new subscriber is sent as retained.
+/// Returns the retained payloads that a new subscriber to `filter` receives.
 fn retained_at(port: u16, filter: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut late = Client::simple(port, "late")?;
     late.subscribe(filter, 1)?;
@@ -86,7 +87,7 @@ fn retained_at(port: u16, filter: &str) -> anyhow::Result<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn messages_cross_the_bridge_of_a_mosquitto_once_at_every_qos() -> anyhow::Result<()> {
+fn messages_cross_a_mosquitto_bridge_once_at_every_qos() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let name = format!("bridge-{version}");
@@ -107,7 +108,8 @@ fn messages_cross_the_bridge_of_a_mosquitto_once_at_every_qos() -> anyhow::Resul
                     client.publish(&format!("{topic}/{version}"), one_way.as_bytes(), qos)?;
                 }
             }
-            // Behind everything that may have come back.
+            // The end marker arrives after all earlier messages, including any echoed by the
+            // bridge.
             client.publish(&end, b"end", 2)?;
         }
         for client in [&mut here, &mut there] {
@@ -129,7 +131,7 @@ fn messages_cross_the_bridge_of_a_mosquitto_once_at_every_qos() -> anyhow::Resul
 }
 
 #[test]
-fn what_is_retained_is_retained_behind_the_bridge_and_its_state_can_be_read() -> anyhow::Result<()>
+fn bridge_copies_retained_messages_and_publishes_its_connection_state() -> anyhow::Result<()>
 {
     let node = node();
     for version in VERSIONS {
@@ -159,7 +161,7 @@ fn what_is_retained_is_retained_behind_the_bridge_and_its_state_can_be_read() ->
 }
 
 #[test]
-fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
+fn bridge_delivers_missed_messages_after_either_side_restarts() -> anyhow::Result<()> {
     let dir =
         PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("away-{}", std::process::id()));
     let options = NodeOptions {
@@ -174,7 +176,7 @@ fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
         let name = format!("away-{version}");
         let Some(mut site) = Site::new(&name, version, node.mqtt_port())? else { return Ok(()) };
         site.wait_for(&node)?;
-        // The node is away: mosquitto keeps what is to go up.
+        // While the node is down, mosquitto queues the messages on `up/#`.
         let mut there = Client::simple(site.port, "there")?;
         let keeper = Connect::new(&format!("keeper-{version}")).persistent();
         let (mut here, _) = Client::connect(node.mqtt_port(), &keeper)?;
@@ -189,7 +191,7 @@ fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
             assert_eq!(here.payload()?, [number], "{version}");
         }
         site.wait_for(&node)?;
-        // The bridge is away: the node keeps what is to go down.
+        // While mosquitto is down, the node retains the messages on `down/#` for the bridge.
         site.running = None;
         for number in 0..10_u8 {
             here.publish_retained(&format!("down/{version}/{number}"), &[number], 1)?;
@@ -206,7 +208,8 @@ fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
     Ok(())
 }
 
-// L7. After a reconnect, mosquitto 2.0 sends its whole queue at once, whatever our Receive Maximum.
+// L7: after a reconnect, mosquitto 2.0 sends its whole queue at once and ignores the node's Receive
+// Maximum.
 #[test]
 fn a_full_qos_2_backlog_of_a_bridge_arrives_once_and_in_order() -> anyhow::Result<()> {
     const QUEUED: u16 = 1_000;
@@ -219,7 +222,8 @@ fn a_full_qos_2_backlog_of_a_bridge_arrives_once_and_in_order() -> anyhow::Resul
         let mut here = Client::simple(node.mqtt_port(), &format!("reader-{version}"))?;
         here.subscribe(&topic, 1)?;
         line.set(Fault::reset());
-        // A 5.0 bridge keeps no session here, so a message that the cut interrupts may come twice.
+        // Wait for the bridge to disconnect before publishing. A 5.0 bridge keeps no session on the
+        // node, so a message that is in flight during the cut could arrive twice.
         eventually(LIMIT, || {
             let path = format!("/clients?conn_state=connected&like_clientid={name}");
             let found = node.rest().get(&path)?.expect(200)?;

@@ -1,5 +1,5 @@
-//! Clients that we did not write, each in the versions that it speaks: subscribe and publish at every QoS,
-//! retained messages, wills, shared subscriptions, sessions that outlive a connection.
+//! Third-party clients, in each MQTT version that they support: subscribe and publish at every QoS,
+//! retained messages, wills, shared subscriptions and persistent sessions.
 
 use std::sync::LazyLock;
 

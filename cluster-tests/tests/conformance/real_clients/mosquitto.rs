@@ -1,4 +1,4 @@
-//! mosquitto_pub, mosquitto_sub and mosquitto_rr of Debian.
+//! Tests with Debian's mosquitto_pub, mosquitto_sub and mosquitto_rr.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -12,9 +12,9 @@ use cluster_tests::harness::eventually;
 use super::node;
 use cluster_tests::harness::tools::{LIMIT, Running, missing, program};
 
-/// As the tools name them; the second is a part of topics and client ids.
+/// MQTT versions: the value of the tools' `-V` flag, and a short form for topics and client IDs.
 const VERSIONS: [(&str, &str); 3] = [("mqttv31", "31"), ("mqttv311", "311"), ("mqttv5", "5")];
-/// One message per line: topic, QoS, retain flag, payload.
+/// Output format of `mosquitto_sub`, one message per line: topic, QoS, retain flag, payload.
 const FORMAT: &str = "%t|%q|%r|%p";
 
 fn installed() -> bool {
@@ -26,15 +26,15 @@ fn installed() -> bool {
     found
 }
 
-/// One of the tools, with what all of them need.
+/// Builds the command line of a mosquitto tool with host, MQTT version and port.
 fn tool(name: &str, port: u16, version: &str, args: &[&str]) -> Command {
     let mut command = Command::new(name);
     command.args(["-h", "127.0.0.1", "-V", version, "-p", &port.to_string()]).args(args);
     command
 }
 
-/// A `mosquitto_sub` that ends after `count` messages and is known to have subscribed: it also
-/// subscribes to a topic of its own, to which we publish until somebody gets it.
+/// Starts a `mosquitto_sub` that exits after `count` messages, and waits until it has subscribed.
+/// To detect that, it also subscribes to a probe topic, which is published until it has a match.
 fn subscriber(
     port: u16,
     version: &str,
@@ -54,7 +54,7 @@ fn subscriber(
     Ok(running)
 }
 
-/// What a subscriber got besides the probe.
+/// Waits for the subscriber to exit, and returns its output lines without the probe message.
 fn lines(subscriber: Running) -> anyhow::Result<Vec<String>> {
     let mut lines = subscriber.finish()?;
     lines.retain(|line| !line.starts_with("ready/"));
@@ -66,7 +66,7 @@ fn publish(port: u16, version: &str, args: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Publishes lines over one connection.
+/// Publishes each line of `text` as one message, over a single connection.
 fn publish_lines(port: u16, version: &str, args: &[&str], text: &str) -> anyhow::Result<()> {
     let mut command = tool("mosquitto_pub", port, version, args);
     let mut child = command.arg("-l").stdin(Stdio::piped()).spawn()?;
@@ -80,7 +80,7 @@ fn numbers(topic: &str, qos: u8, numbers: impl Iterator<Item = u32>) -> Vec<Stri
 }
 
 #[test]
-fn mosquitto_gets_what_mosquitto_sends_at_every_qos_in_order() -> anyhow::Result<()> {
+fn mosquitto_sub_receives_messages_in_order_at_every_qos() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }
@@ -131,7 +131,7 @@ fn the_will_of_a_killed_mosquitto_is_published() -> anyhow::Result<()> {
         let watcher =
             subscriber(port, version, &format!("watcher-{name}"), 1, &["-q", "1", "-t", &topic])?;
         let will = ["--will-topic", &topic, "--will-payload", "gone", "--will-qos", "1"];
-        // Dropped at once: SIGKILL.
+        // Dropping the handle kills the client with SIGKILL, which triggers its will.
         drop(subscriber(port, version, &format!("mortal-{name}"), 1, &will)?);
         assert_eq!(lines(watcher)?, [format!("{topic}|1|0|gone")]);
     }
@@ -139,7 +139,7 @@ fn the_will_of_a_killed_mosquitto_is_published() -> anyhow::Result<()> {
 }
 
 #[test]
-fn two_mosquittos_of_a_shared_group_divide_the_messages() -> anyhow::Result<()> {
+fn two_mosquitto_clients_in_a_shared_group_split_the_messages() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }
@@ -148,18 +148,18 @@ fn two_mosquittos_of_a_shared_group_divide_the_messages() -> anyhow::Result<()> 
     for (version, name) in VERSIONS {
         let (topic, filter) = (format!("job/{name}/1"), format!("$share/group/job/{name}/+"));
         let args = ["-q", "1", "-t", &filter];
-        // Nobody knows how many messages each will get, so none ends by itself.
+        // The split between the members is unknown, so both get a count that they never reach.
         let mut first = subscriber(port, version, &format!("first-{name}"), 100, &args)?;
         let mut second = subscriber(port, version, &format!("second-{name}"), 100, &args)?;
-        let (tell, told) = mpsc::channel();
-        first.tell_lines(0, tell.clone())?;
-        second.tell_lines(1, tell)?;
+        let (line_tx, line_rx) = mpsc::channel();
+        first.tell_lines(0, line_tx.clone())?;
+        second.tell_lines(1, line_tx)?;
         let text: String = (0..20).map(|number| format!("{number}\n")).collect();
         publish_lines(port, version, &["-q", "1", "-t", &topic], &text)?;
         let mut shares = [Vec::new(), Vec::new()];
         while shares[0].len() + shares[1].len() < 20 {
             let (member, line): (usize, String) =
-                told.recv_timeout(LIMIT).with_context(|| format!("after {shares:?}"))?;
+                line_rx.recv_timeout(LIMIT).with_context(|| format!("after {shares:?}"))?;
             if !line.starts_with("ready/") {
                 shares[member].push(line);
             }
@@ -175,7 +175,7 @@ fn two_mosquittos_of_a_shared_group_divide_the_messages() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_mosquitto_that_was_away_gets_what_it_missed() -> anyhow::Result<()> {
+fn persistent_mosquitto_sub_receives_messages_queued_while_offline() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }
@@ -199,7 +199,7 @@ fn a_mosquitto_that_was_away_gets_what_it_missed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn mosquitto_rr_gets_its_answer() -> anyhow::Result<()> {
+fn mosquitto_rr_receives_the_response_to_its_request() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }
@@ -217,7 +217,7 @@ fn mosquitto_rr_gets_its_answer() -> anyhow::Result<()> {
         assert_eq!(payload, b"?");
         let asked = Property::Text(0x08, answer.clone());
         assert_eq!(properties.contains(&asked), name == "5", "{properties:?}");
-        // The asker has subscribed before it asked; correlation data goes back as it came.
+        // mosquitto_rr subscribes before it sends the request. Echo its correlation data.
         let back: Vec<Property> = properties.into_iter().filter(|p| p.id() == 0x09).collect();
         let id = server.send_publish(&answer, b"!", 1, false, &back)?;
         assert_eq!(server.finish_publish(id, 1)?, 0);
@@ -227,7 +227,7 @@ fn mosquitto_rr_gets_its_answer() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_password_that_nobody_asked_for_does_no_harm_and_user_properties_arrive() -> anyhow::Result<()>
+fn mosquitto_pub_with_unneeded_credentials_delivers_its_properties() -> anyhow::Result<()>
 {
     if !installed() {
         return Ok(());

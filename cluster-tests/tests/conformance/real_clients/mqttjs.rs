@@ -1,4 +1,4 @@
-//! MQTT.js of npm over WebSocket; the scenarios are in `clients/mqttjs_client.mjs`.
+//! Tests with npm's MQTT.js over WebSocket. The scenarios are in `clients/mqttjs_client.mjs`.
 
 use std::process::Command;
 
@@ -22,11 +22,11 @@ fn run(version: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn mqtt_js_over_websocket_does_everything_in_3_1_1() -> anyhow::Result<()> {
+fn mqtt_js_over_websocket_passes_all_v311_scenarios() -> anyhow::Result<()> {
     run("3.1.1")
 }
 
 #[test]
-fn mqtt_js_over_websocket_does_everything_in_5_0() -> anyhow::Result<()> {
+fn mqtt_js_over_websocket_passes_all_v5_scenarios() -> anyhow::Result<()> {
     run("5.0")
 }

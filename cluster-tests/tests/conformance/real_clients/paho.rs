@@ -1,4 +1,4 @@
-//! paho-mqtt of PyPI; the scenarios are in `clients/paho_client.py`.
+//! Tests with PyPI's paho-mqtt. The scenarios are in `clients/paho_client.py`.
 
 use std::process::Command;
 
@@ -22,16 +22,16 @@ fn run(version: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn paho_for_python_does_everything_in_3_1() -> anyhow::Result<()> {
+fn paho_python_passes_all_v31_scenarios() -> anyhow::Result<()> {
     run("3.1")
 }
 
 #[test]
-fn paho_for_python_does_everything_in_3_1_1() -> anyhow::Result<()> {
+fn paho_python_passes_all_v311_scenarios() -> anyhow::Result<()> {
     run("3.1.1")
 }
 
 #[test]
-fn paho_for_python_does_everything_in_5_0() -> anyhow::Result<()> {
+fn paho_python_passes_all_v5_scenarios() -> anyhow::Result<()> {
     run("5.0")
 }

@@ -1,4 +1,4 @@
-//! rumqttc, a client library of another project; its two versions are two sets of types.
+//! Tests with the rumqttc client library, which has separate types for MQTT 3.1.1 and 5.0.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ enum Version {
     V5,
 }
 
-/// What of a client's life a scenario waits for.
+/// A client event that a scenario can wait for, in the same form for both MQTT versions.
 #[derive(Debug, PartialEq)]
 enum Seen {
     Connected { session_present: bool },
@@ -33,11 +33,11 @@ enum Side {
     Five(v5::AsyncClient),
 }
 
-/// One client; its connection is a task.
+/// A rumqttc client and the task that polls its connection.
 struct Peer {
     side: Side,
     seen: UnboundedReceiver<Seen>,
-    /// Messages that came while something else was awaited.
+    /// Messages that arrived while the test was waiting for another event.
     messages: Vec<Seen>,
     task: JoinHandle<()>,
     session_present: bool,
@@ -57,22 +57,22 @@ impl Peer {
         options: Options<'_>,
     ) -> anyhow::Result<Self> {
         let id = format!("rumqttc-{version:?}-{name}");
-        let (tell, seen) = unbounded_channel();
+        let (event_tx, seen) = unbounded_channel();
         let (side, task) = match version {
-            Version::V311 => start_three(id, port, &options, tell),
-            Version::V5 => start_five(id, port, &options, tell),
+            Version::V311 => start_three(id, port, &options, event_tx),
+            Version::V5 => start_five(id, port, &options, event_tx),
         };
         let mut peer = Self { side, seen, messages: Vec::new(), task, session_present: false };
         let connected = peer.wait(|seen| matches!(seen, Seen::Connected { .. })).await;
         let session_present = Seen::Connected { session_present: true };
         peer.session_present =
-            connected.with_context(|| format!("{name} is not let in"))? == session_present;
+            connected.with_context(|| format!("{name} is not admitted"))? == session_present;
         Ok(peer)
     }
 
     async fn wait(&mut self, wanted: impl Fn(&Seen) -> bool) -> anyhow::Result<Seen> {
         loop {
-            let seen = tokio::time::timeout(WAIT, self.seen.recv()).await.context("in time")?;
+            let seen = tokio::time::timeout(WAIT, self.seen.recv()).await.context("timed out")?;
             match seen.context("the connection has ended")? {
                 seen if wanted(&seen) => return Ok(seen),
                 message @ Seen::Message { .. } => self.messages.push(message),
@@ -125,13 +125,13 @@ impl Peer {
         Ok(self.message().await?.1)
     }
 
-    /// DISCONNECT, and the end of the connection.
+    /// Sends DISCONNECT and waits for the connection to close.
     async fn stop(self) -> anyhow::Result<()> {
         match &self.side {
             Side::Three(client) => client.disconnect().await?,
             Side::Five(client) => client.disconnect().await?,
         }
-        tokio::time::timeout(WAIT, self.task).await.context("the end of the connection")??;
+        tokio::time::timeout(WAIT, self.task).await.context("the connection is still open")??;
         Ok(())
     }
 
@@ -146,7 +146,7 @@ fn start_three(
     id: String,
     port: u16,
     options: &Options<'_>,
-    tell: UnboundedSender<Seen>,
+    event_tx: UnboundedSender<Seen>,
 ) -> (Side, JoinHandle<()>) {
     let mut connect = rumqttc::MqttOptions::new(id, "127.0.0.1", port);
     connect.set_keep_alive(KEEP_ALIVE).set_clean_session(!options.persistent);
@@ -157,7 +157,7 @@ fn start_three(
     let task = tokio::spawn(async move {
         while let Ok(event) = events.poll().await {
             if let rumqttc::Event::Incoming(packet) = event {
-                three(packet).into_iter().for_each(|seen| drop(tell.send(seen)));
+                three(packet).into_iter().for_each(|seen| drop(event_tx.send(seen)));
             }
         }
     });
@@ -168,7 +168,7 @@ fn start_five(
     id: String,
     port: u16,
     options: &Options<'_>,
-    tell: UnboundedSender<Seen>,
+    event_tx: UnboundedSender<Seen>,
 ) -> (Side, JoinHandle<()>) {
     let mut connect = v5::MqttOptions::new(id, "127.0.0.1", port);
     connect.set_keep_alive(KEEP_ALIVE).set_clean_start(!options.persistent);
@@ -182,7 +182,7 @@ fn start_five(
     let task = tokio::spawn(async move {
         while let Ok(event) = events.poll().await {
             if let v5::Event::Incoming(packet) = event {
-                self::five(packet).into_iter().for_each(|seen| drop(tell.send(seen)));
+                self::five(packet).into_iter().for_each(|seen| drop(event_tx.send(seen)));
             }
         }
     });
@@ -237,8 +237,8 @@ fn five_qos(qos: u8) -> v5::mqttbytes::QoS {
     v5::mqttbytes::qos(qos).expect("0 to 2")
 }
 
-/// The scenarios of one version, one after another.
-async fn everything(port: u16, version: Version) -> anyhow::Result<()> {
+/// Runs all scenarios in sequence with one MQTT version.
+async fn run_scenarios(port: u16, version: Version) -> anyhow::Result<()> {
     let peer = |name: &'static str| Peer::connect(port, version, name, Options::default());
     let prefix = format!("rumqttc/{version:?}");
     let (mut one, mut two) = (peer("one").await?, peer("two").await?);
@@ -329,13 +329,13 @@ async fn shared(
 }
 
 #[tokio::test]
-async fn rumqttc_does_everything_in_3_1_1() -> anyhow::Result<()> {
+async fn rumqttc_passes_all_v311_scenarios() -> anyhow::Result<()> {
     let port = node().mqtt_port();
-    everything(port, Version::V311).await
+    run_scenarios(port, Version::V311).await
 }
 
 #[tokio::test]
-async fn rumqttc_does_everything_in_5_0() -> anyhow::Result<()> {
+async fn rumqttc_passes_all_v5_scenarios() -> anyhow::Result<()> {
     let port = node().mqtt_port();
-    everything(port, Version::V5).await
+    run_scenarios(port, Version::V5).await
 }

@@ -1,11 +1,11 @@
-//! Sites that send on demand, and what a hub knows of its sites.
+//! Sites that send only topics with subscribers at the hub, and the hub's view of site status.
 
 use cluster_tests::harness::links::{Setup, create_link, metrics_become};
 use cluster_tests::harness::{Fault, FaultProxy};
 
 use super::*;
 
-/// A hub, and a site that reaches its first node over a line that can be cut.
+/// Starts a hub, and a site that connects to the hub's first node through a fault proxy.
 fn linked(
     hub_nodes: usize,
     site_nodes: usize,
@@ -21,19 +21,19 @@ fn linked(
     Ok((hub, site, line))
 }
 
-/// Waits until the site goes by the hub's interest in a topic.
+/// Waits until `link explain` at the site says that `topic` is forwarded, or not, as `expected`.
 fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
     let verdict = if expected { "hub: forwarded" } else { "the hub has no subscriber" };
     eventually(PATIENCE, || link(site, &format!("explain {topic}"), 0, verdict))?;
-    // `explain` reads the replicated state, which the link follows ten times a second.
+    // `explain` reads the replicated state. The link itself applies that state only every 100 ms.
     std::thread::sleep(Duration::from_millis(500));
     Ok(())
 }
 
 #[test]
-fn a_site_sends_what_any_node_of_the_hub_wants_and_remembers_that_in_an_outage() -> Result<()> {
+fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Result<()> {
     let (hub, mut site, line) = linked(3, 1, "--on-demand --prefix p/a/ --topic data/#")?;
-    // The site's own subscription at the hub is no reason to send.
+    // The site's own subscription at the hub does not count as demand.
     let _device = subscriber(&site, "data/#")?;
     eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#"))?;
     is_sent(&site, "data/1", false)?;
@@ -57,7 +57,7 @@ fn a_site_sends_what_any_node_of_the_hub_wants_and_remembers_that_in_an_outage()
 }
 
 #[test]
-fn the_hubs_clients_beside_the_site_and_its_own_links_count_as_demand() -> Result<()> {
+fn hub_clients_and_hub_links_count_as_demand_but_the_site_itself_does_not() -> Result<()> {
     let (hub, site, _line) = linked(1, 1, "--on-demand --topic data/#")?;
     let _device = subscriber(&site, "data/1")?;
     eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;
@@ -73,7 +73,7 @@ fn the_hubs_clients_beside_the_site_and_its_own_links_count_as_demand() -> Resul
 }
 
 #[test]
-fn a_hub_shows_the_backlog_of_all_nodes_of_a_site_and_raises_an_alarm_while_it_is_away()
+fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline()
 -> Result<()> {
     let (hub, site, line) = linked(2, 3, "--from-site data/#")?;
     let backlog_is = |count: u64| {
@@ -107,9 +107,9 @@ fn a_hub_shows_the_backlog_of_all_nodes_of_a_site_and_raises_an_alarm_while_it_i
 }
 
 #[test]
-fn no_other_client_can_report_for_a_site() -> Result<()> {
+fn site_status_report_from_another_client_is_rejected() -> Result<()> {
     let (hub, _site, _line) = linked(1, 1, "--from-site data/#")?;
-    // The rules of these tests open `$LINK/#` to this client ID.
+    // The test ACL allows this client ID to use `$LINK/#`, so only the site check can refuse it.
     let mut stranger = Client::simple(hub.nodes[0].mqtt_port(), "clink-stranger")?;
     stranger.send_publish("$LINK/cluster/site/a", br#"{"messages":777}"#, 0, false, &[])?;
     stranger.expect_close(PATIENCE)?;

@@ -1,4 +1,4 @@
-//! `SPANMQ_LINK_TOKEN`.
+//! Sites that get their invitation token from the `SPANMQ_LINK_TOKEN` environment variable.
 
 use cluster_tests::harness::links::running;
 
@@ -15,7 +15,7 @@ fn restart(site: &mut Cluster, value: &str) -> Result<()> {
 }
 
 #[test]
-fn the_latest_token_counts_whatever_the_variable_holds_at_a_restart() -> Result<()> {
+fn site_keeps_its_newest_token_when_restarted_with_an_older_or_empty_one() -> Result<()> {
     let (hub, mut site) = (hub(1)?, site()?);
     let first = hub.invite("a --topic t")?;
     for _ in 0..2 {
@@ -34,7 +34,7 @@ fn the_latest_token_counts_whatever_the_variable_holds_at_a_restart() -> Result<
 }
 
 #[test]
-fn all_nodes_of_a_site_share_a_token_file_and_start_while_the_hub_is_down() -> Result<()> {
+fn site_nodes_share_a_token_file_and_start_while_the_hub_is_down() -> Result<()> {
     let (mut hub, file) = (hub(1)?, tempfile::NamedTempFile::new()?);
     std::fs::write(&file, hub.invite("a --topic t")? + "\r\n")?;
     hub.cluster.nodes[0].kill();

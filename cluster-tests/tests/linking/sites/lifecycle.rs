@@ -1,9 +1,9 @@
-//! New hardware, new certificates and new terms.
+//! Replacing a site's hardware, the hub's certificate, or the topics that an invitation allows.
 
 use super::*;
 
 #[test]
-fn a_site_that_lost_its_disk_gets_its_queue_with_a_new_token() -> Result<()> {
+fn replacement_site_receives_queued_messages_with_a_new_token() -> Result<()> {
     let (hub, mut old, new) = (hub(1)?, site()?, site()?);
     let token = hub.invite("a --to-site down/#")?;
     accept(&old, &token)?;
@@ -24,14 +24,14 @@ fn a_site_that_lost_its_disk_gets_its_queue_with_a_new_token() -> Result<()> {
 }
 
 #[test]
-fn narrower_terms_end_the_subscriptions_that_the_hub_has_kept() -> Result<()> {
+fn narrower_invitation_revokes_the_site_subscriptions_at_the_hub() -> Result<()> {
     let (hub, site) = (hub(1)?, site()?);
     let wide = hub.invite("a --to-site kept --to-site dropped")?;
     accept(&site, &wide)?;
     link(&site, "edit hub --local-prefix hub/", 0, "")?;
     let mut device = subscriber(&site, "hub/#")?;
     routed(&hub, "dropped")?;
-    // Unlike the link, this client does not give up its subscription by itself.
+    // Unlike the site's link, this client does not unsubscribe when its permissions shrink.
     let stubborn = || {
         let login = Connect::new("spanmq-site:a:x").login("spanmq-site:a", &password(&site)?);
         anyhow::Ok(Client::connect(hub.cluster.nodes[0].mqtt_port(), &login.persistent())?.0)
@@ -53,7 +53,7 @@ fn narrower_terms_end_the_subscriptions_that_the_hub_has_kept() -> Result<()> {
 }
 
 #[test]
-fn sites_return_to_a_hub_that_was_rebuilt_from_its_backup_with_a_new_certificate() -> Result<()> {
+fn site_reconnects_to_a_hub_restored_from_backup_with_a_new_certificate() -> Result<()> {
     let (mut hub, site) = (hub(1)?, site()?);
     accept(&site, &hub.invite("a --topic t")?)?;
     let backup = backup(&hub.cluster)?;
@@ -69,7 +69,7 @@ fn sites_return_to_a_hub_that_was_rebuilt_from_its_backup_with_a_new_certificate
 }
 
 #[test]
-fn sites_of_one_cluster_name_reach_each_other_and_copy_retained_messages() -> Result<()> {
+fn sites_with_the_same_cluster_name_exchange_live_and_retained_messages() -> Result<()> {
     let (hub, one, other) = (hub(1)?, site()?, site()?);
     accept(&one, &hub.invite("a --topic all/#")?)?;
     Client::simple(one.nodes[0].mqtt_port(), "")?.publish_retained("all/state", b"on", 1)?;

@@ -24,7 +24,7 @@ fn site() -> Result<Cluster> {
     Cluster::start_with("plant", 1, &NodeOptions { config, ..NodeOptions::default() })
 }
 
-/// A busy node may have no time for the password at first.
+/// Logs in as admin. Retries, because a busy node may refuse the password check at first.
 fn admin(at: &Cluster) -> Result<Rest> {
     eventually(PATIENCE, || at.nodes[0].rest().login("admin", "correct horse"))
 }
@@ -37,7 +37,7 @@ fn password(site: &Cluster) -> Result<String> {
     Ok(backup(site)?["links"][0]["password"].as_str().context("no password")?.to_owned())
 }
 
-/// Runs `spanmq link WORDS`, which must end with `code` and print `part`.
+/// Runs `spanmq link WORDS`, which must exit with `code` and print `part`.
 fn link(at: &Cluster, words: &str, code: i32, part: &str) -> Result<()> {
     let words: Vec<_> = ["link"].into_iter().chain(words.split(' ')).collect();
     let (out, err) = on_node(&at.nodes[0], &words, code)?;
@@ -71,13 +71,13 @@ fn subscriber(at: &Cluster, filter: &str) -> Result<Client> {
     Ok(client)
 }
 
-/// The topic is also the payload.
+/// Publishes a QoS 1 message whose payload is its topic.
 fn publish(at: &Cluster, topic: &str) -> Result<()> {
     Client::simple(at.nodes[0].mqtt_port(), "")?.publish(topic, topic.as_bytes(), 1).map(drop)
 }
 
-/// The small form of `cluster-tests sites`.
+/// A scaled-down run of the `cluster-tests sites` scenario.
 #[test]
-fn sites_lose_nothing_over_a_cut_and_a_restart_of_their_hub() -> Result<()> {
+fn sites_lose_no_message_during_a_network_cut_and_a_hub_restart() -> Result<()> {
     cluster_tests::sites::run(3, Duration::from_secs(3), &|_| {}).map(drop)
 }

@@ -1,9 +1,9 @@
-//! Invitations that are not issued or not accepted, and what a site may not do.
+//! Errors when issuing or accepting an invitation, and the limits on a site's permissions.
 
 use super::*;
 
 #[test]
-fn a_refusal_names_its_reason_and_leaves_no_link() -> Result<()> {
+fn refused_invitation_reports_the_reason_and_creates_no_link() -> Result<()> {
     let (hub, other, site) = (hub(1)?, Cluster::start("hub", 1)?, site()?);
     let late = hub.invite("late --topic t --valid-for 1s")?;
     listed(&hub, "expired")?;
@@ -18,7 +18,7 @@ fn a_refusal_names_its_reason_and_leaves_no_link() -> Result<()> {
     refused(&site, &hub.invite("b --topic t --trust system")?, "tls_untrusted")?;
     assert_eq!(site.nodes[0].rest().get("/cluster/links")?.expect(200)?, json!([]));
 
-    // Neither a look at the token nor a local conflict uses it up.
+    // Neither a dry run nor a conflict with a local link name consumes the token.
     let token = hub.invite("c --topic t")?;
     link(&site, &format!("accept {token} --dry-run"), 0, "CA fingerprint")?;
     link(&site, &format!("add hub --server 127.0.0.1:{port} --topic x"), 0, "")?;
@@ -26,12 +26,12 @@ fn a_refusal_names_its_reason_and_leaves_no_link() -> Result<()> {
     assert_eq!(hub.sites("invited")?.len(), 3);
     link(&site, &format!("accept {token} --name centre"), 0, "Link centre")?;
     refused(&site, &hub.invite("d --topic t")?, "already connects")?;
-    // This cluster has the same name as the hub.
+    // This cluster has the same name as the hub, so its link gets another default name.
     link(&other, &format!("accept {}", hub.invite("e --topic t")?), 0, "Link hub-hub")
 }
 
 #[test]
-fn a_hub_issues_no_token_that_cannot_work() -> Result<()> {
+fn hub_refuses_to_issue_an_unusable_invitation() -> Result<()> {
     link(&site()?, "invite a --topic t", 1, "no TLS listener")?;
     let hub = hub(1)?;
     link(&hub.cluster, "invite a --topic t --server localhost:8883", 1, "would reject the hub")?;
@@ -45,7 +45,7 @@ fn a_hub_issues_no_token_that_cannot_work() -> Result<()> {
 }
 
 #[test]
-fn of_sites_that_race_for_a_token_one_wins_until_it_is_revoked() -> Result<()> {
+fn only_one_racing_site_claims_a_token_and_keeps_it_until_revoked() -> Result<()> {
     let (hub, sites) = (hub(3)?, [site()?, site()?, site()?]);
     let token = &hub.invite("a --topic t")?;
     let won = std::thread::scope(|scope| {
@@ -65,7 +65,7 @@ fn of_sites_that_race_for_a_token_one_wins_until_it_is_revoked() -> Result<()> {
     let rest = hub.cluster.nodes[1].rest();
     eventually(PATIENCE, || rest.get("/clients/spanmq-site:a")?.expect(404))?;
 
-    // What the site has buffered meanwhile crosses under a new invitation.
+    // Messages that the site buffers while revoked are forwarded once it accepts a new invitation.
     publish(winner, "t")?;
     let mut at_hub = subscriber(&hub.cluster, "t")?;
     accept(winner, &hub.invite("a --topic t")?)?;
@@ -74,8 +74,8 @@ fn of_sites_that_race_for_a_token_one_wins_until_it_is_revoked() -> Result<()> {
 }
 
 #[test]
-fn a_site_has_only_its_own_topics_and_name_and_its_secret_shows_nowhere() -> Result<()> {
-    // The rules of these nodes allow everybody everything.
+fn site_is_confined_to_its_topics_and_ids_and_its_secret_never_leaks() -> Result<()> {
+    // The ACL of these nodes allows everything, so only the invitation restricts the site.
     let (hub, site) = (hub(1)?, site()?);
     let token = hub.invite("a --prefix a/ --from-site up/# --to-site down/#")?;
     hub.invite("b --topic #")?;

@@ -1,5 +1,5 @@
-//! Each paragraph of the user guide on cluster linking, as somebody who follows it meets it. The
-//! tests bear the names of the paragraphs, in the order of the guide.
+//! One test for each paragraph of EMQX's user guide on cluster linking, in the order of the guide.
+//! The comments quote the Chinese original of each paragraph.
 
 mod pair;
 mod tls;
@@ -12,7 +12,7 @@ use cluster_tests::harness::links::{
 use pair::{EAST, PASSWORD, USER, WEST, paragraph};
 use serde_json::{Value, json};
 
-/// A message published in west reaches a subscriber in east.
+/// Checks that a message published in the west cluster reaches a subscriber in the east cluster.
 fn crosses_to_east(pair: &pair::Pair, topic: &str) -> anyhow::Result<()> {
     let mut subscriber = Client::simple(pair.east.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe(topic, 1)?;
@@ -23,9 +23,10 @@ fn crosses_to_east(pair: &pair::Pair, topic: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-// 通过 Dashboard 配置集群连接: each field of the form (C-2, C-5, R-4)
+// Guide, "Configure cluster linking in the dashboard" (通过 Dashboard 配置集群连接): every field of the
+// form (C-2, C-5, R-4).
 #[test]
-fn the_fields_of_a_link() -> anyhow::Result<()> {
+fn all_link_form_fields_are_stored_and_returned() -> anyhow::Result<()> {
     paragraph(|pair| {
         let fields = json!({
             "username": USER,
@@ -55,9 +56,10 @@ fn the_fields_of_a_link() -> anyhow::Result<()> {
     })
 }
 
-// 通过配置文件配置集群连接: the guide's example, with an address of this machine (docs/configuration.md)
+// Guide, "Configure cluster linking in the configuration file" (通过配置文件配置集群连接): its example, with a
+// local address (docs/configuration.md).
 #[test]
-fn links_in_the_configuration_file() -> anyhow::Result<()> {
+fn link_defined_in_the_configuration_file_runs() -> anyhow::Result<()> {
     paragraph(|pair| {
         let server = format!("127.0.0.1:{}", pair.west.nodes[0].mqtt_port());
         let links = format!(
@@ -80,9 +82,9 @@ fn links_in_the_configuration_file() -> anyhow::Result<()> {
     })
 }
 
-// 每个连接必须有唯一的远程集群名称 (C-1, C-3)
+// Guide, "Each link must have a unique remote cluster name" (每个连接必须有唯一的远程集群名称); see C-1, C-3.
 #[test]
-fn each_link_has_a_remote_name_of_its_own() -> anyhow::Result<()> {
+fn link_with_a_duplicate_name_or_the_local_cluster_name_is_refused() -> anyhow::Result<()> {
     paragraph(|pair| {
         let rest = pair.east.nodes[0].rest();
         create_link(&pair.east, &pair.to_west(json!({})))?;
@@ -98,9 +100,10 @@ fn each_link_has_a_remote_name_of_its_own() -> anyhow::Result<()> {
     })
 }
 
-// 启用和禁用连接: on one side, and what the other side then shows (docs/linking.md)
+// Guide, "Enable and disable links" (启用和禁用连接): disables one side and checks the status on both
+// (docs/linking.md).
 #[test]
-fn a_link_disabled_on_one_side() -> anyhow::Result<()> {
+fn link_disabled_on_one_side_stops_both_directions_until_enabled() -> anyhow::Result<()> {
     paragraph(|pair| {
         let (east, west) = (&pair.east, &pair.west);
         pair.link(json!({}), json!({}))?;
@@ -119,7 +122,7 @@ fn a_link_disabled_on_one_side() -> anyhow::Result<()> {
                 && link["reason"]["code"] == "cluster_link_disabled"
                 && link["status"] != "running"
         })?;
-        // Routes of a disabled link are not matched; what still comes in is not delivered.
+        // A disabled link neither forwards messages nor delivers those that still arrive.
         let mut from_east = Client::simple(east.nodes[0].mqtt_port(), "pub-east")?;
         assert_eq!(from_east.publish("global/west", b"x", 1)?, 0x10);
         let mut from_west = Client::simple(west.nodes[0].mqtt_port(), "pub-west")?;
@@ -137,9 +140,9 @@ fn a_link_disabled_on_one_side() -> anyhow::Result<()> {
     })
 }
 
-// 始终确保两边的连接都被禁用 (docs/linking.md)
+// Guide, "Always disable the link on both sides" (始终确保两边的连接都被禁用); see docs/linking.md.
 #[test]
-fn a_link_disabled_on_both_sides() -> anyhow::Result<()> {
+fn link_disabled_on_both_sides_raises_no_alarm() -> anyhow::Result<()> {
     paragraph(|pair| {
         pair.link(json!({}), json!({}))?;
         for (cluster, link) in [(&pair.east, WEST), (&pair.west, EAST)] {
@@ -151,7 +154,7 @@ fn a_link_disabled_on_both_sides() -> anyhow::Result<()> {
             let path = format!("/cluster/links/link/{link}");
             let emqx = cluster.nodes[0].rest().get(&path)?.expect(200)?;
             assert_eq!(emqx["status"], "disconnected");
-            // Neither side has anything to complain about.
+            // Neither cluster may raise a link alarm.
             eventually(SETTLE, || {
                 let alarms = cluster.nodes[0].rest().get("/alarms?activated=true")?.expect(200)?;
                 anyhow::ensure!(!alarms.to_string().contains("cluster_link"), "{alarms:#}");
@@ -162,9 +165,9 @@ fn a_link_disabled_on_both_sides() -> anyhow::Result<()> {
     })
 }
 
-// 配置主题: an empty list only sends
+// Guide, "Configure topics" (配置主题): a link with an empty topic list only sends.
 #[test]
-fn a_link_with_empty_topics() -> anyhow::Result<()> {
+fn link_with_empty_topics_sends_but_does_not_receive() -> anyhow::Result<()> {
     paragraph(|pair| {
         let (east, west) = (&pair.east.nodes[0], &pair.west.nodes[0]);
         pair.link(json!({ "topics": [] }), json!({}))?;
@@ -183,15 +186,15 @@ fn a_link_with_empty_topics() -> anyhow::Result<()> {
     })
 }
 
-// 配置 MQTT 连接: ClientID 前缀 (W-4)
+// Guide, "Configure the MQTT connection: client ID prefix" (配置 MQTT 连接: ClientID 前缀); see W-4.
 #[test]
-fn the_client_id_prefix() -> anyhow::Result<()> {
+fn link_client_ids_consist_of_prefix_role_and_node_hash() -> anyhow::Result<()> {
     paragraph(|pair| {
         pair.link(json!({}), json!({}))?;
         let clients = pair.west.nodes[0].rest().get("/clients?limit=100")?.expect(200)?;
         let rows = clients["data"].as_array().into_iter().flatten();
         let ids: Vec<&str> = rows.filter_map(|client| client["clientid"].as_str()).collect();
-        // SHA-1 of n1@127.0.0.1 begins with these digits.
+        // `f72ddb4a` is the start of the SHA-1 hash of the node name, n1@127.0.0.1.
         for id in ["routesync:f72ddb4a", "msg:f72ddb4a:1", "msg:f72ddb4a:2"] {
             let id = format!("clink-us-east:{id}");
             assert!(ids.contains(&id.as_str()), "{id} is not among {ids:?}");
@@ -200,9 +203,10 @@ fn the_client_id_prefix() -> anyhow::Result<()> {
     })
 }
 
-// 远程集群必须能够认证这些连接 (C-9, R-6)
+// Guide, "The remote cluster must be able to authenticate these connections" (远程集群必须能够认证这些连接); see
+// C-9, R-6.
 #[test]
-fn user_name_and_password() -> anyhow::Result<()> {
+fn link_logs_in_with_a_password_that_is_never_shown() -> anyhow::Result<()> {
     const WRONG: &str = "a-wrong-password-of-clink";
     paragraph(|pair| {
         let east = &pair.east;
@@ -216,16 +220,16 @@ fn user_name_and_password() -> anyhow::Result<()> {
         let changed = change_link(east, WEST, &json!({ "password": PASSWORD }))?;
         assert_eq!(changed["password"], "******");
         running(east, WEST)?;
-        // What was read can be written back: the mark keeps the secret.
+        // Writing back the masked password (`******`) keeps the stored one.
         change_link(east, WEST, &json!({ "pool_size": 1 }))?;
         running(east, WEST)?;
 
-        // A password file is read at each connection.
+        // A password file is read again for each connection.
         let file = east.nodes[0].data_dir().join("clink-password");
         std::fs::write(&file, format!("{PASSWORD}\n"))?;
         let reference = format!("file://{}", file.display());
         let changed = change_link(east, WEST, &json!({ "password": reference.clone() }))?;
-        assert_eq!(changed["password"], reference, "a reference is no secret");
+        assert_eq!(changed["password"], reference, "a file path is not masked");
         running(east, WEST)?;
         change_link(east, WEST, &json!({ "password": "file:///nowhere/at/all" }))?;
         link_becomes(east, WEST, |link| link["reason"]["code"] == "secret_unreadable")?;
@@ -240,9 +244,10 @@ fn user_name_and_password() -> anyhow::Result<()> {
     })
 }
 
-// ACL规则: the guide's line is enough, and without it the link names the line to add
+// Guide, "ACL rules" (ACL规则): its rule is sufficient, and without it the link's advice names the
+// rule to add.
 #[test]
-fn the_acl_rule() -> anyhow::Result<()> {
+fn link_suggests_the_missing_acl_rule_and_runs_when_one_matches() -> anyhow::Result<()> {
     paragraph(|pair| {
         create_link(&pair.west, &pair.to_east(json!({})))?;
         create_link(&pair.east, &pair.to_west(json!({ "clientid": "clink-elsewhere" })))?;
@@ -260,9 +265,10 @@ fn the_acl_rule() -> anyhow::Result<()> {
     })
 }
 
-// 基本 REST API 操作, 检索集群连接状态, 检索集群连接指标 (docs/dev/link-protocol.md#rest, R-10, R-11)
+// Guide, "Basic REST API operations", "Get link status" and "Get link metrics" (基本 REST API 操作,
+// 检索集群连接状态, 检索集群连接指标); see docs/dev/link-protocol.md#rest, R-10, R-11.
 #[test]
-fn the_rest_operations_state_and_metrics() -> anyhow::Result<()> {
+fn rest_api_manages_a_link_and_returns_its_status_and_metrics() -> anyhow::Result<()> {
     paragraph(|pair| {
         let rest = pair.east.nodes[0].rest();
         rest.put("/cluster/links", &pair.to_west(json!({})))?.expect(201)?;

@@ -1,4 +1,4 @@
-//! Two clusters named as in the guide, shared by all tests of this file, one paragraph at a time.
+//! Two clusters named as in EMQX's user guide. The guide's tests share them, one test at a time.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -12,23 +12,23 @@ use serde_json::{Value, json};
 
 pub(crate) const EAST: &str = "emqx-us-east";
 pub(crate) const WEST: &str = "emqx-eu-west";
-/// The user of the guide's example.
+/// The link's username in the guide's example.
 pub(crate) const USER: &str = "clink-user:us-east";
 pub(crate) const PASSWORD: &str = "clink-password-no-one-knows";
 
-/// Heartbeats follow it, so that each side soon hears what the other one has changed.
+/// TTL of link actors. Heartbeats scale with it, so each side soon notices changes on the other.
 const TTL: Duration = Duration::from_secs(6);
 
 pub(crate) struct Pair {
     pub(crate) east: Cluster,
     pub(crate) west: Cluster,
-    /// Signed the certificates of west's TLS listeners.
+    /// The CA that signed the certificates of the west cluster's TLS listeners.
     pub(crate) authority: Authority,
-    /// Signs certificates that west's listener `ssl:mutual` takes.
+    /// The CA for client certificates that the west cluster's `ssl:mutual` listener trusts.
     pub(crate) clients: Authority,
 }
 
-/// Runs the test of one paragraph with both clusters to itself and no link between them.
+/// Runs one test with exclusive use of both clusters, after deleting all their links.
 pub(crate) fn paragraph(test: impl FnOnce(&Pair) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let pair = shared()?;
     let pair = pair.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +38,8 @@ pub(crate) fn paragraph(test: impl FnOnce(&Pair) -> anyhow::Result<()>) -> anyho
     test(&pair)
 }
 
-/// The pair lives as long as a test uses it or waits for it, and ends with the last one.
+/// Returns the shared clusters, starting them if needed. They stop when no test uses or awaits
+/// them.
 fn shared() -> anyhow::Result<Arc<Mutex<Pair>>> {
     static PAIR: Mutex<Weak<Mutex<Pair>>> = Mutex::new(Weak::new());
     let mut known = PAIR.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,7 +51,7 @@ fn shared() -> anyhow::Result<Arc<Mutex<Pair>>> {
     Ok(pair)
 }
 
-/// The guide's rule for links of the other side, and one for everybody else.
+/// Builds an ACL with the guide's rule for link clients, and a rule for ordinary clients.
 fn acl(clientid: &str) -> String {
     format!(
         "%% Allows the MQTT clients of cluster linking to operate \"$LINK/#\"\n\
@@ -90,13 +91,13 @@ impl Pair {
         Ok(Self { east: east.start(EAST, 1)?, west: west.start(WEST, 1)?, authority, clients })
     }
 
-    /// The body of east's link to west, with some fields replaced.
+    /// The request body for the link from east to west, with `fields` overriding the defaults.
     pub(crate) fn to_west(&self, fields: Value) -> Value {
         let server = format!("127.0.0.1:{}", self.west.nodes[0].mqtt_port());
         body(WEST, &server, "clink-us-east", fields)
     }
 
-    /// The body of west's link to east, with some fields replaced.
+    /// The request body for the link from west to east, with `fields` overriding the defaults.
     pub(crate) fn to_east(&self, fields: Value) -> Value {
         let server = format!("127.0.0.1:{}", self.east.nodes[0].mqtt_port());
         body(EAST, &server, "clink-eu-west", fields)
@@ -110,7 +111,7 @@ impl Pair {
         running(&self.west, EAST)
     }
 
-    /// `server` for one of west's TLS listeners.
+    /// The `server` value of a link to one of the west cluster's TLS listeners.
     pub(crate) fn tls_server(&self, host: &str, listener: &str) -> String {
         let address = self.west.nodes[0].addresses().mqtt[&format!("ssl:{listener}")];
         format!("{host}:{}", address.port())

@@ -1,5 +1,5 @@
-//! 集群连接支持 TLS 连接 and 双向 TLS 认证: both paragraphs, and what is said when it does not work
-//! (docs/linking.md, C-10).
+//! The guide's paragraphs on TLS (集群连接支持 TLS 连接) and mutual TLS (双向 TLS 认证), and the errors that a
+//! link reports for wrong TLS settings (docs/linking.md, C-10).
 
 use cluster_tests::harness::links::{change_link, create_link, link_becomes, running};
 use serde_json::json;
@@ -7,7 +7,7 @@ use serde_json::json;
 use super::pair::{Authority, WEST, paragraph};
 
 #[test]
-fn tls() -> anyhow::Result<()> {
+fn tls_link_verifies_the_ca_and_the_server_name() -> anyhow::Result<()> {
     paragraph(|pair| {
         let (east, ca) = (&pair.east, pair.authority.pem());
         let stranger = Authority::new("somebody else")?.pem();
@@ -17,7 +17,7 @@ fn tls() -> anyhow::Result<()> {
         create_link(east, &pair.to_west(json!({ "server": server, "ssl": ssl })))?;
         link_becomes(east, WEST, |link| link["reason"]["code"] == "tls_untrusted")?;
 
-        // The certificate names localhost, not the address.
+        // The server certificate is valid for `localhost`, but not for the IP address.
         let server = pair.tls_server("127.0.0.1", "default");
         let trusted = json!({ "enable": true, "cacertfile": ca });
         change_link(east, WEST, &json!({ "server": server, "ssl": trusted }))?;
@@ -25,15 +25,15 @@ fn tls() -> anyhow::Result<()> {
         let advice = link["reason"]["advice"].as_str().unwrap_or_default();
         assert!(advice.contains("server_name_indication"), "{advice}");
 
-        // The name to expect can be given.
+        // `server_name_indication` sets the name that the certificate must have.
         let mut named = trusted;
         named["server_name_indication"] = json!("localhost");
         let shown = change_link(east, WEST, &json!({ "ssl": named }))?;
         running(east, WEST)?;
         super::crosses_to_east(pair, "global/x")?;
 
-        // PEM text became a file of the node; answers show its path, which stands for the text when
-        // it comes back (C-10).
+        // The node stores inline PEM text in a file, and responses show its path. Sending that path
+        // back in an update keeps the content (C-10).
         let file = format!("certs/cluster/links/{WEST}/cacert.pem");
         assert_eq!(shown["ssl"]["cacertfile"], file);
         assert_eq!(std::fs::read_to_string(east.nodes[0].data_dir().join(&file))?, ca);
@@ -45,7 +45,7 @@ fn tls() -> anyhow::Result<()> {
 }
 
 #[test]
-fn tls_on_one_side_only() -> anyhow::Result<()> {
+fn tls_enabled_on_only_one_side_is_reported() -> anyhow::Result<()> {
     paragraph(|pair| {
         let east = &pair.east;
         let ssl = json!({ "enable": true, "cacertfile": pair.authority.pem() });
@@ -61,13 +61,13 @@ fn tls_on_one_side_only() -> anyhow::Result<()> {
 }
 
 #[test]
-fn tls_with_an_expired_certificate() -> anyhow::Result<()> {
+fn expired_server_certificate_is_refused_unless_verification_is_off() -> anyhow::Result<()> {
     paragraph(|pair| {
         let (east, server) = (&pair.east, pair.tls_server("localhost", "expired"));
         let ssl = json!({ "enable": true, "cacertfile": pair.authority.pem() });
         create_link(east, &pair.to_west(json!({ "server": server, "ssl": ssl })))?;
         link_becomes(east, WEST, |link| link["reason"]["code"] == "tls_expired")?;
-        // Without verification it works, with a warning.
+        // With `verify_none`, the link accepts the expired certificate and shows a warning.
         create_link(&pair.west, &pair.to_east(json!({})))?;
         let ssl = json!({ "enable": true, "verify": "verify_none" });
         let changed = change_link(east, WEST, &json!({ "ssl": ssl }))?;
@@ -77,7 +77,7 @@ fn tls_with_an_expired_certificate() -> anyhow::Result<()> {
 }
 
 #[test]
-fn mutual_tls() -> anyhow::Result<()> {
+fn mutual_tls_link_needs_a_trusted_client_certificate() -> anyhow::Result<()> {
     paragraph(|pair| {
         let (east, server) = (&pair.east, pair.tls_server("localhost", "mutual"));
         create_link(&pair.west, &pair.to_east(json!({})))?;
@@ -93,9 +93,9 @@ fn mutual_tls() -> anyhow::Result<()> {
             "keyfile": key.clone(),
         });
         let changed = change_link(east, WEST, &json!({ "ssl": ssl }))?;
-        assert_eq!(changed["ssl"]["keyfile"], "******", "a key is never answered (R-6)");
+        assert_eq!(changed["ssl"]["keyfile"], "******", "a key is never returned (R-6)");
         running(east, WEST)?;
-        // Files are read at each connection: a renewed certificate needs no change of the link.
+        // Certificate files are read for each connection, so a renewal needs no link update.
         let file = |name: &str| east.nodes[0].data_dir().join(name);
         let write = |(certificate, key): (String, String)| {
             std::fs::write(file("own.pem"), certificate)?;
@@ -114,7 +114,7 @@ fn mutual_tls() -> anyhow::Result<()> {
         running(east, WEST)?;
         let secret = key.lines().nth(1).unwrap_or("no key");
         for cluster in [east, &pair.west] {
-            assert!(!cluster.nodes[0].log().contains(secret), "no key in a log (8.1-12)");
+            assert!(!cluster.nodes[0].log().contains(secret), "the key is never logged");
         }
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! What an HTTP receiver gets, and what its answers cause.
+//! The requests that an HTTP link sends, and how it handles the responses.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn payloads(receiver: &Receiver) -> Vec<String> {
 }
 
 #[test]
-fn a_client_and_its_message_arrive_in_order_with_the_fields_of_emqx() -> Result<()> {
+fn client_events_and_messages_are_posted_in_order_with_emqx_fields() -> Result<()> {
     let (site, receiver) = hook("/in", json!({ "send": ["up/#", "$events/#"] }))?;
     let (mut device, _) = Client::connect(port(&site), &Connect::new("d1").persistent())?;
     device.publish("$events/client_connected", b"{}", 1).ok();
@@ -64,7 +64,7 @@ fn a_client_and_its_message_arrive_in_order_with_the_fields_of_emqx() -> Result<
 }
 
 #[test]
-fn a_raw_request_is_signed_and_its_secrets_come_from_files() -> Result<()> {
+fn raw_body_request_is_signed_and_reads_header_secrets_from_files() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let token = dir.path().join("token");
     std::fs::write(&token, "Bearer old\n")?;
@@ -103,7 +103,7 @@ fn a_raw_request_is_signed_and_its_secrets_come_from_files() -> Result<()> {
 }
 
 #[test]
-fn every_failure_has_its_reason_and_loses_nothing() -> Result<()> {
+fn each_http_failure_reports_its_reason_and_loses_no_message() -> Result<()> {
     let (site, receiver) = hook("/", json!({ "http": { "timeout": "500ms" } }))?;
     let elsewhere = Receiver::start()?;
     let failures = [
@@ -137,7 +137,7 @@ fn every_failure_has_its_reason_and_loses_nothing() -> Result<()> {
 }
 
 #[test]
-fn retry_after_is_followed_and_a_repeat_has_the_same_id() -> Result<()> {
+fn retry_waits_for_retry_after_and_keeps_the_message_id() -> Result<()> {
     let (site, receiver) = hook("/", json!({}))?;
     let mut answers = [response("429 Later\r\nretry-after: 2")].into_iter();
     receiver.answer(move |_| answers.next().unwrap_or(response("200 OK")));
@@ -152,7 +152,7 @@ fn retry_after_is_followed_and_a_repeat_has_the_same_id() -> Result<()> {
 }
 
 #[test]
-fn a_server_that_closes_connections_or_cuts_its_body_short_causes_no_failure() -> Result<()> {
+fn closed_connections_and_truncated_response_bodies_cause_no_failure() -> Result<()> {
     let (site, receiver) = hook("/", json!({ "http": { "timeout": "500ms" } }))?;
     let answers = [
         response("200 OK"),
@@ -169,7 +169,7 @@ fn a_server_that_closes_connections_or_cuts_its_body_short_causes_no_failure() -
 }
 
 #[test]
-fn a_refused_message_of_a_batch_becomes_a_dead_letter_and_the_others_arrive_in_order() -> Result<()>
+fn refused_message_in_a_batch_is_dead_lettered_and_the_rest_arrive_in_order() -> Result<()>
 {
     let (site, receiver) = hook("/", json!({ "http": { "batch_size": 200 } }))?;
     let mut reader = listener(port(&site), "up/dead")?;
@@ -198,7 +198,7 @@ fn a_refused_message_of_a_batch_becomes_a_dead_letter_and_the_others_arrive_in_o
 }
 
 #[test]
-fn classes_order_and_expire_the_backlog_of_a_receiver_that_was_down() -> Result<()> {
+fn traffic_classes_prioritize_and_expire_the_backlog_after_an_http_outage() -> Result<()> {
     let classes = json!([
         { "name": "alarms", "topics": ["up/alarm"], "priority": 9 },
         { "name": "state", "topics": ["up/state"], "priority": 7, "latest": true },
@@ -223,7 +223,7 @@ fn classes_order_and_expire_the_backlog_of_a_receiver_that_was_down() -> Result<
 }
 
 #[test]
-fn a_request_may_take_longer_than_its_timeout_while_the_line_moves() -> Result<()> {
+fn slow_upload_does_not_time_out_while_it_makes_progress() -> Result<()> {
     let receiver = Receiver::start()?;
     let line = FaultProxy::line(receiver.address)?;
     line.set(Fault::bandwidth(100_000));
@@ -238,7 +238,7 @@ fn a_request_may_take_longer_than_its_timeout_while_the_line_moves() -> Result<(
 }
 
 #[test]
-fn a_link_changes_its_protocol_and_keeps_its_backlog() -> Result<()> {
+fn link_changed_from_mqtt_to_http_keeps_its_backlog() -> Result<()> {
     let (receiver, site) = (Receiver::start()?, single("site")?);
     create_link(&site, &body(cluster_tests::harness::free_port()?.port(), json!({})))?;
     publish_numbers(&site, 0..3)?;

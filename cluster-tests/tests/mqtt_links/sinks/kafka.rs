@@ -29,7 +29,7 @@ fn partitions_by_key(kafka: &Kafka, topic: &str) -> Result<BTreeMap<String, u64>
 }
 
 #[test]
-fn keys_are_partitioned_as_by_the_java_client_also_after_partitions_were_added() -> Result<()> {
+fn key_partitioning_matches_the_java_client_also_after_adding_partitions() -> Result<()> {
     let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
     let (keys, file) = (
         Vec::from_iter((0..40).map(|number| format!("gerät-{}", number * 37))),
@@ -69,7 +69,7 @@ fn keys_are_partitioned_as_by_the_java_client_also_after_partitions_were_added()
 }
 
 #[test]
-fn properties_become_headers_with_every_codec() -> Result<()> {
+fn user_properties_become_kafka_headers_with_every_compression_codec() -> Result<()> {
     let Some(kafka) = Kafka::start(&[])? else { return Ok(()) };
     let site = producing(&kafka, json!({ "kafka": { "topic": "out" } }))?;
     let (mut device, value) = (Client::simple(port(&site), "d1")?, "reading ".repeat(50));
@@ -98,7 +98,7 @@ fn properties_become_headers_with_every_codec() -> Result<()> {
 }
 
 #[test]
-fn it_follows_a_leader_that_moves_or_dies_and_keeps_the_order() -> Result<()> {
+fn kafka_link_follows_partition_leader_changes_and_keeps_the_order() -> Result<()> {
     let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
     ["topic out 1", "leader out 0 1"].iter().try_for_each(|line| kafka.command(line))?;
     let site = producing(&kafka, json!({ "kafka": { "topic": "out", "timeout": "3s" } }))?;
@@ -116,10 +116,10 @@ fn it_follows_a_leader_that_moves_or_dies_and_keeps_the_order() -> Result<()> {
 }
 
 #[test]
-fn a_missing_or_denied_topic_holds_the_messages_and_an_oversized_record_holds_nothing() -> Result<()>
+fn kafka_topic_errors_buffer_messages_and_oversized_records_are_dead_lettered() -> Result<()>
 {
     let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
-    // UNKNOWN_TOPIC_OR_PARTITION, and then TOPIC_AUTHORIZATION_FAILED.
+    // Kafka error 3 is UNKNOWN_TOPIC_OR_PARTITION; 29, used below, is TOPIC_AUTHORIZATION_FAILED.
     ["topic out 1", "topic-error out 3"].iter().try_for_each(|line| kafka.command(line))?;
     let site =
         producing(&kafka, json!({ "kafka": { "topic": "out", "max_record_bytes": "10KB" } }))?;
@@ -133,7 +133,7 @@ fn a_missing_or_denied_topic_holds_the_messages_and_an_oversized_record_holds_no
     kafka.command("topic-error out 0")?;
     settles(&site, 3, 0)?;
     publish(port(&site), "up/large", &"x".repeat(20_000))?;
-    // MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE and INVALID_RECORD.
+    // The errors below are MESSAGE_TOO_LARGE (10), RECORD_LIST_TOO_LARGE (18), INVALID_RECORD (87).
     ensure!(dead_letter(&mut reader)?["reason"] == "kafka_record_too_large");
     for (error, reason) in
         [(10, "kafka_record_too_large"), (18, "kafka_record_too_large"), (87, "message_refused")]
@@ -157,7 +157,7 @@ fn a_backlog_keeps_its_order_when_one_of_its_batches_is_refused() -> Result<()> 
         producing(&kafka, json!({ "kafka": { "topic": "out", "max_record_bytes": "2KB" } }))?;
     on_node(&site.nodes[0], &["link", "pause", HUB], 0)?;
     publish_numbers(&site, 0..200)?;
-    // INVALID_RECORD.
+    // Kafka error 87 is INVALID_RECORD.
     kafka.command("produce-errors 87")?;
     on_node(&site.nodes[0], &["link", "resume", HUB], 0)?;
     settles(&site, 200, 0)?;
@@ -165,10 +165,10 @@ fn a_backlog_keeps_its_order_when_one_of_its_batches_is_refused() -> Result<()> 
     Ok(())
 }
 
-/// kcat logs in too, which shows that the front speaks Kafka's SASL. It uses PLAIN, because its SCRAM
-/// repeats the nonce.
+/// kcat also logs in, which confirms that the mock cluster's proxy implements Kafka's SASL
+/// correctly. kcat uses PLAIN, because its SCRAM implementation repeats the nonce.
 #[test]
-fn it_logs_in_with_plain_and_scram_over_mutual_tls() -> Result<()> {
+fn kafka_link_logs_in_with_sasl_plain_and_scram_over_mutual_tls() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (ssl, file) =
         (certificates(dir.path())?, |name: &str| dir.path().join(name).display().to_string());

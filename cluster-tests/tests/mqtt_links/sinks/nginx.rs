@@ -1,4 +1,4 @@
-//! nginx in front of the receiver, with mutual TLS.
+//! An HTTP link to a receiver behind nginx, with mutual TLS.
 
 use std::process::Command;
 
@@ -7,9 +7,10 @@ use cluster_tests::harness::tools::{Running, missing, program};
 
 use super::*;
 
-/// nginx answers 400 for both mistakes. Taken as refusals, they would empty the buffer.
+/// nginx responds with 400 both to plain HTTP and to a missing client certificate. If the link
+/// treated these as refusals of a message, it would discard its whole buffer.
 #[test]
-fn wrong_tls_settings_hold_the_messages_and_right_ones_deliver_them() -> Result<()> {
+fn messages_stay_buffered_until_the_tls_settings_are_correct() -> Result<()> {
     let Some(nginx) = program("nginx") else {
         missing("nginx", "apt-get install nginx-light");
         return Ok(());

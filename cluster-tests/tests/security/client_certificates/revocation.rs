@@ -1,4 +1,4 @@
-//! Revocation lists, from a file and from the address in a certificate.
+//! Certificate revocation lists (CRLs), read from a file or fetched from a certificate's URL.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -15,10 +15,10 @@ use rcgen::{
 
 use super::{Authority, LIMIT, Stream, connect};
 
-struct Scene {
+struct Fixture {
     authority: Authority,
     cluster: Cluster,
-    /// The file of the listener, or what the web server serves.
+    /// The CRL file, which the listener reads directly or the test's web server serves.
     list: PathBuf,
     url: String,
     _dir: tempfile::TempDir,
@@ -43,7 +43,7 @@ fn list(authority: &Authority, revoked: &[u64], due_in_year: i32) -> Result<Stri
     Ok(params.signed_by(&authority.issuer)?.pem()?)
 }
 
-/// Serves the file at every path, and gives its address.
+/// Starts a web server that returns the file for every path. Returns its URL.
 fn serve(file: PathBuf) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}/ca.crl", listener.local_addr()?);
@@ -61,8 +61,9 @@ fn serve(file: PathBuf) -> Result<String> {
     Ok(url)
 }
 
-impl Scene {
-    /// At first, the certificate with the serial number 1 is revoked. `LIST` stands for the file.
+impl Fixture {
+    /// Starts a node, with a CRL that revokes serial number 1. `LIST` in `setting` is replaced with
+    /// the CRL's path.
     fn start(setting: &str) -> Result<Self> {
         let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
         let (file, (certificate, key)) = (dir.path().join("crl.pem"), authority.issue("broker")?);
@@ -103,7 +104,8 @@ impl Scene {
         eventually(LIMIT, || self.cluster.nodes[0].rest().get("/alarms")?.expect_text(200, problem))
     }
 
-    /// Revokes the second device while it is connected.
+    /// Revokes the second device's certificate while it is connected, and checks that only it is
+    /// disconnected.
     fn revokes(&self) -> Result<()> {
         assert!(self.device(1).is_err());
         let (mut second, mut third) = (self.device(2)?, self.device(3)?);
@@ -125,36 +127,36 @@ impl Scene {
 }
 
 #[test]
-fn a_changed_file_ends_revoked_connections_and_a_broken_or_outdated_one_raises_an_alarm()
+fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm()
 -> Result<()> {
-    let scene = Scene::start("crlfile = LIST")?;
-    scene.revokes()?;
-    let listeners = on_node(&scene.cluster.nodes[0], &["listeners"], 0)?.0;
+    let fixture = Fixture::start("crlfile = LIST")?;
+    fixture.revokes()?;
+    let listeners = on_node(&fixture.cluster.nodes[0], &["listeners"], 0)?.0;
     assert!(
         listeners.lines().any(|row| row.contains("ssl:certified") && row.ends_with(" 2")),
         "{listeners}"
     );
-    std::fs::write(&scene.list, "half a file")?;
-    scene.alarm_names("no revocation list")?;
-    assert!(scene.device(2).is_err() && scene.device(3).is_ok(), "the last good list holds");
-    std::fs::write(&scene.list, list(&scene.authority, &[3], 2021)?)?;
-    scene.alarm_names("past its next update")?;
-    assert!(scene.device(3).is_err() && scene.device(4).is_ok(), "an outdated list holds");
+    std::fs::write(&fixture.list, "half a file")?;
+    fixture.alarm_names("no revocation list")?;
+    assert!(fixture.device(2).is_err() && fixture.device(3).is_ok(), "the last valid list applies");
+    std::fs::write(&fixture.list, list(&fixture.authority, &[3], 2021)?)?;
+    fixture.alarm_names("past its next update")?;
+    assert!(fixture.device(3).is_err() && fixture.device(4).is_ok(), "an outdated list applies");
     Ok(())
 }
 
 #[test]
-fn the_list_that_a_certificate_names_is_fetched_and_counts_only_with_its_authoritys_signature()
+fn crl_from_a_distribution_point_applies_only_if_signed_by_the_ca()
 -> Result<()> {
-    let mut scene = Scene::start("enable_crl_check = true")?;
-    scene.revokes()?;
-    std::fs::write(&scene.list, list(&Authority::new()?, &[], 2200)?)?;
-    scene.alarm_names("has not signed")?;
-    assert!(scene.device(2).is_err() && scene.device(3).is_ok(), "the last good list holds");
-    scene.url += "?never-fetched";
-    assert!(scene.device(4).is_err());
+    let mut fixture = Fixture::start("enable_crl_check = true")?;
+    fixture.revokes()?;
+    std::fs::write(&fixture.list, list(&Authority::new()?, &[], 2200)?)?;
+    fixture.alarm_names("has not signed")?;
+    assert!(fixture.device(2).is_err() && fixture.device(3).is_ok(), "the last valid list applies");
+    fixture.url += "?never-fetched";
+    assert!(fixture.device(4).is_err());
     assert_eq!(
-        scene.cluster.nodes[0]
+        fixture.cluster.nodes[0]
             .metric(r#"spanmq_connections_refused_total{reason="without_crl"}"#)?,
         1.0
     );

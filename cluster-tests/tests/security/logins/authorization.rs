@@ -1,4 +1,4 @@
-//! HTTP authorization.
+//! Authorization through an external HTTP service.
 
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
@@ -11,10 +11,11 @@ use serde_json::json;
 use super::server::{Server, respond};
 use super::{connack, connect, refused, reload, start, user};
 
-/// A service between two rule files, of which the last allows everything.
+/// Starts a cluster whose authorization sources are a rule file, an HTTP service, and a second file
+/// that ends with `{allow, all}`. Also returns a client subscribed to `#`.
 fn setup(size: usize) -> Result<(Server, Cluster, Client)> {
     let server = Server::start(|body, out| {
-        // Gives a client time to send more, or to leave.
+        // Delay the response, so that the client can send more packets or disconnect meanwhile.
         std::thread::sleep(Duration::from_millis(20));
         let first = body["topic"].as_str().and_then(|topic| topic.split('/').next());
         respond(
@@ -41,7 +42,7 @@ fn setup(size: usize) -> Result<(Server, Cluster, Client)> {
 }
 
 #[test]
-fn a_service_decides_in_its_turn_also_for_a_carried_client() -> Result<()> {
+fn http_authorizer_applies_in_source_order_also_to_a_relayed_client() -> Result<()> {
     let (server, cluster, mut watch) = setup(2)?;
     let login = user("ann", "").persistent();
     connect(&cluster.nodes[0], &login)?.disconnect()?;
@@ -63,7 +64,7 @@ fn a_service_decides_in_its_turn_also_for_a_carried_client() -> Result<()> {
         let id = ann.send_publish(topic, b"", 1, false, &[Property::Two(0x23, 1)])?;
         assert_eq!(ann.finish_publish(id, 1)?, 0x87);
     }
-    // What the service allowed outlasts a reload, though the last file denies it.
+    // A subscription that the service allowed survives a reload, although the last file denies it.
     reload(&cluster.nodes[0])?;
     watch.publish("ok/in", b"still", 1)?;
     assert_eq!([ann.payload()?, watch.payload()?], [b"still"; 2]);
@@ -73,7 +74,7 @@ fn a_service_decides_in_its_turn_also_for_a_carried_client() -> Result<()> {
 }
 
 #[test]
-fn a_ping_is_answered_while_an_earlier_packet_waits_for_the_service() -> Result<()> {
+fn ping_is_answered_while_a_publish_awaits_http_authorization() -> Result<()> {
     let gate = Arc::new(Barrier::new(2));
     let waiting = gate.clone();
     let server = Server::start(move |_, out| {
@@ -100,7 +101,7 @@ fn a_ping_is_answered_while_an_earlier_packet_waits_for_the_service() -> Result<
 }
 
 #[test]
-fn packets_keep_their_order_and_outlive_a_client_that_publishes_and_leaves() -> Result<()> {
+fn publishes_awaiting_authorization_arrive_in_order_after_a_disconnect() -> Result<()> {
     let (_server, cluster, mut watch) = setup(1)?;
     let mut ann = connect(&cluster.nodes[0], &user("ann", "").will("ok/will", b"gone", 0, false))?;
     let payload = |number: u8| vec![number; 100 * usize::from(number)];
@@ -115,9 +116,9 @@ fn packets_keep_their_order_and_outlive_a_client_that_publishes_and_leaves() -> 
     watch.expect_silence()
 }
 
-// A3
+// A3: authorization fails closed while the HTTP service is down.
 #[test]
-fn an_outage_neither_reaches_later_rules_nor_acknowledges_a_message() -> Result<()> {
+fn http_authorizer_outage_refuses_requests_without_trying_later_rules() -> Result<()> {
     let (server, cluster, mut watch) = setup(1)?;
     let node = &cluster.nodes[0];
     server.set_down(true);

@@ -1,4 +1,4 @@
-//! Client events in a cluster.
+//! Client connect and disconnect events on `$SYS` topics, in a cluster.
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
@@ -9,7 +9,7 @@ use super::{connack, connect, start, user};
 
 const EVENTS: &str = "$SYS/brokers/+/clients/+/+";
 
-/// The next events as `NODE ID connected` or `NODE ID REASON`, sorted.
+/// Reads the next `count` events as `NODE ID connected` or `NODE ID REASON`, and sorts them.
 fn next(watch: &mut Client, count: usize) -> Result<Vec<String>> {
     let mut events = Vec::new();
     for _ in 0..count {
@@ -28,7 +28,7 @@ fn next(watch: &mut Client, count: usize) -> Result<Vec<String>> {
 }
 
 #[test]
-fn each_event_reaches_a_subscriber_on_any_node_once() -> Result<()> {
+fn client_events_from_all_nodes_reach_a_subscriber_once() -> Result<()> {
     let config =
         "cluster.lost_after = 2s\nauthentication { mechanism = jwt, secret = planted-hmac-secret }";
     let mut cluster = start(3, config)?;
@@ -47,9 +47,9 @@ fn each_event_reaches_a_subscriber_on_any_node_once() -> Result<()> {
         expected.as_object().unwrap().iter().all(|(name, value)| event[name] == *value),
         "{event}"
     );
-    let carried = connect(n3, &ann)?;
+    let relayed = connect(n3, &ann)?;
     assert_eq!(next(&mut watch, 2)?, ["n2 ann connected", "n2 ann takenover"]);
-    drop(carried);
+    drop(relayed);
     assert_eq!(next(&mut watch, 1)?, ["n2 ann tcp_closed"]);
     watch.unsubscribe(&format!("$share/g/{EVENTS}"))?;
     watch.subscribe(EVENTS, 1)?;
@@ -76,7 +76,7 @@ fn each_event_reaches_a_subscriber_on_any_node_once() -> Result<()> {
 }
 
 #[test]
-fn one_setting_turns_the_events_off() -> Result<()> {
+fn no_client_events_are_published_when_they_are_disabled() -> Result<()> {
     let cluster = start(1, "sys_topics.sys_event_messages.enable = false")?;
     let mut watch = connect(&cluster.nodes[0], &Connect::new("watch"))?;
     watch.subscribe(EVENTS, 0)?;

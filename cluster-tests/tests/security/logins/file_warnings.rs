@@ -1,4 +1,4 @@
-//! Files as people write them: what `config check` accepts, and what it warns about.
+//! Common variations in hand-written files: which ones `config check` accepts or warns about.
 
 use anyhow::Result;
 use cluster_tests::harness::command;
@@ -16,7 +16,7 @@ fn check(config: &str, file: &str) -> Result<String> {
 }
 
 #[test]
-fn what_its_author_has_probably_not_meant_is_warned_about_with_line_and_remedy() -> Result<()> {
+fn config_check_warns_of_likely_mistakes_with_line_and_remedy() -> Result<()> {
     for (config, file, advice) in [
         (
             KEYS,
@@ -42,7 +42,7 @@ fn what_its_author_has_probably_not_meant_is_warned_about_with_line_and_remedy()
 }
 
 #[test]
-fn common_spellings_are_accepted_without_a_warning() -> Result<()> {
+fn config_check_accepts_common_file_variants_without_a_warning() -> Result<()> {
     for (config, file) in [
         (KEYS, "ops:ops-secret-123:Viewer\n"),
         (USERS, "user_id,password,is_superuser,note\nann,x1,false,\"Hall 2\nnorth\"\n"),

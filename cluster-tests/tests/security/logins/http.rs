@@ -1,4 +1,4 @@
-//! HTTP authentication, and the chain.
+//! Authentication through an HTTP service, and its place in the chain of authenticators.
 
 use std::io::{self, Write};
 use std::sync::atomic::Ordering::SeqCst;
@@ -14,7 +14,7 @@ use super::{connack, connect, refused, reload, reports, start, user};
 
 const PASSWORD: &str = "planted \"&%é";
 
-/// The username says how the service behaves.
+/// A mock authentication service. The username selects its response.
 fn service(body: &Value, out: &mut dyn Write) -> io::Result<()> {
     let acl =
         json!([{ "permission": "allow", "action": "all", "topic": "${client_attrs.site}/#" }]);
@@ -41,7 +41,7 @@ fn service(body: &Value, out: &mut dyn Write) -> io::Result<()> {
     }
 }
 
-/// Built-in users before and behind the service.
+/// Configures a chain of three authenticators: built-in users, the HTTP service, built-in users.
 fn config(server: &Server, more: &str) -> Result<String> {
     let first = server.file("first.csv", "user_id,password\nfirst,1\n")?;
     let last = server.file("last.csv", "user_id,password\nlast,2\nbanned,3\n")?;
@@ -87,7 +87,8 @@ fn the_first_authenticator_that_knows_the_user_decides() -> Result<()> {
         assert_eq!(connack(node, &user(name, password))?, code, "{name}");
     }
     assert_eq!(server.count("first"), 0);
-    // Anonymous clients are allowed here, but cannot borrow a name; the service is asked all the same.
+    // Without a password, a client can use a username only if the HTTP service allows it, although
+    // anonymous clients are admitted.
     for (name, code) in [("empty", 0), ("first", 0x86), ("nobody", 0x86)] {
         assert_eq!(connack(node, &Connect { password: None, ..user(name, "") })?, code, "{name}");
     }
@@ -95,13 +96,13 @@ fn the_first_authenticator_that_knows_the_user_decides() -> Result<()> {
     for name in ["closing", "chunked", "old", "twice"] {
         assert_eq!(connack(node, &user(name, ""))?, 0, "{name}");
     }
-    assert_eq!(connack(node, &user("stranger", "x"))?, 0x86, "a surplus response is nobody's");
+    assert_eq!(connack(node, &user("stranger", "x"))?, 0x86, "an extra response is ignored");
     Ok(())
 }
 
-// A3, A9
+// A3, A9: authentication fails closed, and the log has no secrets even at trace level.
 #[test]
-fn a_broken_service_lets_nobody_in_and_the_log_has_the_cause_but_no_secret() -> Result<()> {
+fn failing_auth_service_refuses_logins_and_logs_the_cause_without_secrets() -> Result<()> {
     let server = Server::start(service)?;
     let mut cluster = start(1, &(config(&server, "")? + "log.console.level = trace"))?;
     let node = &mut cluster.nodes[0];
@@ -135,7 +136,7 @@ fn a_broken_service_lets_nobody_in_and_the_log_has_the_cause_but_no_secret() -> 
 }
 
 #[test]
-fn clients_of_a_stalled_service_queue_without_locking_others_out() -> Result<()> {
+fn logins_waiting_for_a_stalled_auth_service_do_not_block_built_in_users() -> Result<()> {
     let gate = Arc::new(RwLock::new(()));
     let (closed, waiting) = (gate.write().unwrap(), gate.clone());
     let server = Server::start(move |body, out| {
@@ -169,7 +170,7 @@ fn clients_of_a_stalled_service_queue_without_locking_others_out() -> Result<()>
 }
 
 #[test]
-fn a_burst_beyond_the_limit_of_pending_connections_gets_nobody_refused() -> Result<()> {
+fn login_burst_above_the_pending_connection_limit_is_delayed_not_refused() -> Result<()> {
     let gate = Arc::new(RwLock::new(()));
     let (closed, waiting) = (gate.write().unwrap(), gate.clone());
     let server = Server::start(move |body, out| {
@@ -178,7 +179,7 @@ fn a_burst_beyond_the_limit_of_pending_connections_gets_nobody_refused() -> Resu
     })?;
     let cluster = start(1, &(config(&server, "")? + "limits.pending_connections = 8"))?;
     let node = &cluster.nodes[0];
-    // All sockets are open before the first CONNECT, as when a fleet returns at once.
+    // Open all sockets before the first CONNECT, as when many devices reconnect at once.
     let open = || Client::open(node.mqtt_port(), Version::V5);
     let mut fleet = (0..40).map(|_| open()).collect::<Result<Vec<_>>>()?;
     let mut other = open()?;

@@ -1,4 +1,4 @@
-//! `spanmq config import`, and nodes started with what it wrote.
+//! `spanmq config import`, and nodes that run with the imported configuration.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::{connack, connect, jwt, start, user};
 
-/// The configuration directory of an old broker.
+/// A temporary configuration directory of the broker to import from.
 pub(crate) struct Etc(tempfile::TempDir);
 
 impl Etc {
@@ -28,7 +28,7 @@ impl Etc {
         self.0.path().join(name)
     }
 
-    /// Returns all that the command printed.
+    /// Runs `config import`, expects the exit code `code`, and returns stdout and stderr together.
     pub(crate) fn import(&self, file: &str, export: Option<&str>, code: i32) -> Result<String> {
         let path = |name| self.path(name).display().to_string();
         let (file, into, export) = (path(file), path("spanmq-import"), export.map(path));
@@ -44,7 +44,8 @@ impl Etc {
         Ok(())
     }
 
-    /// The harness keeps the configuration in each node's own directory, so paths become absolute.
+    /// Starts a cluster with the imported configuration. File names become absolute paths, because
+    /// the harness writes the configuration to each node's own directory.
     pub(crate) fn start(&self, size: usize) -> Result<Cluster> {
         let mut config = fs::read_to_string(self.path("spanmq-import/spanmq.conf"))?;
         for file in fs::read_dir(self.path("spanmq-import"))?.flatten() {
@@ -56,9 +57,9 @@ impl Etc {
     }
 }
 
-/// The tables in the archive hold made-up rows in EMQX's layout, written by the Mnesia of Erlang/OTP 25.
+/// The archive has synthetic rows in EMQX's table layout, written by Mnesia on Erlang/OTP 25.
 #[test]
-fn users_and_rules_of_an_emqx_export_work_as_they_did() -> Result<()> {
+fn users_and_rules_imported_from_an_emqx_export_behave_the_same() -> Result<()> {
     let export =
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/security/logins/data/emqx-export.tar.gz");
     let etc = Etc::with(&[("emqx.conf", "node { cookie = planted }\nmqtt.max_inflight = 7")])?;
@@ -93,7 +94,7 @@ fn users_and_rules_of_an_emqx_export_work_as_they_did() -> Result<()> {
 }
 
 #[test]
-fn emqx_4_has_flat_keys_and_binary_salts() -> Result<()> {
+fn emqx_4_import_handles_flat_config_keys_and_binary_salts() -> Result<()> {
     let digest = ring::digest::digest(&ring::digest::SHA256, b"\xff\x00\x80\x01secret");
     let hex: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let password = BASE64_STANDARD.encode([b"\xff\x00\x80\x01", hex.as_bytes()].concat());
@@ -120,7 +121,7 @@ fn emqx_4_has_flat_keys_and_binary_salts() -> Result<()> {
 }
 
 #[test]
-fn a_restriction_that_cannot_be_imported_closes_what_it_protected() -> Result<()> {
+fn import_fails_closed_on_an_unsupported_access_restriction() -> Result<()> {
     let etc = Etc::with(&[(
         "emqx.conf",
         include_str!("../../../../node/config/tests/emqx/functions.conf"),
@@ -157,7 +158,7 @@ fn a_restriction_that_cannot_be_imported_closes_what_it_protected() -> Result<()
 }
 
 #[test]
-fn what_would_stop_a_node_is_among_the_actions_of_the_report() -> Result<()> {
+fn import_report_lists_settings_that_prevent_startup_as_required_actions() -> Result<()> {
     let config = r#"authentication = [{ mechanism = password_based, backend = http
         url = "http://127.0.0.1/auth", body { pem = "${cert_pem}", key = planted } }]
         authorization.sources = []"#;
@@ -170,7 +171,7 @@ fn what_would_stop_a_node_is_among_the_actions_of_the_report() -> Result<()> {
 }
 
 #[test]
-fn http_and_kafka_actions_of_emqx_become_links() -> Result<()> {
+fn emqx_http_and_kafka_actions_are_imported_as_links() -> Result<()> {
     let receiver = cluster_tests::harness::receiver::Receiver::start()?;
     let config = r#"
         connectors.http.hook { url = "http://RECEIVER/api/", headers { Authorization = "Bearer planted" }, ssl.enable = false }

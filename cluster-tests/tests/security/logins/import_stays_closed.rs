@@ -1,4 +1,5 @@
-//! After an import a broker behaves as before, or is closed and the report says so. Secrets stay out of all output.
+//! An imported configuration either behaves like the original, or denies access and the report says
+//! so. Secrets never appear in the output.
 
 use std::fs;
 
@@ -10,7 +11,7 @@ use super::import::Etc;
 use super::{connack, connect, user};
 
 #[test]
-fn the_file_plugins_and_listener_options_of_mosquitto_2_1_are_converted() -> Result<()> {
+fn mosquitto_2_1_file_plugins_and_listener_options_are_imported() -> Result<()> {
     let config = "allow_anonymous true\n\
         plugin_load rules /usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\n\
         listener 1883\nlistener_allow_anonymous false\nplugin_use rules\n\
@@ -26,7 +27,7 @@ fn the_file_plugins_and_listener_options_of_mosquitto_2_1_are_converted() -> Res
 }
 
 #[test]
-fn an_option_that_is_not_known_to_be_harmless_disables_what_it_could_affect() -> Result<()> {
+fn import_disables_listeners_that_an_unsupported_option_could_affect() -> Result<()> {
     for (file, text, named) in [
         (
             "mosquitto.conf",
@@ -59,7 +60,7 @@ fn an_option_that_is_not_known_to_be_harmless_disables_what_it_could_affect() ->
 }
 
 #[test]
-fn rules_and_keys_that_emqx_exports_as_text_become_files_and_are_never_shown() -> Result<()> {
+fn inline_emqx_rules_and_keys_are_imported_as_files_without_printing_keys() -> Result<()> {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     let rules =
@@ -102,7 +103,7 @@ fn rules_and_keys_that_emqx_exports_as_text_become_files_and_are_never_shown() -
 }
 
 #[test]
-fn a_user_that_is_listed_twice_and_a_literal_placeholder_are_listed_and_the_rest_is_imported()
+fn import_reports_duplicate_users_and_literal_placeholders_and_continues()
 -> Result<()> {
     let users = ["ann".to_owned(), "bob".to_owned()];
     let acl = "user ann\ntopic ann/#\ntopic own/%u\n";

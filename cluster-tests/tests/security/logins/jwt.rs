@@ -1,4 +1,4 @@
-//! Tokens: JWKS rotation, refusals, and what a token grants on another node.
+//! JWT logins: JWKS rotation, refusals, and a token's permissions when the client is relayed.
 
 use std::sync::{Arc, Mutex};
 
@@ -44,7 +44,7 @@ fn signed_by(id: u8, claims: &Value) -> Connect {
 }
 
 #[test]
-fn keys_rotate_outlast_an_outage_and_bad_tokens_are_refused_with_their_cause() -> Result<()> {
+fn jwks_keys_rotate_and_survive_an_outage_and_bad_tokens_log_their_cause() -> Result<()> {
     let current = Arc::new(Mutex::new(1_u8));
     let served = current.clone();
     let server = Server::start(move |_, out| {
@@ -94,7 +94,7 @@ fn keys_rotate_outlast_an_outage_and_bad_tokens_are_refused_with_their_cause() -
 }
 
 #[test]
-fn acl_and_expiry_follow_a_client_to_its_session_and_a_restart_keeps_its_subscriptions()
+fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart()
 -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (rules, secret) = (dir.path().join("acl.conf"), dir.path().join("secret"));
@@ -141,8 +141,9 @@ fn acl_and_expiry_follow_a_client_to_its_session_and_a_restart_keeps_its_subscri
 }
 
 #[test]
-fn a_public_key_file_admits_its_tokens_and_a_reload_replaces_it() -> Result<()> {
-    // The start of an Ed25519 SubjectPublicKeyInfo (RFC 8410) is a whole number of base64 groups.
+fn jwt_is_verified_with_a_public_key_file_that_can_be_reloaded() -> Result<()> {
+    // The fixed prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410) fills whole base64 groups, so
+    // the encoded key can simply be appended.
     let pem = |id| {
         let key = BASE64_STANDARD.encode(key(id).public_key());
         format!("-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA{key}\n-----END PUBLIC KEY-----\n")
@@ -169,7 +170,7 @@ fn a_public_key_file_admits_its_tokens_and_a_reload_replaces_it() -> Result<()> 
 }
 
 #[test]
-fn with_deny_after_expire_a_client_stays_connected_and_loses_its_rights() -> Result<()> {
+fn deny_after_expire_keeps_the_client_connected_without_permissions() -> Result<()> {
     let config = format!(
         "authentication = [{{ mechanism = jwt, algorithm = hmac-based, secret = {SECRET:?}
            disconnect_after_expire = false, deny_after_expire = true }}]"

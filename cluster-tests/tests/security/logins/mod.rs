@@ -1,4 +1,4 @@
-//! HTTP and JWT logins, client events, and moving in from other brokers, with real nodes and servers.
+//! HTTP and JWT logins, client events, and migration from other brokers, on real nodes and servers.
 
 mod authorization;
 mod events;
@@ -40,8 +40,8 @@ fn connack(node: &Node, connect: &Connect) -> Result<u8> {
     }
 }
 
-/// The login is refused with this code, and the log has the cause. The log is rate-limited, so the
-/// client tries until its line is there.
+/// Checks that the login is refused with `code` and that `cause` is logged. The log is
+/// rate-limited, so this retries until the line appears.
 fn refused(node: &Node, connect: &Connect, code: u8, cause: &str) -> Result<()> {
     eventually(PATIENCE, || {
         assert_eq!(connack(node, connect)?, code, "{cause}\n{}", node.log());

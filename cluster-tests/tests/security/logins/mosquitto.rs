@@ -1,4 +1,4 @@
-//! A real mosquitto, and whether a node with its imported files decides as it does.
+//! Compares the access decisions of a real mosquitto and of a node that has imported its files.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -12,7 +12,8 @@ use super::import::Etc;
 use super::{connect, reload, user};
 use cluster_tests::harness::tools::{Running, missing, program};
 
-/// A configuration and its port; everyone's password is `secret`. `None` without mosquitto.
+/// Writes a mosquitto configuration in which every password is `secret`, and returns it with its
+/// port. Returns `None` if mosquitto is not installed.
 pub(crate) fn configure(users: &[String], acl: &str) -> Result<Option<(Etc, u16)>> {
     if program("mosquitto").is_none() {
         missing("mosquitto", "apt-get install mosquitto mosquitto-clients");
@@ -64,7 +65,7 @@ const TOPICS: [&str; 10] = [
     "id/ann",
 ];
 
-/// Everything that clients can do at a broker.
+/// Lists the topics that each test login can publish to and receive from, at the broker on `port`.
 fn rights(port: u16) -> Result<Vec<String>> {
     let (mut root, mut rights) = (Client::connect(port, &user("root", "secret"))?.0, Vec::new());
     let unproved = |name| Connect { password: None, ..user(name, "") };
@@ -101,7 +102,7 @@ fn rights(port: u16) -> Result<Vec<String>> {
 }
 
 #[test]
-fn imported_users_have_exactly_the_rights_that_mosquitto_gave_them() -> Result<()> {
+fn imported_users_have_the_same_permissions_as_in_mosquitto() -> Result<()> {
     let Some((etc, port)) = configure(&["root", "ann", "bob smith"].map(String::from), ACL)? else {
         return Ok(());
     };
@@ -113,7 +114,7 @@ fn imported_users_have_exactly_the_rights_that_mosquitto_gave_them() -> Result<(
     let groups = [("$share/g/#", 0), ("$share/g/public/#", 0)];
     assert_eq!(connect(node, &Connect::new("guest"))?.subscribe_with(&groups, &[])?, [0x87, 0]);
 
-    // The guide's way to create a session without knowing its user's password.
+    // Create a session without knowing its user's password, as the migration guide describes.
     let imported = node.options.config.clone().unwrap();
     std::fs::write(etc.path("temporary.csv"), "user_id,password\nann,temporary\n")?;
     let first =
@@ -131,7 +132,8 @@ fn imported_users_have_exactly_the_rights_that_mosquitto_gave_them() -> Result<(
     Ok(())
 }
 
-/// Who is admitted at a listener with a mount point, and what a client outside of it then receives.
+/// Records which logins and publishes a listener with a mount point accepts, and which topics
+/// clients inside and outside the mount point receive.
 fn mounted_decisions(plain: u16, mounted: u16) -> Result<Vec<String>> {
     let (mut root, mut seen) = (Client::connect(plain, &user("root", "secret"))?.0, Vec::new());
     root.subscribe("#", 1)?;
@@ -150,7 +152,7 @@ fn mounted_decisions(plain: u16, mounted: u16) -> Result<Vec<String>> {
                 ann.publish(topic, b"", 1)? < 0x80
             ));
         }
-        // mosquitto 2.0.11 leaves the prefix on, against its manual.
+        // mosquitto 2.0.11 does not strip the mount point, contrary to its manual.
         seen.push(format!("ann reads {}", ann.received()?.topic.trim_start_matches("m/")));
         drop(ann);
         while let Ok(Some(Packet::Publish { topic, .. })) = root.receive(Duration::from_secs(2)) {
@@ -161,7 +163,7 @@ fn mounted_decisions(plain: u16, mounted: u16) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_mount_point_a_denied_will_and_a_repeated_user_are_decided_as_in_mosquitto() -> Result<()> {
+fn mount_point_denied_will_and_duplicate_user_behave_as_in_mosquitto() -> Result<()> {
     let acl = "user root\ntopic #\nuser ann\ntopic m/open/#\n";
     let Some((etc, port)) = configure(&["root", "ann"].map(String::from), acl)? else {
         return Ok(());

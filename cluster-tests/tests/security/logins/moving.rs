@@ -1,4 +1,5 @@
-//! Clients under load move from a real mosquitto to a cluster by the commands of `docs/moving.md`.
+//! Migrates clients under load from a real mosquitto to a cluster, with the commands in
+//! `docs/moving.md`.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -16,7 +17,7 @@ use cluster_tests::harness::tools::Running;
 
 const GROUPS: usize = 4;
 
-/// Runs the first command block of the guide that contains `part`.
+/// Runs the first shell block in `docs/moving.md` that contains `part`.
 fn guide(etc: &Etc, old: u16, new: Option<&Node>, part: &str) -> Result<()> {
     let blocks = include_str!("../../../../docs/moving.md").split("```sh\n").skip(1);
     let block =
@@ -49,7 +50,7 @@ impl Device {
         Ok(Self { login, filter: filter.to_owned(), client, received: Vec::new() })
     }
 
-    /// Reads until a ping finds nothing ahead of it.
+    /// Reads and acknowledges messages until a ping is answered with no message before it.
     fn catch_up(&mut self) -> Result<()> {
         loop {
             let before = self.received.len();
@@ -78,13 +79,13 @@ impl Device {
 
 struct Fleet {
     devices: Vec<Device>,
-    /// One on each broker. They stay, so any repeat is a loop.
+    /// One subscriber per broker. They never move, so a duplicate there indicates a loop.
     observers: Vec<Device>,
     rounds: usize,
 }
 
 impl Fleet {
-    /// Each device sends a message to one of the next group. Those in `offline` read nothing.
+    /// Each device publishes to a device in the next group. Devices in `offline` do not read.
     fn round(&mut self, offline: &std::ops::Range<usize>) -> Result<()> {
         let count = self.devices.len();
         for (number, device) in self.devices.iter_mut().enumerate() {
@@ -98,7 +99,8 @@ impl Fleet {
         self.observers.iter_mut().try_for_each(Device::catch_up)
     }
 
-    /// A round goes by between the group's last read at one broker and its arrival at the other.
+    /// Moves a group of devices to `ports`. One round of messages is published between their last
+    /// read at one broker and their connection to the other.
     fn switch(&mut self, group: std::ops::Range<usize>, ports: &[u16]) -> Result<()> {
         self.devices[group.clone()].iter_mut().try_for_each(Device::catch_up)?;
         self.round(&group)?;
@@ -109,10 +111,10 @@ impl Fleet {
     }
 }
 
-/// `SPANMQ_MOVING_CLIENTS` sets the size of the fleet.
+/// `SPANMQ_MOVING_CLIENTS` sets the number of clients (default 100).
 #[test]
 #[expect(clippy::print_stderr, reason = "the figures for the benchmarks page")]
-fn a_fleet_moves_group_by_group_and_back_without_a_loss_or_a_loop() -> Result<()> {
+fn a_fleet_migrates_from_mosquitto_and_back_without_loss_or_loops() -> Result<()> {
     let count = std::env::var("SPANMQ_MOVING_CLIENTS").map_or(Ok(100), |count| count.parse())?;
     let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, files_max.min(65_536), files_max)?;
@@ -162,7 +164,7 @@ fn a_fleet_moves_group_by_group_and_back_without_a_loss_or_a_loop() -> Result<()
         assert_eq!(observer.received.len(), sent);
     }
     let received: usize = fleet.devices.iter().map(|device| device.received.len()).sum();
-    eprintln!("{count} clients, {sent} messages, 0 lost, {} repeated", received - sent);
+    eprintln!("{count} clients, {sent} messages, 0 lost, {} duplicates", received - sent);
     step("link rm")?;
     Device::new(new[1], Connect::new("late").login("mover", "secret"), "state")?.wait_for(1)
 }

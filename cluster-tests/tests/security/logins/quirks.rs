@@ -1,4 +1,4 @@
-//! Services, tokens and files of the kinds that have tripped up other brokers.
+//! Edge cases in HTTP services, JWTs and imported files that have caused bugs in other brokers.
 
 use anyhow::Result;
 use base64::Engine as _;
@@ -13,7 +13,7 @@ use super::server::{Server, respond};
 use super::{connack, connect, jwt, start, user};
 
 #[test]
-fn a_form_is_sent_as_a_form_also_without_a_password_and_a_get_keeps_its_query() -> Result<()> {
+fn http_auth_form_encodes_post_bodies_and_keeps_the_get_query() -> Result<()> {
     let form = Server::start(|_, out| respond(out, 200, json!({ "result": "allow" })))?;
     let get = Server::start(|_, out| respond(out, 200, json!({ "result": "ignore" })))?;
     let posted = format!(
@@ -40,7 +40,7 @@ fn a_form_is_sent_as_a_form_also_without_a_password_and_a_get_keeps_its_query() 
 }
 
 #[test]
-fn a_token_needs_no_key_id_and_its_acl_holds_without_an_expiry() -> Result<()> {
+fn jwt_without_key_id_or_expiry_is_accepted_and_its_acl_applies() -> Result<()> {
     let random = SystemRandom::new();
     let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(&ES256, pkcs8.as_ref(), &random).unwrap();
@@ -59,7 +59,7 @@ fn a_token_needs_no_key_id_and_its_acl_holds_without_an_expiry() -> Result<()> {
 }
 
 #[test]
-fn stray_whitespace_and_comments_in_the_files_of_mosquitto_change_nothing() -> Result<()> {
+fn mosquitto_import_ignores_stray_whitespace_and_comments() -> Result<()> {
     let acl = "user ann \r\n \t\r\ntopic   write   a/#  \r\npattern write  last/%u";
     let Some((etc, _)) = configure(&["ann".into()], acl)? else { return Ok(()) };
     for file in ["mosquitto.conf", "passwd"].map(|name| etc.path(name)) {

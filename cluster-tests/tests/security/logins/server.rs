@@ -1,4 +1,4 @@
-//! An HTTPS server that requires a client certificate and answers as a test says.
+//! A mock HTTPS server that requires a client certificate. Each test supplies the request handler.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,21 +12,21 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
-/// Gets the JSON body, and writes the whole response. An error closes the connection.
+/// Takes a request's JSON body and writes the complete response. An error closes the connection.
 type Handler = dyn Fn(&Value, &mut dyn Write) -> io::Result<()> + Send + Sync;
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Head and body of each request.
+    /// Headers and body of each request received so far.
     pub(crate) requests: Mutex<Vec<String>>,
     pub(crate) connections: AtomicUsize,
-    /// Drops every connection.
+    /// While set, the server drops every connection to simulate an outage.
     pub(crate) is_down: AtomicBool,
 }
 
 pub(crate) struct Server {
     pub(crate) url: String,
-    /// The settings that a node needs for it.
+    /// The TLS and timeout settings that a node needs to call this server, as HOCON.
     pub(crate) settings: String,
     pub(crate) state: Arc<State>,
     pub(crate) dir: tempfile::TempDir,
@@ -75,7 +75,7 @@ impl Server {
         Ok(server)
     }
 
-    /// How many requests contained `part`.
+    /// Counts the received requests that contain `part`.
     pub(crate) fn count(&self, part: &str) -> usize {
         self.state.requests.lock().unwrap().iter().filter(|request| request.contains(part)).count()
     }

@@ -15,7 +15,7 @@ fn truck() -> Connect {
 }
 
 #[test]
-fn each_kind_of_ban_ends_connections_and_refuses_new_ones_on_all_nodes() -> Result<()> {
+fn each_ban_type_closes_and_refuses_connections_on_all_nodes() -> Result<()> {
     let cluster = Cluster::start("bans", 3)?;
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
     let bans = [
@@ -26,7 +26,7 @@ fn each_kind_of_ban_ends_connections_and_refuses_new_ones_on_all_nodes() -> Resu
         ("username_re", "^a"),
         ("peerhost_net", "127.0.0.0/8"),
     ];
-    // Its session is on the third node, so the second one relays its connections.
+    // Create the session on the third node, so that the second node relays this client.
     Client::connect(third.mqtt_port(), &truck().persistent())?.0.disconnect()?;
     for (kind, who) in bans {
         let (mut client, has_session) = Client::connect(second.mqtt_port(), &truck().persistent())?;
@@ -53,7 +53,7 @@ fn each_kind_of_ban_ends_connections_and_refuses_new_ones_on_all_nodes() -> Resu
 }
 
 #[test]
-fn the_routes_answer_as_emqx_does_and_bans_outlast_a_crash_until_their_end() -> Result<()> {
+fn ban_api_matches_emqx_and_bans_survive_a_crash_until_they_expire() -> Result<()> {
     let mut cluster = Cluster::start("bans", 1)?;
     let node = &mut cluster.nodes[0];
     let post = |ban: Value| node.rest().post("/banned", &ban);
@@ -86,7 +86,7 @@ fn the_routes_answer_as_emqx_does_and_bans_outlast_a_crash_until_their_end() -> 
 }
 
 #[test]
-fn a_file_of_many_bans_is_added_once_and_a_ban_is_checked_before_the_password() -> Result<()> {
+fn ban_file_is_loaded_once_and_bans_are_checked_before_passwords() -> Result<()> {
     let bans: String = (0..10_000).map(|number| format!("clientid,c{number}\n")).collect();
     let setup = Setup::default()
         .file("bans.csv", &format!("as,who\n{bans}"))
@@ -104,7 +104,7 @@ fn a_file_of_many_bans_is_added_once_and_a_ban_is_checked_before_the_password() 
 }
 
 #[test]
-fn a_client_that_connects_too_often_is_banned_on_all_nodes_but_not_by_a_strangers_failed_logins()
+fn flapping_client_is_banned_on_all_nodes_but_failed_logins_do_not_count()
 -> Result<()> {
     let setup = Setup::default().file("users.csv", "user_id,password\nann,secret\n").config(
         "flapping_detect { enable = true, max_count = 4, window_time = 1h }

@@ -1,10 +1,12 @@
-//! A client that writes faster than Raft commits waits in its own socket. `bench run noisy` has the latencies.
+//! A client that writes faster than Raft can commit is slowed by TCP back-pressure. `bench run
+//! noisy` measures the latencies.
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Version, publish, subscribe, unsubscribe};
 use cluster_tests::harness::{Cluster, PATIENCE, eventually};
 
-/// Sends the packets, and then one that is answered when all before it are done.
+/// Sends all packets from one client, then a retained QoS 1 message whose PUBACK marks their
+/// completion. Checks that another client is served meanwhile.
 fn flood(cluster: &Cluster, packets: impl Iterator<Item = Vec<u8>>) -> Result<()> {
     let node = &cluster.nodes[0];
     let (mut noisy, _) = Client::connect(node.mqtt_port(), &Connect::new("noisy").persistent())?;
@@ -25,7 +27,7 @@ fn flood(cluster: &Cluster, packets: impl Iterator<Item = Vec<u8>>) -> Result<()
 }
 
 #[test]
-fn a_flood_of_retained_messages_is_slowed_down_and_stored_whole() -> Result<()> {
+fn flood_of_retained_messages_is_throttled_and_the_last_value_is_stored() -> Result<()> {
     let cluster = Cluster::start("floods", 1)?;
     let retained =
         |number: u32| publish(Version::V5, 0x31, b"noise/value", None, &[], &number.to_be_bytes());
@@ -74,7 +76,7 @@ fn other_clients_are_served_during_a_long_search_of_retained_topics() -> Result<
             &[(format!("+/+/none{number}").as_bytes(), 0)],
         ))?;
     }
-    // Enough of them to meet the noisy client's worker.
+    // Use enough clients that some share a worker thread with the noisy client.
     for number in 0..32 {
         assert!(Client::simple(port, &format!("other{number}"))?.publish("t", b"", 1)? < 0x80);
     }

@@ -1,4 +1,4 @@
-//! What keeps one client from harming the others: bans, rate limits and back-pressure (docs/noisy-clients.md).
+//! Protection against noisy clients: bans, rate limits and back-pressure (docs/noisy-clients.md).
 
 mod bans;
 mod floods;

@@ -1,4 +1,4 @@
-//! Rate limits. The tests state only how long something takes at least, which no busy machine can break.
+//! Rate limits. The tests assert only minimum durations, so a busy machine cannot fail them.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ fn limited(size: usize, limits: &str) -> Result<Cluster> {
     Setup::default().config(&format!("listeners.tcp.default {{ {limits} }}")).start("rates", size)
 }
 
-/// Sends all messages at once, and gives the time until the last one has arrived.
+/// Sends `count` messages without waiting, and returns the time until the last one has arrived.
 fn time_of(
     publisher: &mut Client,
     reader: &mut Client,
@@ -35,7 +35,7 @@ fn reader(cluster: &Cluster) -> Result<Client> {
 }
 
 #[test]
-fn a_client_over_its_rate_loses_nothing_and_outlasts_its_keep_alive_also_when_it_is_relayed()
+fn throttled_client_loses_no_message_and_does_not_time_out_even_if_relayed()
 -> Result<()> {
     let cluster = limited(2, r#"messages_rate = "20/s", messages_burst = "20/1h""#)?;
     let (home, mut reader) = (&cluster.nodes[0], reader(&cluster)?);
@@ -55,7 +55,7 @@ fn a_client_over_its_rate_loses_nothing_and_outlasts_its_keep_alive_also_when_it
 }
 
 #[test]
-fn a_message_larger_than_the_rate_of_bytes_passes_and_delays_the_next() -> Result<()> {
+fn message_larger_than_the_byte_rate_passes_and_delays_the_next() -> Result<()> {
     let cluster = limited(1, r#"bytes_rate = "10KB/s""#)?;
     let mut large = Client::simple(cluster.nodes[0].mqtt_port(), "large")?;
     assert!(
@@ -65,7 +65,7 @@ fn a_message_larger_than_the_rate_of_bytes_passes_and_delays_the_next() -> Resul
 }
 
 #[test]
-fn what_a_limited_client_has_sent_before_it_left_is_delivered_without_its_will() -> Result<()> {
+fn throttled_client_disconnect_delivers_pending_messages_and_no_will() -> Result<()> {
     let cluster = limited(1, r#"messages_rate = "20/s""#)?;
     let mut reader = reader(&cluster)?;
     let (mut brief, _) = Client::connect(
@@ -81,7 +81,7 @@ fn what_a_limited_client_has_sent_before_it_left_is_delivered_without_its_will()
 }
 
 #[test]
-fn connections_over_the_rate_wait_and_none_is_refused() -> Result<()> {
+fn connections_above_the_rate_limit_are_delayed_not_refused() -> Result<()> {
     let cluster = limited(1, r#"max_conn_rate = "5/s""#)?;
     let began = Instant::now();
     for number in 0..16 {
@@ -92,7 +92,7 @@ fn connections_over_the_rate_wait_and_none_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_link_is_exempt_unless_the_listener_says_otherwise() -> Result<()> {
+fn links_are_exempt_from_rate_limits_unless_limit_links_is_set() -> Result<()> {
     for limits_links in [false, true] {
         let here = limited(1, &format!(r#"bytes_rate = "1KB/s", limit_links = {limits_links}"#))?;
         let (there, mut reader) = (Setup::default().start("there", 1)?, reader(&here)?);
@@ -100,7 +100,7 @@ fn a_link_is_exempt_unless_the_listener_says_otherwise() -> Result<()> {
         create_link(&there, &link_body("there", &here, &[]))?;
         routes_learnt(&there.nodes[0], "rates", 1)?;
         let mut source = Client::simple(there.nodes[0].mqtt_port(), "source")?;
-        // One at a time, as a link sends waiting messages in one packet.
+        // Send one message at a time, because a link would batch queued messages into one packet.
         for _ in 0..2 {
             time_of(&mut source, &mut reader, 1, 4_000)?;
         }
