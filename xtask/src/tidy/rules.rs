@@ -10,8 +10,7 @@ use anyhow::{Context, bail};
 
 use super::Sources;
 
-const PAGES: [&str; 4] =
-    ["docs/dev/link-protocol.md", "docs/limits.md", "docs/security.md", "docs/dev/chaos.md"];
+const PAGES: [&str; 3] = ["docs/dev/rules.md", "docs/dev/link-protocol.md", "docs/dev/chaos.md"];
 
 /// A rule ID consists of one of these prefixes and one or two digits.
 const PREFIXES: [&str; 16] =
