@@ -119,13 +119,13 @@ fn run(page: &str, before: &str) -> anyhow::Result<String> {
 fn the_commands_of_the_readme_work() -> anyhow::Result<()> {
     let printed = run("README.md", "")?;
     assert!(printed.contains("nothing that was acknowledged got lost"), "{printed}");
-    assert!(printed.contains("fleet/7/position 52.5 13.4"), "{printed}");
     Ok(())
 }
 
 #[test]
 fn the_commands_of_the_quick_start_work() -> anyhow::Result<()> {
     let printed = run("docs/quick-start.md", "")?;
+    assert_eq!(printed.matches("greeting hello").count(), 2, "{printed}");
     assert!(printed.contains("fleet/7/position 52.5 13.4"), "{printed}");
     Ok(())
 }
