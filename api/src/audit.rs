@@ -1,7 +1,7 @@
 //! The audit log of successful and attempted changes (O-5). Each node keeps its last 1,000 records
 //! in its data folder and also logs them. Records never contain secrets or payloads.
 
-mod kept;
+mod record_store;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use spanmq_api_model::AuditEntry;
 use spanmq_link_protocol::config::REDACTED;
 use spanmq_segment::SegmentError;
 
-use kept::RecordStore;
+use record_store::RecordStore;
 
 /// Maximum number of records of authenticated callers per node. The oldest is dropped.
 const RECORDS_MAX: usize = 1_000;
@@ -34,7 +34,10 @@ pub struct AuditLog {
 impl Default for AuditLog {
     /// Creates an audit log that keeps its records in memory only.
     fn default() -> Self {
-        Self { authenticated: RecordStore::in_memory(RECORDS_MAX), unauthenticated: RecordStore::in_memory(UNAUTHENTICATED_RECORDS_MAX) }
+        Self {
+            authenticated: RecordStore::in_memory(RECORDS_MAX),
+            unauthenticated: RecordStore::in_memory(UNAUTHENTICATED_RECORDS_MAX),
+        }
     }
 }
 
@@ -45,7 +48,13 @@ impl AuditLog {
     /// Fails if the folder cannot be used. Damaged files are moved aside and cause no error.
     pub fn open(dir: &Path) -> Result<Self, SegmentError> {
         let authenticated = RecordStore::open(&dir.join("known"), RECORDS_MAX)?;
-        Ok(Self { authenticated, unauthenticated: RecordStore::open(&dir.join("strangers"), UNAUTHENTICATED_RECORDS_MAX)? })
+        Ok(Self {
+            authenticated,
+            unauthenticated: RecordStore::open(
+                &dir.join("strangers"),
+                UNAUTHENTICATED_RECORDS_MAX,
+            )?,
+        })
     }
 
     /// Adds a record and logs it. Returns a blocking closure that writes the record to disk, which

@@ -170,7 +170,11 @@ fn permit(identity: &Identity, method: &Method, path: &str) -> ApiResult<()> {
 
 /// For linearizable paths, waits until this node has caught up with the leader. If that fails, a
 /// read returns `Ok(true)` to mark its result as stale, and a write is refused.
-async fn catch_up_if_needed(shared: &Shared, request: &ServiceRequest, path: &str) -> ApiResult<bool> {
+async fn catch_up_if_needed(
+    shared: &Shared,
+    request: &ServiceRequest,
+    path: &str,
+) -> ApiResult<bool> {
     let reads = is_read(request.method());
     let local = request.query_string().split('&').any(|one| one == "consistency=local");
     if !is_linearizable(path) || reads && local {
@@ -281,7 +285,9 @@ mod tests {
         let scopes = Some(vec!["cluster_operations".to_owned()]);
         let key = ApiKey { key: "k".into(), secret, role: Role::Administrator, scopes };
         assert!(check_scope(&key, "/cluster/links/link/x").is_ok());
-        assert!(check_scope(&key, "/clients").is_err() && check_scope(&key, "/unheard/of").is_err());
+        assert!(
+            check_scope(&key, "/clients").is_err() && check_scope(&key, "/unheard/of").is_err()
+        );
         assert!(check_scope(&ApiKey { scopes: None, ..key }, "/unheard/of").is_ok());
     }
 }

@@ -60,12 +60,12 @@ pub struct ApiConfig {
     pub links_style_emqx: bool,
     /// A login expires after this long without use (`dashboard.token_expired_time`). Default: 60
     /// min.
-    pub token_life: Duration,
+    pub token_lifetime: Duration,
     /// Maximum size of a request body (A2). Default: 1 MiB.
     pub body_bytes_max: usize,
     /// Whether links are managed only in the configuration file (`cluster.links_source = file`).
     /// The API then refuses link changes with 409. Default: false.
-    pub links_are_of_the_file: bool,
+    pub links_from_file: bool,
     /// An HTTPS listener in addition to plain HTTP. Default: none.
     pub https: Option<HttpsConfig>,
     /// Serves the web UI from this folder, for UI development. Default: the embedded files.
@@ -92,14 +92,14 @@ impl ApiConfig {
     /// Creates a configuration with default settings.
     #[must_use]
     pub fn new(bind: SocketAddr) -> Self {
-        let token_life = Duration::from_secs(3_600);
+        let token_lifetime = Duration::from_secs(3_600);
         Self {
             bind: Some(bind),
             workers: 2,
             links_style_emqx: false,
-            token_life,
+            token_lifetime,
             body_bytes_max: 1 << 20,
-            links_are_of_the_file: false,
+            links_from_file: false,
             https: None,
             dashboard_dir: None,
             own_secrets: Vec::new(),

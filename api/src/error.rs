@@ -5,7 +5,7 @@ use actix_web::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
 use serde_json::json;
 
-use crate::ports::{NoQuorum, NotChanged, NotMade};
+use crate::ports::{ClusterChangeError, CommitError, NoQuorum};
 
 /// An error response to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
@@ -56,17 +56,17 @@ impl From<NoQuorum> for ApiError {
     }
 }
 
-impl From<NotMade> for ApiError {
-    fn from(why: NotMade) -> Self {
+impl From<CommitError> for ApiError {
+    fn from(why: CommitError) -> Self {
         match why {
-            NotMade::NoQuorum => NoQuorum.into(),
-            NotMade::DiskFull => Self::new(
+            CommitError::NoQuorum => NoQuorum.into(),
+            CommitError::DiskFull => Self::new(
                 507,
                 "INSUFFICIENT_STORAGE",
                 "The disk of the cluster's leader is full; nothing was changed. Free some space \
                  there; reads and MQTT traffic continue meanwhile.",
             ),
-            NotMade::TooLarge { bytes, limit } => Self::new(
+            CommitError::TooLarge { bytes, limit } => Self::new(
                 413,
                 "PAYLOAD_TOO_LARGE",
                 format!(
@@ -74,7 +74,7 @@ impl From<NotMade> for ApiError {
                      once; nothing was changed. Send it in smaller requests."
                 ),
             ),
-            NotMade::Open => Self::unavailable(
+            CommitError::Unknown => Self::unavailable(
                 "The leader was lost before it responded, so the change may have been applied. \
                  Check the current state, and try again if the change is missing.",
             ),
@@ -82,11 +82,11 @@ impl From<NotMade> for ApiError {
     }
 }
 
-impl From<NotChanged> for ApiError {
-    fn from(why: NotChanged) -> Self {
+impl From<ClusterChangeError> for ApiError {
+    fn from(why: ClusterChangeError) -> Self {
         match why {
-            NotChanged::Refused(sentence) => Self::new(409, "CONFLICT", sentence),
-            NotChanged::NotMade(why) => why.into(),
+            ClusterChangeError::Refused(sentence) => Self::new(409, "CONFLICT", sentence),
+            ClusterChangeError::CommitError(why) => why.into(),
         }
     }
 }

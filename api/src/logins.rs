@@ -30,7 +30,7 @@ pub(crate) fn find_user(shared: &Shared, username: &str) -> Option<DashboardUser
 }
 
 pub(crate) fn lifetime_ms(shared: &Shared) -> u64 {
-    u64::try_from(shared.config.token_life.as_millis()).unwrap_or(u64::MAX).min(LIFETIME_MAX_MS)
+    u64::try_from(shared.config.token_lifetime.as_millis()).unwrap_or(u64::MAX).min(LIFETIME_MAX_MS)
 }
 
 /// Validates a bearer token, renews its login, and returns the caller and role.

@@ -24,7 +24,7 @@ pub struct NoQuorum;
 
 /// Why a proposal failed, or why its result is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotMade {
+pub enum CommitError {
     /// No leader, or no majority.
     NoQuorum,
     /// The leader's disk is full.
@@ -37,16 +37,16 @@ pub enum NotMade {
         limit: usize,
     },
     /// The leader was lost before it replied, so the change may or may not have been applied.
-    Open,
+    Unknown,
 }
 
 /// Why a change of membership or leadership failed, or why its result is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NotChanged {
+pub enum ClusterChangeError {
     /// The cluster refused the change, for this reason.
     Refused(String),
     /// The change could not be committed, or its result is unknown.
-    NotMade(NotMade),
+    CommitError(CommitError),
 }
 
 /// A newly issued join token.
@@ -82,7 +82,7 @@ pub struct MemberView {
 /// An alarm that a node holds only in memory, because a full disk keeps the cluster from storing
 /// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnAlarm {
+pub struct LocalAlarm {
     /// Name of the alarm, such as `disk_full`.
     pub name: &'static str,
     /// Human-readable description.
@@ -194,13 +194,13 @@ pub trait Node: Send + Sync + 'static {
     /// `Ok` if the node is ready to serve clients, otherwise the reason why not.
     fn ready(&self) -> Result<(), String>;
     /// This node's active alarms that are not in the replicated state.
-    fn own_alarms(&self) -> Vec<OwnAlarm>;
+    fn local_alarms(&self) -> Vec<LocalAlarm>;
     /// Resident memory of the process in bytes, if the operating system reports it.
     fn resident_memory(&self) -> Option<u64>;
     /// Resource usage of the process.
     fn process(&self) -> ProcessView;
     /// Commits `commands` through Raft, and resolves once this node has applied them.
-    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>>;
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>>;
     /// Waits until this node has applied all entries that were committed at the time of the call.
     fn barrier(&self) -> BoxFuture<Result<(), NoQuorum>>;
     /// Calls `look` with this node's copy of the replicated state.
@@ -210,7 +210,7 @@ pub trait Node: Send + Sync + 'static {
     /// The primary and the copies of each home.
     fn homes(&self) -> BoxFuture<crate::HomesInfo>;
     /// Number of homes that this node serves, or that would have too few copies without it.
-    fn depending_homes(&self) -> usize;
+    fn dependent_homes(&self) -> usize;
     /// Sends an encoded question to a peer, which handles it with [`crate::answer`].
     fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>>;
     /// Issues a join token that is valid for `valid_s` seconds, or forever if that is `None`.
@@ -228,9 +228,9 @@ pub trait Node: Send + Sync + 'static {
     /// The tracker of `/readyz` polls. Every call returns the same instance.
     fn health_checks(&self) -> &crate::HealthChecks;
     /// Removes a member from the cluster, whether or not it is running.
-    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>>;
+    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), ClusterChangeError>>;
     /// Transfers Raft leadership to another voter.
-    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>>;
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), ClusterChangeError>>;
     /// This node's cluster linking subsystem.
     fn linking(&self) -> Arc<Linking>;
     /// This node's MQTT broker.

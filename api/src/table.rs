@@ -188,8 +188,9 @@ impl Table {
         let name = verb(&method).to_ascii_uppercase();
         let known: Arc<[String]> =
             op.params.iter().map(|parameter| parameter.name.clone()).collect();
-        let route =
-            route.wrap(from_fn(move |request, next| report_unknown_parameters(known.clone(), request, next)));
+        let route = route.wrap(from_fn(move |request, next| {
+            report_unknown_parameters(known.clone(), request, next)
+        }));
         match self.resources.iter_mut().find(|known| known.path == path) {
             Some(known) => {
                 known.allow = format!("{}, {name}", known.allow);
@@ -249,7 +250,8 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
     let op = if open { op } else { op.fails(&[401, 403]) };
     let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let id = std::iter::once(verb(method)).chain(words).collect::<Vec<_>>().join("_");
-    let consistency_parameter = (*method == HttpMethod::Get && is_linearizable(path)).then(consistency);
+    let consistency_parameter =
+        (*method == HttpMethod::Get && is_linearizable(path)).then(consistency);
     let mut builder = OperationBuilder::new()
         .tag(op.tag)
         .operation_id(Some(id))

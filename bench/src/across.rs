@@ -14,17 +14,14 @@ use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{
-    boot, classes, cluster, cut, line_bytes, listing, logins, logins_http, noisy, overseas,
-    retained, sinks, slow_line,
+    boot, classes, cluster, cut, line_bytes, listing, logins, logins_http, noisy, retained, sinks,
+    slow_line, wan_throughput,
 };
 
 /// Workload names and descriptions, as shown by `bench list` and in the report.
 const WORKLOADS: &[(&str, &str)] = &[
     ("ret", "10,000 retained messages stored, then read by a late subscriber to #"),
-    (
-        "login",
-        "10,000 password logins with a client timeout of 8 s: first uncached, then cached",
-    ),
+    ("login", "10,000 password logins with a client timeout of 8 s: first uncached, then cached"),
     ("loginhttp", "10,000 logins through an HTTP service that takes 100 ms, with pool_size = 128"),
     ("noisy", "connect and retained publish latency on one of three nodes, under each flood"),
     ("dur", "q1 to persistent sessions, for each durability setting"),
@@ -195,7 +192,7 @@ pub(crate) fn run(
         _ if line_bytes::WORKLOADS.contains(&workload) => {
             line_bytes::run(workload, setup, version, length).map(one)
         }
-        "lwan0" | "lwan1" => overseas::run(workload, setup, version, length).map(one),
+        "lwan0" | "lwan1" => wan_throughput::run(workload, setup, version, length).map(one),
         "xrest" => {
             let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
             listing::run(binary, length).map(one)

@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 
 use crate::event_loop::Net;
-use crate::process::{Process, Monitored};
-use crate::{ocean, tls};
+use crate::process::{Monitored, Process};
+use crate::{tls, wan};
 
 /// The maximum number of unacknowledged messages from a broker to one client.
 pub(crate) const WINDOW: u16 = 1_000;
@@ -187,7 +187,7 @@ impl Broker {
         if let Some(config) = &recipe.config {
             fs::write(dir.path().join("broker.conf"), fill(config) + &fill(listener))?;
         }
-        let command = ocean::command_at(host, &fill(&recipe.command));
+        let command = wan::command_at(host, &fill(&recipe.command));
         let process = Process::start(&command, &dir.path().join("log"))?;
         let address = SocketAddr::from((host, if is_tls { tls_port } else { port }));
         let mut broker = Self { process, address, tls, _dir: dir };
@@ -212,7 +212,7 @@ impl Broker {
 
     fn wait_until_listening(&mut self, name: &str) -> anyhow::Result<()> {
         let start = Instant::now();
-        while ocean::in_netns(self.address.ip(), || TcpStream::connect(self.address))?.is_err() {
+        while wan::in_netns(self.address.ip(), || TcpStream::connect(self.address))?.is_err() {
             self.process.ensure_running().with_context(|| format!("{name} does not start"))?;
             if start.elapsed() > Duration::from_secs(20) {
                 bail!("{name} does not listen on {} after 20 s", self.address);

@@ -9,11 +9,11 @@ use serde_json::json;
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE, eventually};
-use crate::ocean::{Line, Wan};
 use crate::proxy::{Cut, Proxy};
 use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
 use crate::slow_line::{Transport, link};
+use crate::wan::{Line, Wan};
 use crate::wire::{self, Packet, Version};
 
 pub(crate) const WORKLOADS: [&str; 2] = ["lwanalarm", "llatest"];

@@ -8,11 +8,11 @@ use anyhow::{Context, bail};
 
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
-use crate::ocean::{Line, Wan};
 use crate::pair::{Pair, Setup};
 use crate::proxy::{Cut, Proxy};
 use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
+use crate::wan::{Line, Wan};
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 10;
@@ -232,7 +232,8 @@ impl Scenario for Outage<'_> {
         }
         let whole = |stream: &Stream| stream.open.is_empty() && Self::lost(stream) == 0;
         self.last_arrival.elapsed() > SILENCE
-            || self.last_arrival.elapsed() > Duration::from_secs(1) && self.streams.iter().all(whole)
+            || self.last_arrival.elapsed() > Duration::from_secs(1)
+                && self.streams.iter().all(whole)
     }
 }
 

@@ -15,8 +15,8 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use rustls::ClientConfig;
 
-use crate::ocean;
 use crate::tls::Stream;
+use crate::wan;
 use crate::wire::{self, Packet, Version};
 
 /// The poll token of the timer that paces open-loop workloads. No connection has this index.
@@ -147,7 +147,7 @@ impl Net {
             while next < names.len() && next - scenario.done < window {
                 let address = addresses[next % addresses.len()];
                 let dial = || dial(address, next / addresses.len());
-                let stream = ocean::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
+                let stream = wan::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
                 // Avoid TIME_WAIT: ports left over from one run would slow down the connects of the

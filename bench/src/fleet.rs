@@ -10,8 +10,8 @@ use base64::Engine as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::ocean;
-use crate::process::{Process, Monitored};
+use crate::process::{Monitored, Process};
+use crate::wan;
 
 /// Timeout for a node start, a join or a link setup, generous enough for a busy machine.
 pub(crate) const SETTLE: Duration = Duration::from_secs(60);
@@ -248,7 +248,7 @@ impl Fleet {
             data.display(),
             join.as_deref().unwrap_or("--init"),
         );
-        Process::start(&ocean::command_at(host, &command), &data.with_extension("log"))
+        Process::start(&wan::command_at(host, &command), &data.with_extension("log"))
     }
 
     fn start_node(&self, binary: &str, number: usize) -> anyhow::Result<Node> {
@@ -300,7 +300,7 @@ impl Fleet {
         body["clientid"] = format!("clink-{}-", self.name).into();
         let url = self.url("/cluster/links");
         let request = agent().post(url).header("authorization", authorization());
-        let mut response = ocean::in_netns(self.host, || request.send_json(body))??;
+        let mut response = wan::in_netns(self.host, || request.send_json(body))??;
         let text = response.body_mut().read_to_string()?;
         anyhow::ensure!(response.status() == 201, "the link to {remote} was refused: {text}");
         Ok(())
@@ -376,7 +376,7 @@ impl Fleet {
 
     fn get(&self, path: &str) -> anyhow::Result<Value> {
         let request = agent().get(self.url(path)).header("authorization", authorization());
-        Ok(ocean::in_netns(self.host, || request.call())??.body_mut().read_json()?)
+        Ok(wan::in_netns(self.host, || request.call())??.body_mut().read_json()?)
     }
 }
 

@@ -19,8 +19,6 @@ mod listing;
 mod logins;
 mod logins_http;
 mod noisy;
-mod ocean;
-mod overseas;
 mod page;
 mod pair;
 mod process;
@@ -35,6 +33,8 @@ mod slow_line;
 mod steal;
 mod tls;
 mod train;
+mod wan;
+mod wan_throughput;
 mod wire;
 mod workload;
 
@@ -256,7 +256,7 @@ fn main() -> anyhow::Result<()> {
     };
     args.check()?;
     if args.workloads.iter().any(|name| name.starts_with("lwan")) {
-        ocean::enter()?;
+        wan::enter()?;
     }
     let recipes = args.brokers.recipes()?;
     let conditions = page::Conditions::now(&recipes, args.rounds, args.seconds, &args.mqtt);

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, Recipe};
 use crate::fleet::Fleet;
-use crate::ocean::{Line, Wan};
 use crate::process::Monitored;
 use crate::proxy::Proxy;
+use crate::wan::{Line, Wan};
 
 /// The broker arrangement that a workload runs against. Each is one row in the result tables.
 #[derive(Debug, Clone)]

@@ -12,9 +12,9 @@ use crate::broker::{Broker, Recipe, WINDOW};
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE};
-use crate::ocean::{self, Line, Wan};
 use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
+use crate::wan::{self, Line, Wan};
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 10;
@@ -101,7 +101,12 @@ pub(crate) fn run(
         | Transport::MqttLinkIn(binary) => {
             let a = Fleet::start_at(binary, "bench-a", 1, near)?;
             let b = Fleet::start_at(binary, "bench-b", 1, far)?;
-            link(transport, (&a, &b), &b.mqtt(), json!({ "buffer": { "replay_rate": "infinity" } }))?;
+            link(
+                transport,
+                (&a, &b),
+                &b.mqtt(),
+                json!({ "buffer": { "replay_rate": "infinity" } }),
+            )?;
             transfer(a.mqtt()[0], b.mqtt()[0])?
         }
     };
@@ -146,7 +151,7 @@ struct Transfer {
 }
 
 fn tcp(far: IpAddr, count: usize) -> anyhow::Result<Transfer> {
-    let listener = ocean::in_netns(far, || TcpListener::bind((far, 0)))??;
+    let listener = wan::in_netns(far, || TcpListener::bind((far, 0)))??;
     let mut stream = TcpStream::connect(listener.local_addr()?)?;
     let (mut incoming, _) = listener.accept()?;
     let (start, mut bytes) = (Instant::now(), vec![0; count * PAYLOAD_BYTES]);

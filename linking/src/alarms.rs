@@ -147,7 +147,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
                 wanted.insert(format!("{VOLUME}:{link}"), crate::cap::used_up(&volume).to_string());
             }
         }
-        let known = active.take().unwrap_or_else(|| ports.leader.standing_alarms());
+        let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
         let commands = changes(&known, &wanted, *node);
         active = Some(match commands.is_empty() {
             true => known,

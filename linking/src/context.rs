@@ -16,7 +16,7 @@ use spanmq_queue::{BUSY, Outcome};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, State};
 
-use crate::buffer::{LinkBuffer, FetchLimits};
+use crate::buffer::{FetchLimits, LinkBuffer};
 use crate::client::Login;
 use crate::incarnation::Incarnations;
 use crate::log_limit::LogLimit;

@@ -64,7 +64,8 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
     if link.syncs_retained || link.topics.is_empty() {
         return link.prefixes.there(&link.topics);
     }
-    let mut want = |filter: &str| wanted.extend(link.prefixes.asked(&link.topics, filter));
+    let mut want =
+        |filter: &str| wanted.extend(link.prefixes.requested_filters(&link.topics, filter));
     unsubscribed(context, state).iter().for_each(|one| want(&one.filter));
     state.routes().iter().for_each(|(filter, _)| want(filter));
     // Routes disappear with their node, so also read persistent subscriptions from the directory.

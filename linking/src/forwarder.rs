@@ -21,8 +21,8 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
-use crate::buffer::{LinkBuffer, FetchLimits};
-use crate::client::{self, Connected, OpenInfo, Login, Packet, Wire};
+use crate::buffer::{FetchLimits, LinkBuffer};
+use crate::client::{self, Connected, Login, OpenInfo, Packet, Wire};
 use crate::context::LinkContext;
 use crate::registry::Wake;
 use crate::status::Status;
@@ -197,8 +197,9 @@ impl ForwardActor {
             None if context.link.has_budget() => return Some(Event::Fetched(Vec::new())),
             None => usize::MAX,
         };
-        let fetch =
-            || context.fetch(buffer, (*generation, self.queue()), FetchLimits::of(count, room), now);
+        let fetch = || {
+            context.fetch(buffer, (*generation, self.queue()), FetchLimits::of(count, room), now)
+        };
         let fetched = (room > 0).then(fetch).flatten();
         let pause = if room > 0 { PAUSES.0 } else { self.pause };
         self.pause = if room > 0 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };

@@ -1,11 +1,11 @@
 //! Checks once a second that connected links actually work, and records the findings in their
-//! status. The rules are in `spanmq_link_protocol::checkup`.
+//! status. The rules are in `spanmq_link_protocol::health_check`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::Addr;
-use spanmq_link_protocol::checkup::{Fault, Signs};
+use spanmq_link_protocol::health_check::{Fault, HealthSignals};
 use spanmq_link_protocol::line::{BacklogFinding, BacklogSample, Sending};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
@@ -86,7 +86,7 @@ fn check(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     };
     let online = enabled && state.status.is_online();
     let heard = online && leader.is_heard(&name);
-    let signs = Signs { online, heard, answers: state.status.answers() };
+    let signs = HealthSignals { online, heard, answers: state.status.answers() };
     let found = state.checkup.lock().look(Instant::now(), signs);
     let fault = found.fault.map(|fault| match fault {
         // If this node recently refused the remote, report that as the cause of its silence.

@@ -65,7 +65,10 @@ impl Hub {
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
         let last = ReportedBacklog { backlog, at_ms: wall_ms() };
-        sites.insert(site.to_owned(), Reporter { connection, last, is_on_demand: on_demand, last_sent });
+        sites.insert(
+            site.to_owned(),
+            Reporter { connection, last, is_on_demand: on_demand, last_sent },
+        );
         if on_demand {
             self.has_new_site.notify_one();
         }
@@ -133,7 +136,10 @@ impl Hub {
                 let links = common.registry.all();
                 let links: Vec<_> = links.iter().map(|it| it.entry.read().config.clone()).collect();
                 let compute = move || wanted(&state, &demand(&state, &local, &links), sites);
-                self.publish_demand(common, tokio::task::spawn_blocking(compute).await.unwrap_or_default());
+                self.publish_demand(
+                    common,
+                    tokio::task::spawn_blocking(compute).await.unwrap_or_default(),
+                );
             }
             pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
         }
@@ -201,7 +207,7 @@ fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>
     for link in links.iter().filter(|link| link.enable) {
         let sent = link.send().map(|send| link.prefixes.here(send)).unwrap_or_default();
         let learnt = state.remotes().peer(&link.name).into_iter().flat_map(|peer| peer.filters());
-        let learnt = learnt.filter_map(|filter| link.prefixes.feeding(filter));
+        let learnt = learnt.filter_map(|filter| link.prefixes.to_local_filter(filter));
         sent.into_iter().chain(learnt).for_each(|filter| demand.add(&filter, None));
     }
     demand

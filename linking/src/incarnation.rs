@@ -58,7 +58,10 @@ impl Incarnations {
         let writing = tokio::task::spawn_blocking(move || replace_file(&file, text.as_bytes()));
         if let Ok(Err(error)) = writing.await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "cannot save link incarnation numbers; do not set the system clock back");
+            tracing::warn!(
+                error,
+                "cannot save link incarnation numbers; do not set the system clock back"
+            );
         }
         *written = changes;
     }

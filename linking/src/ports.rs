@@ -59,7 +59,8 @@ pub type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>) + Send>;
 /// Publishes messages to the subscribers of this cluster.
 pub trait LocalPublish: Send + Sync + 'static {
     /// Delivers records received over `link` to the subscribers of the whole cluster, in order per
-    /// lane. They are marked with their origin and never forwarded again (W-42). `done` is called
+    /// lane. They are marked with their origin and cross no other link (W-42) unless both have
+    /// `transit`. `done` is called
     /// on any thread with one outcome per record, once all are known.
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
 
@@ -98,7 +99,7 @@ pub trait Leader: Send + Sync + 'static {
     -> bool;
 
     /// The active link alarms that this node has raised, as a map from alarm name to cause.
-    fn standing_alarms(&self) -> BTreeMap<String, String>;
+    fn active_alarms(&self) -> BTreeMap<String, String>;
 
     /// The principal that has claimed a remote's name, in the form of [`Principal::to_text`].
     ///

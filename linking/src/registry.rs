@@ -9,13 +9,13 @@ use actix::{Addr, Message, Recipient};
 use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::cap::{RateDemand, Volume};
-use spanmq_link_protocol::checkup::Checkup;
 use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig};
 use spanmq_link_protocol::dedup::DedupWindow;
+use spanmq_link_protocol::health_check::Checkup;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::line::Backlog;
 use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::{Doubts, RecentRetained};
+use spanmq_link_protocol::retained::{RecentRetained, SuspectTopics};
 use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
 
@@ -79,7 +79,7 @@ pub(crate) struct LinkState {
     pub(crate) backlog: Mutex<Backlog>,
     pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
-    pub(crate) doubts: Mutex<Doubts>,
+    pub(crate) doubts: Mutex<SuspectTopics>,
     /// Recently queued retained messages, to detect superseded ones. Used only with traffic
     /// classes.
     pub(crate) recent_retained: Mutex<RecentRetained>,

@@ -22,7 +22,7 @@ use spanmq_link_protocol::replication::{
 };
 use spanmq_topic::Subscription;
 
-use crate::client::{self, Connected, OpenInfo, Login, Purpose, Wire};
+use crate::client::{self, Connected, Login, OpenInfo, Purpose, Wire};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::ports::{InterestEvent, InterestStream};

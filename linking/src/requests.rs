@@ -7,7 +7,7 @@ use bytes::Bytes;
 use spanmq_sites::login_name;
 
 use crate::hub::ReportedBacklog;
-use crate::mqtt_link::{relay, site};
+use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::{InboundClient, Linking};
 
@@ -26,7 +26,9 @@ impl Linking {
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
                 Kind::Backlog => Some(json(&site::backlog(&state))),
-                _ => relay::answer(&state, &*self.common.ports.publish, kind, parts).await,
+                _ => {
+                    runner_requests::answer(&state, &*self.common.ports.publish, kind, parts).await
+                }
             }
         };
         answer.await.unwrap_or_default().into()

@@ -17,7 +17,7 @@ use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters, Item};
 use spanmq_link_protocol::message::{LastTexts, MessageRecord, Qos, Sender as Publisher};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
-use spanmq_link_protocol::sink::{Decision, Delivery, Event, Fate, Refusal};
+use spanmq_link_protocol::sink::{Decision, Delivery, DeliveryResult, Event, Refusal};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::Outcome;
 use tokio::sync::Notify;
@@ -227,19 +227,20 @@ impl Connection {
         let events: Vec<_> =
             records.iter().map(|record| Event { record, node: &context.common.node }).collect();
         let (verdicts, bytes) = self.sender.send(&events).await;
-        let Decision { mut fates, mut failure } = self.delivery.answered(verdicts, rand::random());
-        if !self.publish_dead_letters(&events, &fates).await {
-            fates
+        let Decision { mut results, mut failure } =
+            self.delivery.answered(verdicts, rand::random());
+        if !self.publish_dead_letters(&events, &results).await {
+            results
                 .iter_mut()
-                .filter(|fate| **fate != Fate::Delivered)
-                .for_each(|fate| *fate = Fate::Again);
+                .filter(|result| **result != DeliveryResult::Delivered)
+                .for_each(|result| *result = DeliveryResult::Again);
             let reason =
                 Reason::with_detail(ReasonWord::NoQuorum, "a dead letter cannot be published");
             failure =
                 failure.or_else(|| Some((reason, self.delivery.failed(None, rand::random()))));
         }
-        self.count_for_classes(&items[..fates.len()], bytes);
-        self.settle(&items, &events, &fates, began.elapsed());
+        self.count_for_classes(&items[..results.len()], bytes);
+        self.settle(&items, &events, &results, began.elapsed());
         match failure {
             // No request was sent, so the receiver's health is still unknown.
             None if bytes == 0 => self.show(0),
@@ -254,12 +255,12 @@ impl Connection {
 
     /// Publishes dead letters for abandoned messages. Returns false if the cluster cannot accept
     /// them now.
-    async fn publish_dead_letters(&self, events: &[Event<'_>], fates: &[Fate]) -> bool {
+    async fn publish_dead_letters(&self, events: &[Event<'_>], results: &[DeliveryResult]) -> bool {
         let (context, Some(topic)) = (&self.parts.context, &self.sink.dead_letter_topic) else {
             return true;
         };
-        let letter = |(event, fate): (&Event<'_>, &Fate)| {
-            let Fate::GivenUp(refusal) = fate else { return None };
+        let letter = |(event, result): (&Event<'_>, &DeliveryResult)| {
+            let DeliveryResult::GivenUp(refusal) = result else { return None };
             Some(MessageRecord {
                 id: rand::random(),
                 qos: Qos::AtLeastOnce,
@@ -273,7 +274,7 @@ impl Connection {
                 properties: Default::default(),
             })
         };
-        let letters: Vec<_> = events.iter().zip(fates).filter_map(letter).collect();
+        let letters: Vec<_> = events.iter().zip(results).filter_map(letter).collect();
         let mut outcomes =
             if letters.is_empty() { Vec::new() } else { context.publish(letters).await };
         outcomes.retain(|outcome| matches!(outcome, Outcome::Refused(_)));
@@ -302,21 +303,27 @@ impl Connection {
 
     /// Removes finished messages from the buffer and requeues the rest. Trailing items that have no
     /// result were not attempted.
-    fn settle(&self, items: &[Item], events: &[Event<'_>], fates: &[Fate], took: Duration) {
+    fn settle(
+        &self,
+        items: &[Item],
+        events: &[Event<'_>],
+        results: &[DeliveryResult],
+        took: Duration,
+    ) {
         let ForwarderParts { context, buffer, generation, number, .. } = &self.parts;
         let (status, mut counted) = (&context.state.status, ForwardCounters::default());
         let (mut done, mut again) = (Vec::with_capacity(items.len()), Vec::new());
-        for ((item, event), fate) in items.iter().zip(events).zip(fates) {
-            match fate {
-                Fate::Again => {
+        for ((item, event), result) in items.iter().zip(events).zip(results) {
+            match result {
+                DeliveryResult::Again => {
                     again.push(item.seq);
                     continue;
                 }
-                Fate::Delivered => {
+                DeliveryResult::Delivered => {
                     counted.success += 1;
                     counted.bytes += item.payload.len() as u64;
                 }
-                Fate::GivenUp(Refusal { reason, .. }) => {
+                DeliveryResult::GivenUp(Refusal { reason, .. }) => {
                     counted.failed += 1;
                     status.failed(reason.word.as_str(), 1);
                     let (id, detail) = (event.id(), reason.detail.as_deref().unwrap_or_default());
@@ -327,7 +334,7 @@ impl Connection {
             done.push((item.seq, false));
         }
         counted.retried = again.len() as u64;
-        again.extend(items[fates.len()..].iter().map(|item| item.seq));
+        again.extend(items[results.len()..].iter().map(|item| item.seq));
         let mut buffer = buffer.lock();
         buffer.settle(&done);
         buffer.give_back(*generation, &again);

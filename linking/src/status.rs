@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use spanmq_link_protocol::checkup::Answers;
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
+use spanmq_link_protocol::health_check::AckCounts;
 use spanmq_link_protocol::line::{BacklogFinding, LineReport};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
@@ -21,8 +21,8 @@ use crate::events::{Event, Events};
 use crate::inbound_counters::InboundCounters;
 use crate::latency::{RecentLatency, RecentView};
 use crate::rates::Rates;
-use crate::standing::{TimedState, follow};
 use crate::subacks::Waiting;
+use crate::timed_state::{TimedState, follow};
 
 #[derive(Debug)]
 struct Inner {
@@ -62,7 +62,7 @@ pub struct StatusView {
     /// Totals of all connections since start or reset, including those of earlier pools.
     pub forwarded: ForwardCounters,
     /// Counts of the remote's acknowledgements by reason code, since start or reset.
-    pub answers: Answers,
+    pub answers: AckCounts,
     /// Failures by reason word.
     pub failed_reasons: BTreeMap<&'static str, u64>,
     /// A fault that the health check has found although the remote accepts the link.
@@ -127,7 +127,7 @@ pub struct Status {
     server: Mutex<Arc<Server>>,
     /// The subscriptions whose SUBACK is held until this link's remote knows them.
     pub(crate) subacks: Arc<Waiting>,
-    answers: Mutex<Answers>,
+    answers: Mutex<AckCounts>,
     /// Whether the remote accepts the compact message format. If so, the buffer stores that format.
     pub(crate) reads_compact: AtomicBool,
     /// The number of connections that the network path needs. Used if `pool_size` is not set.
@@ -344,7 +344,7 @@ impl Status {
         }
     }
 
-    pub(crate) fn answers(&self) -> Answers {
+    pub(crate) fn answers(&self) -> AckCounts {
         *self.answers.lock()
     }
 
@@ -367,7 +367,7 @@ impl Status {
         self.matched.store(waiting, Ordering::Relaxed);
         self.inbound.reset();
         self.server().meter.reset_metrics();
-        *self.answers.lock() = Answers::default();
+        *self.answers.lock() = AckCounts::default();
         inner.forwarded = ForwardCounters::default();
         inner.failed_reasons.clear();
         inner.dropped = BufferStats::default();

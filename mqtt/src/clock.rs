@@ -8,7 +8,7 @@
 //! The expiry clock continues across a restart of the node ([`KeptClock`]). After a reboot of the
 //! machine it starts from the wall clock, because the length of the downtime is unknown.
 
-mod mark;
+mod checkpoint;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use spanmq_clock::Instant;
 
-use self::mark::{Mark, Moment};
+use self::checkpoint::{Mark, Moment};
 
 /// Interval between two comparisons with the wall clock.
 const SYNC_INTERVAL_MS: u64 = 1_000;
@@ -78,7 +78,7 @@ impl KeptClock {
     /// Restores the expiry clock from the checkpoint that the previous run saved in `file`. Must be
     /// called before the sessions of that run are loaded.
     pub fn resume(file: PathBuf) -> Self {
-        let noted = mark::read(&file);
+        let noted = checkpoint::read(&file);
         let found = noted.as_ref().and_then(|mark| mark.shown_at(&Moment::now()?));
         if let Some(found) = found {
             let set = spanmq_clock::wall_ms();

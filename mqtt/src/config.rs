@@ -145,7 +145,7 @@ impl MemoryGauge {
 
     /// Number of checks that found memory above the high-water mark.
     #[must_use]
-    pub fn looks_above(&self) -> u64 {
+    pub fn checks_above_limit(&self) -> u64 {
         self.0.1.load(std::sync::atomic::Ordering::Relaxed)
     }
 

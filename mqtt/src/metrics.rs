@@ -205,6 +205,8 @@ metrics! {
     wills_denied: Counter,
     /// Retained messages refused by a limit.
     retained_refused: Counter,
+    /// Bytes of retained payloads that this node keeps on disk instead of in memory.
+    retained_disk_bytes: Gauge,
     /// Bytes received from clients.
     bytes_received: Counter,
     /// Bytes sent to clients.

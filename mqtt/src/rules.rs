@@ -99,7 +99,7 @@ impl ClientRules {
         }
     }
 
-    pub(crate) fn limit_life(&self, properties: &mut Properties) {
+    pub(crate) fn apply_default_expiry(&self, properties: &mut Properties) {
         if properties.message_expiry.is_none() {
             properties.message_expiry = self.message_expiry_s;
         }
@@ -137,7 +137,7 @@ mod tests {
         let rules = ClientRules { message_expiry_s: Some(60), ..ClientRules::default() };
         let life = |own| {
             let mut properties = Properties { message_expiry: own, ..Properties::default() };
-            rules.limit_life(&mut properties);
+            rules.apply_default_expiry(&mut properties);
             properties.message_expiry
         };
         assert_eq!((life(None), life(Some(5)), life(Some(600))), (Some(60), Some(5), Some(600)));

@@ -170,7 +170,8 @@ impl Watch {
             self.hits = hits;
             self.last = Some(now);
         }
-        let is_quiet = self.last.is_none_or(|last| now.saturating_duration_since(last) >= CLEAR_AFTER);
+        let is_quiet =
+            self.last.is_none_or(|last| now.saturating_duration_since(last) >= CLEAR_AFTER);
         match (self.is_active, is_quiet) {
             (false, false) => Some(Change::Raise),
             (true, true) => Some(Change::End),

@@ -14,8 +14,8 @@ use certificates::Certificates;
 use parking_lot::Mutex;
 use spanmq_access::{Action, ClientInfo, Decision};
 use spanmq_api::ports::{
-    BoxFuture, CertificateView, ClusterView, HashWork, JoinTokenView, MemberView, NoQuorum, Node,
-    NotChanged, NotMade, OwnAlarm, PasswordsView, ProcessView, RulesView,
+    BoxFuture, CertificateView, ClusterChangeError, ClusterView, CommitError, HashWork,
+    JoinTokenView, LocalAlarm, MemberView, NoQuorum, Node, PasswordsView, ProcessView, RulesView,
 };
 use spanmq_api::{AuditLog, HealthChecks, History};
 use spanmq_linking::Linking;
@@ -93,7 +93,10 @@ impl Node for ApiPort {
 
     fn ready(&self) -> Result<(), String> {
         match self.broker.is_draining() {
-            true => Err("it is draining for maintenance: its clients are sent to other nodes".to_owned()),
+            true => {
+                Err("it is draining for maintenance: its clients are sent to other nodes"
+                    .to_owned())
+            }
             false => self.disk.ready(),
         }
     }
@@ -111,7 +114,7 @@ impl Node for ApiPort {
         Box::pin(async move { listing.await.unwrap_or_default() })
     }
 
-    fn own_alarms(&self) -> Vec<OwnAlarm> {
+    fn local_alarms(&self) -> Vec<LocalAlarm> {
         self.disk.alarms()
     }
 
@@ -135,17 +138,17 @@ impl Node for ApiPort {
         crate::process::process()
     }
 
-    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>> {
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>> {
         if self.has_lost_quorum() {
-            return Box::pin(std::future::ready(Err(NotMade::NoQuorum)));
+            return Box::pin(std::future::ready(Err(CommitError::NoQuorum)));
         }
         let raft = self.raft.clone();
         Box::pin(async move {
             raft.propose_at(commands).await.map_err(|error| match error {
-                ProposeError::TooLarge { bytes, limit } => NotMade::TooLarge { bytes, limit },
-                ProposeError::DiskFull => NotMade::DiskFull,
-                ProposeError::Unknown | ProposeError::NotVisible => NotMade::Open,
-                _ => NotMade::NoQuorum,
+                ProposeError::TooLarge { bytes, limit } => CommitError::TooLarge { bytes, limit },
+                ProposeError::DiskFull => CommitError::DiskFull,
+                ProposeError::Unknown | ProposeError::NotVisible => CommitError::Unknown,
+                _ => CommitError::NoQuorum,
             })
         })
     }
@@ -214,7 +217,7 @@ impl Node for ApiPort {
         Box::pin(self.homes.clone().status())
     }
 
-    fn depending_homes(&self) -> usize {
+    fn dependent_homes(&self) -> usize {
         self.homes.depending()
     }
 
@@ -242,7 +245,7 @@ impl Node for ApiPort {
         &self.health_checks
     }
 
-    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>> {
+    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), ClusterChangeError>> {
         let raft = self.raft.clone();
         Box::pin(async move {
             let own = node == raft.id();
@@ -251,9 +254,9 @@ impl Node for ApiPort {
         })
     }
 
-    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>> {
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), ClusterChangeError>> {
         if self.has_lost_quorum() {
-            let refused = Err(NotChanged::NotMade(NotMade::NoQuorum));
+            let refused = Err(ClusterChangeError::CommitError(CommitError::NoQuorum));
             return Box::pin(std::future::ready(refused));
         }
         let raft = self.raft.clone();
@@ -292,11 +295,13 @@ impl Node for ApiPort {
     }
 }
 
-fn not_changed(error: MembershipError) -> NotChanged {
+fn not_changed(error: MembershipError) -> ClusterChangeError {
     match error {
-        MembershipError::Refused(sentence) => NotChanged::Refused(sentence),
-        MembershipError::NoQuorum => NotChanged::NotMade(NotMade::NoQuorum),
-        MembershipError::Unknown | MembershipError::Stopping => NotChanged::NotMade(NotMade::Open),
+        MembershipError::Refused(sentence) => ClusterChangeError::Refused(sentence),
+        MembershipError::NoQuorum => ClusterChangeError::CommitError(CommitError::NoQuorum),
+        MembershipError::Unknown | MembershipError::Stopping => {
+            ClusterChangeError::CommitError(CommitError::Unknown)
+        }
     }
 }
 

@@ -66,7 +66,10 @@ pub(crate) async fn until_member(
     let bootstrap_key = BootstrapKey { api: address.clone(), key: KEY.to_owned(), secret };
     if let Err(error) = spanmq_segment::replace_file(&path, &serde_json::to_vec(&bootstrap_key)?) {
         let error = &error as &dyn std::error::Error;
-        tracing::error!(error, "cannot write the bootstrap key, so `spanmq cluster init --data-dir DIR` will not find this node");
+        tracing::error!(
+            error,
+            "cannot write the bootstrap key, so `spanmq cluster init --data-dir DIR` will not find this node"
+        );
     }
     tracing::info!(api = %address, %why, "not serving yet");
     systemd::ready(&format!("not serving yet: {why}"));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
-use spanmq_api::ports::OwnAlarm;
+use spanmq_api::ports::LocalAlarm;
 use spanmq_config::Config;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
@@ -77,9 +77,9 @@ impl Disk {
         self.0.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
     }
 
-    pub(crate) fn alarms(&self) -> Vec<OwnAlarm> {
+    pub(crate) fn alarms(&self) -> Vec<LocalAlarm> {
         let since = *self.0.lock();
-        let alarm = |since_ms| OwnAlarm { name: NAME, message: FULL, since_ms };
+        let alarm = |since_ms| LocalAlarm { name: NAME, message: FULL, since_ms };
         since.map(alarm).into_iter().collect()
     }
 
@@ -95,7 +95,7 @@ impl Disk {
         let (raft, broker, kept) = (raft.clone(), broker.clone(), disk.clone());
         supervisor.spawn("disk", move || {
             let (raft, broker, kept) = (raft.clone(), broker.clone(), kept.clone());
-            let folder = folder.clone();
+            let (folder, metrics) = (folder.clone(), broker.metrics());
             async move {
                 loop {
                     let checked = folder.clone();
@@ -105,6 +105,9 @@ impl Disk {
                         DiskStatus { free: free.await.ok().flatten(), is_writable },
                         spanmq_clock::wall_ms(),
                     );
+                    let (gauge, bytes) =
+                        (&metrics.retained_disk_bytes, raft.payloads().stored_bytes());
+                    gauge.add(bytes.cast_signed() - gauge.get());
                     tokio::time::sleep(PERIOD).await;
                 }
             }

@@ -16,7 +16,7 @@ use spanmq_mqtt::{BrokerHandle, Countdown, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, MessageId};
-use spanmq_state::command::{RetainedCommand, SessionCommand, WillFate};
+use spanmq_state::command::{RetainedCommand, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
@@ -207,7 +207,7 @@ impl Housekeeping {
                 epoch: session.owner.epoch,
                 at_ms,
                 expiry_s: session.expiry_s,
-                will: WillFate::Publish,
+                will: WillAction::Publish,
             })
         });
         (last, detach.collect())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use spanmq_config::Config;
 use spanmq_linking::{Heartbeat, Linking};
-use spanmq_raft::{Heard, RaftNode};
+use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 
@@ -43,7 +43,7 @@ async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
     let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
     loop {
         // Missed events are harmless: a link retries after its backoff anyway.
-        let Heard::Events(events) = events.next().await else { continue };
+        let StateNotification::Events(events) = events.next().await else { continue };
         for event in events {
             if let Event::Remote { peer } = event {
                 linking.remote_spoke(peer);

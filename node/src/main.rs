@@ -5,7 +5,6 @@ mod alarms;
 mod api_port;
 mod bootstrap;
 mod cgroup;
-mod checked;
 mod disk;
 mod homes;
 mod housekeeping;
@@ -20,6 +19,7 @@ mod seed;
 mod start;
 mod systemd;
 mod unreachable;
+mod validate;
 mod watch;
 mod wiring;
 
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     spanmq_cli::run(&Program {
         commit: COMMIT,
         start,
-        check: |inputs| checked::read(inputs).map(|checked| checked.loaded),
+        check: |inputs| validate::read(inputs).map(|checked| checked.loaded),
         demo: |args| spanmq_demo::run(args, process::available_memory()),
     })
     .into()
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 
 fn start(args: StartArgs) -> Exit {
     process::reserve_descriptors();
-    let checked = match checked::read(&args.inputs()) {
+    let checked = match validate::read(&args.inputs()) {
         Ok(checked) => checked,
         Err(errors) => {
             spanmq_cli::report(&errors);

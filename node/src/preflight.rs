@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn only_permission_errors_in_the_data_folder_get_chown_advice() {
-        let advised = |text: &'static str| advise(anyhow::anyhow!(text), Path::new(".")).to_string();
+        let advised =
+            |text: &'static str| advise(anyhow::anyhow!(text), Path::new(".")).to_string();
         assert!(advised("cannot create ./raft: Permission denied").contains("chown -R"));
         assert!(!advised("cannot listen on 0.0.0.0:80: Permission denied").contains("chown"));
         assert!(!advised("./raft/identity is damaged").contains("chown"));

@@ -130,7 +130,11 @@ fn apply(inputs: &Inputs, targets: &ReloadTargets) -> Option<Loaded> {
         Err(errors) => {
             for error in &errors.errors {
                 let (place, error) = (error.origin.to_string(), error.problem.to_string());
-                tracing::error!(place, error, "nothing was reloaded; the previous settings stay in effect");
+                tracing::error!(
+                    place,
+                    error,
+                    "nothing was reloaded; the previous settings stay in effect"
+                );
             }
             return None;
         }
@@ -142,7 +146,10 @@ fn apply(inputs: &Inputs, targets: &ReloadTargets) -> Option<Loaded> {
         }
         Err(error) => {
             let error = format!("{error:#}");
-            tracing::error!(error, "the rules were not reloaded; the previous rules stay in effect");
+            tracing::error!(
+                error,
+                "the rules were not reloaded; the previous rules stay in effect"
+            );
             return None;
         }
     }

@@ -55,7 +55,10 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
             Some(NoQuorum | Unknown | DiskFull | Busy | NotVisible) => {}
             _ => return Err(error),
         }
-        tracing::warn!(error = format!("{error:#}"), "cannot store the configuration in the cluster yet; retrying");
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot store the configuration in the cluster yet; retrying"
+        );
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -130,10 +133,17 @@ pub(crate) async fn seed_keys(raft: &RaftNode, config: &Config) -> anyhow::Resul
         }
         if !plan.removed.is_empty() {
             let keys = plan.removed.join(", ");
-            tracing::warn!(keys, "these API keys are revoked, because no API key file lists them any more");
+            tracing::warn!(
+                keys,
+                "these API keys are revoked, because no API key file lists them any more"
+            );
         }
         for (key, node) in plan.elsewhere {
-            tracing::warn!(key, node, "the API key stays valid, because that node's API key file still lists it");
+            tracing::warn!(
+                key,
+                node,
+                "the API key stays valid, because that node's API key file still lists it"
+            );
         }
         let stored = raft.propose(plan.commands).await;
         stored.context("the API keys of the configuration cannot be stored")?;
@@ -174,7 +184,11 @@ pub(crate) async fn put_limits(raft: &RaftNode, config: &Config) {
         Ok(_) => tracing::info!(?wanted, "the configured limits now apply to the cluster"),
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, ?now, "the configured limits are not in force; restart the node to retry");
+            tracing::warn!(
+                error,
+                ?now,
+                "the configured limits are not in force; restart the node to retry"
+            );
         }
     }
 }

@@ -18,13 +18,13 @@ use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::api_port::{ApiPort, QUESTION, QuorumLoss};
-use crate::checked::Checked;
 use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
-use crate::reload::{ClientCas, ReloadTargets, Reload};
+use crate::reload::{ClientCas, Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, seed};
+use crate::validate::Checked;
 use crate::wiring::Slot;
 use crate::wiring::access::{Access, AccessPort};
 use crate::wiring::home_router::HomeRouter;
@@ -225,7 +225,10 @@ impl Node {
         let dir = self.config.node.data_dir.clone();
         if let Err(error) = spanmq_segment::replace_file(&dir.join("addresses.json"), &text) {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(error, "cannot write addresses.json, so scripts will not find this node");
+            tracing::error!(
+                error,
+                "cannot write addresses.json, so scripts will not find this node"
+            );
         }
         tokio::task::spawn_blocking(move || disk::keep_reserve(&dir));
         let seen = |address: &SocketAddr| bootstrap::seen_by_others(&self.config, *address);

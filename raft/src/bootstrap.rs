@@ -86,7 +86,9 @@ async fn probe_seeds(core: &Core, seeds: &[String], alone: bool) -> Result<(), J
         };
         let seed = seed.clone();
         return Err(match (bootstrap_refusal, error) {
-            (BootstrapRefusal::Unlike, Some(source)) => JoinError::SeedIncompatible { seed, source },
+            (BootstrapRefusal::Incompatible, Some(source)) => {
+                JoinError::SeedIncompatible { seed, source }
+            }
             (BootstrapRefusal::Silent, Some(source)) => JoinError::SeedSilent { seed, source },
             _ => JoinError::ClusterExists { seed },
         });
@@ -102,7 +104,7 @@ fn seed_status(error: Option<&DialError>) -> SeedStatus {
             SeedStatus::NoCluster
         }
         Some(DialError::Refused(Refusal::OtherCluster { .. })) | None => SeedStatus::Cluster,
-        Some(DialError::Refused(_) | DialError::RefusedByPeer { .. }) => SeedStatus::Unlike,
+        Some(DialError::Refused(_) | DialError::RefusedByPeer { .. }) => SeedStatus::Incompatible,
         Some(_) => SeedStatus::Silence,
     }
 }

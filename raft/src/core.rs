@@ -31,7 +31,7 @@ use crate::machine::Replica;
 use crate::options::{Announcement, RaftOptions};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
-use crate::standing::Topology;
+use crate::topology::Topology;
 use crate::transfer::Receiver;
 use crate::types::{Metrics, NodeId, NodeInfo, Raft};
 use crate::write_queue::{WriteQueue, Written};
@@ -62,6 +62,7 @@ pub(crate) struct Core {
     pub(crate) me: NodeId,
     pub(crate) log: LogStore,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) payloads: Arc<crate::machine::PayloadStore>,
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
     pub(crate) topology: watch::Receiver<Topology>,

@@ -16,7 +16,7 @@ use crate::core::Core;
 use crate::leader::{self, LeaderError, LeaderRequest};
 use crate::leader_log::stopping;
 use crate::types::{NodeId, TypeConfig};
-use crate::{codec, kinds, lease_tasks, moves};
+use crate::{address_change, codec, kinds, lease_tasks};
 
 fn core_of(core: &Weak<Core>) -> Result<Arc<Core>, RequestError> {
     core.upgrade().ok_or_else(|| RequestError::failed(kinds::STOPPING, "this node is stopping"))
@@ -147,7 +147,7 @@ impl RequestHandler for Joins {
 /// this node does not know of the removal yet, the leader does.
 async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
     // Allow extra time for the leader to confirm that the old address is dead.
-    let limit = core.options.propose_timeout + moves::dead_peer_timeout(core);
+    let limit = core.options.propose_timeout + address_change::dead_peer_timeout(core);
     match core.members().contains_key(&from.node_id.0) {
         true => ask_leader(core, LeaderRequest::Move(own_request(from, body)?), limit).await,
         false => Err(RequestError::failed(
@@ -197,7 +197,9 @@ impl WireHandler for Wires {
         match self.handler() {
             Some(handler) => handler.open(from, lane, wire),
             // Dropping the wire closes it; the peer dials again.
-            None => tracing::debug!(node = %from.node_id, lane, "no wire handler is registered yet"),
+            None => {
+                tracing::debug!(node = %from.node_id, lane, "no wire handler is registered yet")
+            }
         }
     }
 }

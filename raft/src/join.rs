@@ -8,7 +8,8 @@ use std::{
 };
 
 use spanmq_membership::{
-    Greeting, JoinAnswer, JoinAttempt, JoinDeadline, JoinRequest, Next, NotJoined, SeedAnswer,
+    HandshakeResult, JoinAnswer, JoinAttempt, JoinDeadline, JoinRequest, Next, NotJoined,
+    SeedAnswer,
 };
 use spanmq_port::{
     Acceptor, ClusterId, Credentials, DialError, EnrolError, JoinToken, PeerId, Port, Purpose,
@@ -145,20 +146,20 @@ async fn ask_seed(core: &Core, attempt: &mut JoinAttempt, seed: &str) -> Result<
     if is_member(core) {
         return Ok(true);
     }
-    if !attempt.greeted(handshake_result(core.pool.greet(seed).await)) {
+    if !attempt.on_handshake(handshake_result(core.pool.greet(seed).await)) {
         return Ok(false);
     }
     let request = JoinRequest { node: core.me, info: core.info() };
     let body = codec::encode(&request).into();
     let (verdict, cluster) =
         match core.pool.ask(seed, Purpose::Join, kinds::JOIN, body, ASK_TIMEOUT).await {
-            Ok((peer, _)) => (JoinAnswer::LetIn, peer.cluster_id),
+            Ok((peer, _)) => (JoinAnswer::Admitted, peer.cluster_id),
             Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
                 (JoinAnswer::Refused(message), None)
             }
             Err(error) => (JoinAnswer::NotNow(format!("{seed}: {error}")), None),
         };
-    let is_in = attempt.judged(verdict)?;
+    let is_in = attempt.on_join_answer(verdict)?;
     if is_in {
         tracing::info!(%seed, "this node was let in; waiting for the cluster's log");
     }
@@ -166,14 +167,16 @@ async fn ask_seed(core: &Core, attempt: &mut JoinAttempt, seed: &str) -> Result<
     Ok(is_in)
 }
 
-fn handshake_result(result: Result<PeerId, DialError>) -> Greeting {
+fn handshake_result(result: Result<PeerId, DialError>) -> HandshakeResult {
     match result {
-        Ok(_) => Greeting::Welcome,
-        Err(DialError::Refused(Refusal::NotReady)) => Greeting::Waits,
+        Ok(_) => HandshakeResult::Welcome,
+        Err(DialError::Refused(Refusal::NotReady)) => HandshakeResult::NoCluster,
         // The seed is this node under another address, which is no reason to give up.
-        Err(error @ DialError::Refused(Refusal::Itself)) => Greeting::NotNow(with_causes(&error)),
-        Err(error) if error.is_final() => Greeting::Never(with_causes(&error)),
-        Err(error) => Greeting::NotNow(with_causes(&error)),
+        Err(error @ DialError::Refused(Refusal::Itself)) => {
+            HandshakeResult::NotNow(with_causes(&error))
+        }
+        Err(error) if error.is_final() => HandshakeResult::Refused(with_causes(&error)),
+        Err(error) => HandshakeResult::NotNow(with_causes(&error)),
     }
 }
 

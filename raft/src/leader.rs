@@ -16,7 +16,7 @@ use crate::core::Core;
 use crate::leader_log::{not_leader, read_index, refused, write};
 use crate::reconfigure::reconfigure;
 use crate::types::{Metrics, NodeId};
-use crate::{codec, kinds, lease_tasks, moves};
+use crate::{address_change, codec, kinds, lease_tasks};
 
 /// Pause before a request to the leader is retried, to let a connection attempt or an election
 /// finish.
@@ -148,7 +148,11 @@ pub(crate) async fn ask(
                 return Err(LeaderError::Refused(message));
             }
             Err(RequestError::Failed { code: kinds::DISK_FULL, .. }) => {
-                return Err(if maybe_executed { LeaderError::Unknown } else { LeaderError::DiskFull });
+                return Err(if maybe_executed {
+                    LeaderError::Unknown
+                } else {
+                    LeaderError::DiskFull
+                });
             }
             Err(error) if is_outcome_unknown(&error) => {
                 if !request.is_retryable() {
@@ -251,8 +255,10 @@ async fn admit(
     request: JoinRequest,
     goal: Goal,
 ) -> Result<LeaderAnswer, RequestError> {
-    let (left, former_holder) =
-        tokio::join!(moves::check_vacated(core, &request), moves::former_holder(core, &request));
+    let (left, former_holder) = tokio::join!(
+        address_change::check_vacated(core, &request),
+        address_change::former_holder(core, &request)
+    );
     left.map_err(|refusal| refused(&refusal))?;
     let _one = core.changing.lock().await;
     read_index(core).await?;

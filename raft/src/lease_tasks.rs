@@ -157,9 +157,9 @@ pub(crate) fn answer_lease(core: &Core, from: NodeId, body: &[u8]) -> Result<Byt
     };
     let granted = {
         let mut leader_state = core.leader_state.lock();
-        let leader_state = leader_state
-            .as_mut()
-            .ok_or_else(|| RequestError::failed(kinds::NOT_LEADER, "this node is not the leader"))?;
+        let leader_state = leader_state.as_mut().ok_or_else(|| {
+            RequestError::failed(kinds::NOT_LEADER, "this node is not the leader")
+        })?;
         leader_state.grantor.renew(LeaseTime::now(), from, index)
     };
     core.leader_state_changed.notify_waiters();

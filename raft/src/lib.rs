@@ -19,6 +19,7 @@
 #![allow(clippy::result_large_err)]
 
 mod address;
+mod address_change;
 mod batcher;
 mod blocking;
 mod bootstrap;
@@ -39,7 +40,6 @@ mod levels;
 mod log;
 mod machine;
 mod members;
-mod moves;
 mod network;
 mod node;
 mod options;
@@ -53,10 +53,10 @@ mod registry;
 mod route_gc;
 mod sequencer;
 mod stage;
-mod standing;
 mod start;
 mod status;
 mod tasks;
+mod topology;
 mod transfer;
 mod types;
 mod withheld;
@@ -68,7 +68,7 @@ pub use fatal::{FatalCause, FatalHook};
 pub use identity::IdentityError;
 pub use kinds::APPLICATION_KINDS;
 pub use lease::{HeldLease, LAG_MAX, LEASE, LeaseTime};
-pub use machine::{Events, Heard, StateRef};
+pub use machine::{Events, PayloadStore, StateNotification, StateRef};
 pub use node::{MembershipError, RaftNode};
 pub use options::{Announcement, PortSecurity, RaftOptions, StartMode};
 pub use peers::Peers;

@@ -7,7 +7,7 @@ use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError};
 
 use crate::core::{Core, Phase};
 use crate::stage::set_stage;
-use crate::standing::{Topology, member_set, membership};
+use crate::topology::{Topology, member_set, membership};
 use crate::types::NodeId;
 use crate::{kinds, lease_tasks};
 

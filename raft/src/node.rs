@@ -299,6 +299,11 @@ impl RaftNode {
         self.0.core.replica.read()
     }
 
+    /// The store that holds retained payloads on disk.
+    pub fn payloads(&self) -> &crate::PayloadStore {
+        &self.0.core.payloads
+    }
+
     /// Non-blocking [`Self::state`]: returns `None` while an entry is being applied.
     pub fn try_state(&self) -> Option<StateRef<'_>> {
         self.0.core.replica.try_read()

@@ -24,8 +24,8 @@ use crate::blocking::fail_point;
 use crate::core::Core;
 use crate::kinds;
 use crate::leader_log::{not_leader, read_index, refused, stopping, write};
-use crate::standing::{member_set, membership};
 use crate::status::is_reachable;
+use crate::topology::{member_set, membership};
 use crate::types::{Metrics, NodeId, NodeInfo};
 
 /// Interval between checks for a voter change to complete or a learner to promote.
@@ -49,7 +49,9 @@ pub(crate) async fn settle_voters(core: Arc<Core>) {
         };
         match settled.await {
             Ok(()) => tracing::info!(?goal, "the voters have changed"),
-            Err(error) => tracing::debug!(?goal, %error, "the membership update failed; retrying later"),
+            Err(error) => {
+                tracing::debug!(?goal, %error, "the membership update failed; retrying later")
+            }
         }
     }
 }
@@ -236,7 +238,10 @@ mod tests {
             voters(&[2])(member_set) && !member_set.nodes.contains_key(&gone)
         })
         .await;
-        assert!(core.replica.read().cluster().member(gone).is_none(), "also removed from the state");
+        assert!(
+            core.replica.read().cluster().member(gone).is_none(),
+            "also removed from the state"
+        );
     }
 
     #[tokio::test]
@@ -247,7 +252,8 @@ mod tests {
         let one = core.changing.lock().await;
         let body = codec::encode(&JoinRequest { node: gone.me, info: gone.info() }).into();
         let follower = all.nodes[1].cluster_addr();
-        let mut move_request = pin!(gone.pool.ask(&follower, Purpose::Join, kinds::MOVED, body, TIMEOUT));
+        let mut move_request =
+            pin!(gone.pool.ask(&follower, Purpose::Join, kinds::MOVED, body, TIMEOUT));
         let early = tokio::time::timeout(Duration::from_secs(1), &mut move_request).await;
         assert!(early.is_err(), "it waits at the leader");
         reconfigure(core, &Goal::Gone(gone.me)).await.unwrap();

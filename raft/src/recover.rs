@@ -70,7 +70,7 @@ impl Stopped {
         let dir = DataDir::lock(path)?;
         let identity = dir.read()?.filter(|identity| identity.cluster.is_some());
         let identity = identity.ok_or_else(|| RecoverError::NotAMember(path.to_owned()))?;
-        let (mut log, loaded) = start::open_files(&dir, &FatalHook::default())?;
+        let (mut log, loaded) = start::open_files(&dir, usize::MAX, &FatalHook::default())?;
         match start::check_raft_data(&dir, &identity, &log) {
             Ok(()) | Err(IdentityError::IsSecond { .. }) => {}
             Err(error) => return Err(error.into()),
@@ -121,7 +121,7 @@ impl Stopped {
     ///
     /// # Errors
     /// [`RecoverError`].
-    pub async fn go_on_alone(mut self) -> Result<(), RecoverError> {
+    pub async fn recover_as_single_node(mut self) -> Result<(), RecoverError> {
         let me = self.identity.node_id;
         if self.voters == BTreeSet::from([me]) {
             return self.keep_second();

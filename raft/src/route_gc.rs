@@ -63,7 +63,7 @@ fn due(core: &Core, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u6
     let state = core.replica.read();
     let others = state.cluster().members().filter(|member| member.id != core.me);
     // Skip homes that have failed over to another node: their primary manages their routes.
-    let others = others.filter(|member| state.cluster().server_of(member.id) == member.id);
+    let others = others.filter(|member| state.cluster().primary_of(member.id) == member.id);
     let have = others.filter_map(|member| {
         let run = state.routes().node(member.id)?;
         (run.live || run.entries > 0).then_some((member.id, run.incarnation))

@@ -20,13 +20,13 @@ use crate::identity::{DataDir, NodeIdentity};
 use crate::join::{ask_seeds, become_member, join, listen};
 use crate::lease::HeldLease;
 use crate::log::{LogOpenError, LogOptions, LogStore};
-use crate::machine::{self, Loaded, SnapshotError, StateMachine};
+use crate::machine::{self, Loaded, PayloadStore, SnapshotError, StateMachine};
 use crate::network::Networks;
 use crate::options::{PortSecurity, StartMode};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
 use crate::stage::{CERTIFICATES, JoinError, fail};
-use crate::standing::Topology;
+use crate::topology::Topology;
 use crate::transfer::Receiver;
 use crate::types::{NodeId, Raft};
 use crate::write_queue::WriteQueue;
@@ -70,9 +70,9 @@ pub(crate) async fn open(
     dir: DataDir,
     identity: NodeIdentity,
 ) -> Result<(Arc<Core>, ViewReaderFactory), StartError> {
-    let (log, loaded) = open_files(&dir, &options.on_fatal)?;
+    let (log, loaded) = open_files(&dir, options.retained_cache_bytes, &options.on_fatal)?;
     check_raft_data(&dir, &identity, &log)?;
-    let snapshots = loaded.dir.clone();
+    let (snapshots, payloads) = (loaded.dir.clone(), loaded.payloads.clone());
     let (state_machine, replica, views) = StateMachine::new(loaded, options.on_fatal.clone());
     let log = log.limit_purges_to(state_machine.snapshot());
     let known = Arc::new(KnownMembers::new());
@@ -99,6 +99,7 @@ pub(crate) async fn open(
         me,
         log,
         replica,
+        payloads,
         topology: Topology::follow(metrics.clone()),
         metrics,
         raft,
@@ -132,11 +133,15 @@ pub(crate) async fn open(
 /// Opens the log and the newest intact snapshot, and checks that there is no gap between them.
 pub(crate) fn open_files(
     dir: &DataDir,
+    retained_cache_bytes: usize,
     fatal: &FatalHook,
 ) -> Result<(LogStore, Loaded), StartError> {
     let log_options = LogOptions { fatal: fatal.clone(), ..LogOptions::default() };
     let log = LogStore::open(&dir.join("raft"), &log_options)?;
-    let loaded = machine::load_newest(&dir.join("snapshots"))?;
+    let payloads =
+        PayloadStore::start(dir.join("retained.redb"), retained_cache_bytes, fatal.clone());
+    let loaded =
+        machine::load_newest(&dir.join("snapshots"), payloads.map_err(StartError::Runtime)?)?;
     let reached = loaded.last().map(|id| id.index);
     match log.purged().map(|id| id.index) {
         Some(purged) if Some(purged) > reached => Err(StartError::SnapshotLost { purged }),

@@ -156,7 +156,7 @@ impl Receiver {
         let Some(receiving) = current.take().filter(|_| whole) else { return Err(out_of_place()) };
         let checked = tokio::task::spawn_blocking(move || {
             receiving.file.sync_all()?;
-            let (meta, _) = machine::read_state(&receiving.path).map_err(std::io::Error::other)?;
+            let meta = machine::verify(&receiving.path).map_err(std::io::Error::other)?;
             let file = SnapshotFile::open(&receiving.path).map_err(std::io::Error::other)?;
             Ok::<_, std::io::Error>(Snapshot { meta, snapshot: Box::new(file) })
         });

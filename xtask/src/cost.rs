@@ -109,6 +109,9 @@ mod tests {
     #[test]
     fn added_or_removed_step_needs_a_new_baseline() {
         let problems = compare(&costs(&[("old", 1)]), &costs(&[("new", 1)]));
-        assert_eq!(problems, ["new: 1, not in the baseline", "old: in the baseline, but not measured"]);
+        assert_eq!(
+            problems,
+            ["new: 1, not in the baseline", "old: in the baseline, but not measured"]
+        );
     }
 }

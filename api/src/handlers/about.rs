@@ -10,7 +10,8 @@ use crate::table::{Table, op};
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/about",
-        op("monitoring", "Shows this node's version, licence and MQTT listeners.").json::<About>(200),
+        op("monitoring", "Shows this node's version, licence and MQTT listeners.")
+            .json::<About>(200),
         about,
     );
     table.get(

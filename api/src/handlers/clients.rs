@@ -136,9 +136,9 @@ fn check_members_support(shared: &Shared, is_new: bool) -> ApiResult<()> {
         .then(|| shared.node.get(|state| state.cluster().member_below(BANS_LEVEL)))
         .flatten()
     {
-        Some(old) => {
-            Err(ApiError::bad_request(format!("{old} does not support this filter; upgrade it first")))
-        }
+        Some(old) => Err(ApiError::bad_request(format!(
+            "{old} does not support this filter; upgrade it first"
+        ))),
         None => Ok(()),
     }
 }
@@ -282,7 +282,8 @@ async fn kick(
     if replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true)))) {
         return Ok(HttpResponse::NoContent().finish());
     }
-    let unreachable = replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
+    let unreachable =
+        replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
     Err(absent(&shared, &client_id, &unreachable.collect::<Vec<_>>()))
 }
 
@@ -416,6 +417,6 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
 /// The name of the member that serves the home of `node`, or the numeric ID if that member has
 /// left.
 pub(crate) fn node_name(state: &State, node: NodeId) -> String {
-    let member = state.cluster().member(state.cluster().server_of(node));
+    let member = state.cluster().member(state.cluster().primary_of(node));
     member.map_or_else(|| node.to_string(), |member| member.name.to_string())
 }

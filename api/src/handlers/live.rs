@@ -16,7 +16,7 @@ use spanmq_api_model::AlarmView;
 use spanmq_link_protocol::status::{Dialect, roll_up};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-use super::operations::standing_alarms;
+use super::operations::active_alarms;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
 use crate::question;
@@ -103,7 +103,7 @@ async fn gather(node: &dyn Node) -> Topics {
             "activate_at": alarm.activate_at,
         })
     };
-    let alarms: Vec<Value> = standing_alarms(node).await.into_iter().map(row).collect();
+    let alarms: Vec<Value> = active_alarms(node).await.into_iter().map(row).collect();
     let names: Vec<String> = links.iter().map(|(name, ..)| name.clone()).collect();
     let states = question::links::link_states(node, &names).await;
     let links: Vec<Value> = links.into_iter().zip(states).map(link).collect();

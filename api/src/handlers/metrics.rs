@@ -11,10 +11,11 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 /// The broker metrics that are gauges. All others are counters.
-pub(crate) const GAUGES: [&str; 9] = [
+pub(crate) const GAUGES: [&str; 10] = [
     "bans",
     "connections",
     "connections_pending",
+    "retained_disk_bytes",
     "clients",
     "clients_carried",
     "sessions",
@@ -30,13 +31,10 @@ fn is_gauge(name: &str) -> bool {
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/metrics",
-        op(
-            "monitoring",
-            "Shows each node's MQTT counters and link totals since the node started.",
-        )
-        .query::<AggregateQuery>()
-        .list::<NodeNumbers>(200)
-        .fails(&[400]),
+        op("monitoring", "Shows each node's MQTT counters and link totals since the node started.")
+            .query::<AggregateQuery>()
+            .list::<NodeNumbers>(200)
+            .fails(&[400]),
         metrics,
     );
     table.get(

@@ -46,7 +46,7 @@ pub(crate) fn endpoints(table: &mut Table) {
 
 async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> HttpResponse {
     if query.activated.unwrap_or(true) {
-        return HttpResponse::Ok().json(standing_alarms(&*shared.node).await);
+        return HttpResponse::Ok().json(active_alarms(&*shared.node).await);
     }
     let mut rows: Vec<AlarmView> =
         shared.node.get(|state| state.alarms().history().map(|alarm| view(state, alarm)).collect());
@@ -57,10 +57,10 @@ async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> Ht
 
 /// The active alarms: those in the replicated state, plus the local alarms of each node that
 /// responds.
-pub(crate) async fn standing_alarms(node: &dyn Node) -> Vec<AlarmView> {
+pub(crate) async fn active_alarms(node: &dyn Node) -> Vec<AlarmView> {
     let mut rows: Vec<_> =
         node.get(|state| state.alarms().standing().map(|alarm| view(state, alarm)).collect());
-    let (own, _) = gather::<Vec<AlarmView>>(node, &Question::OwnAlarms, None).await;
+    let (own, _) = gather::<Vec<AlarmView>>(node, &Question::LocalAlarms, None).await;
     rows.extend(own.into_iter().flat_map(|(_, rows)| rows));
     rows
 }

@@ -67,8 +67,8 @@ async fn retained(
     let cursor = paging::decode::<1>(query.cursor.as_deref())?;
     let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);
     let (data, next) = match query.link.as_deref() {
-        None => read(&shared, filter, cursor, limit, |_| true),
-        Some(link) => of_link(&shared, link, (filter, cursor, limit)).await,
+        None => read(&shared, filter, cursor, limit).await?,
+        Some(link) => of_link(&shared, link, (filter, cursor, limit)).await?,
     };
     let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
     let meta = PageMeta { limit, hasnext: cursor.is_some(), cursor, ..PageMeta::default() };
@@ -78,17 +78,18 @@ async fn retained(
 /// A page of messages, and the cursor of the next page.
 type Found = (Vec<RetainedMessage>, Option<usize>);
 
-fn read(
-    shared: &Shared,
-    filter: &str,
-    cursor: usize,
-    limit: usize,
-    wanted: impl Fn(&RetainedMessage) -> bool,
-) -> Found {
+/// Runs `read` on a thread that may block, because payloads may be on disk.
+pub(super) async fn read_payloads<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> ApiResult<T> {
+    web::block(read).await.map_err(|_| ApiError::internal("Retained messages cannot be read"))
+}
+
+async fn read(shared: &Shared, filter: &str, cursor: usize, limit: usize) -> ApiResult<Found> {
     let (mut found, next) = shared.node.get(|state| state.retained().page(filter, cursor, limit));
     found.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
-    let views = found.iter().filter_map(|(_, message)| view(message, false));
-    (views.filter(wanted).collect(), next)
+    let views = move || found.iter().filter_map(|(_, message)| view(message, false)).collect();
+    Ok((read_payloads(views).await?, next))
 }
 
 /// Finds the retained messages that were received over `link`.
@@ -96,24 +97,22 @@ async fn of_link(
     shared: &Shared,
     link: &str,
     (filter, cursor, limit): (&str, usize, usize),
-) -> Found {
+) -> ApiResult<Found> {
     let (mut found, mut next) = (Vec::new(), Some(cursor));
     while let Some(cursor) = next.filter(|_| found.len() < limit) {
-        let page =
-            read(shared, filter, cursor, SCAN_BATCH, |message| message.link.as_deref() == Some(link));
-        found.extend(page.0);
-        next = page.1;
-        // Yield, so that a long scan does not starve other requests on this thread.
-        tokio::task::yield_now().await;
+        let (page, after) = read(shared, filter, cursor, SCAN_BATCH).await?;
+        found.extend(page.into_iter().filter(|message| message.link.as_deref() == Some(link)));
+        next = after;
     }
-    (found, next)
+    Ok((found, next))
 }
 
+/// Blocks if the payload is on disk.
 pub(super) fn view(
     retained: &spanmq_state::RetainedMessage,
     with_payload: bool,
 ) -> Option<RetainedMessage> {
-    let (bytes, now) = (&retained.message.0, Instant::now());
+    let (bytes, now) = (&retained.message.read(), Instant::now());
     let message = spanmq_session::codec::decode_message(bytes, now, Duration::ZERO).ok()?;
     Some(RetainedMessage {
         topic: message.topic.as_str().to_owned(),
@@ -137,7 +136,7 @@ pub(super) async fn retained_one(
     topic: web::Path<String>,
 ) -> ApiResult<HttpResponse> {
     let found = shared.node.get(|state| state.retained().get(&topic).cloned());
-    let found = found.and_then(|message| view(&message, true));
+    let found = read_payloads(move || view(&found?, true)).await?;
     Ok(HttpResponse::Ok().json(found.ok_or_else(|| no_message(&topic))?))
 }
 
@@ -165,7 +164,7 @@ async fn forget_of_link(
 ) -> ApiResult<HttpResponse> {
     let (mut removed, mut next) = (0, Some(0));
     while let Some(cursor) = next {
-        let (found, after) = of_link(&shared, &query.link, ("#", cursor, DELETE_BATCH)).await;
+        let (found, after) = of_link(&shared, &query.link, ("#", cursor, DELETE_BATCH)).await?;
         next = after;
         let clear = |message: &RetainedMessage| {
             Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })

@@ -101,7 +101,8 @@ pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec
     let mut found = Vec::new();
     loop {
         let rows = node.broker().clients(query.clone()).await;
-        let may_have_more = filter.more.is_some() && filter.sort.is_none() && rows.len() == SCAN_BATCH;
+        let may_have_more =
+            filter.more.is_some() && filter.sort.is_none() && rows.len() == SCAN_BATCH;
         query.after = rows.last().map(|last| last.client_id.clone());
         found.extend(
             rows.into_iter()

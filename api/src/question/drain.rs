@@ -56,6 +56,6 @@ pub(crate) fn state(node: &dyn Node) -> DrainState {
         connections: count(served + metrics.clients_carried.get()),
         sessions: count(sessions - served),
         leader: leads_others(node),
-        homes: node.depending_homes() as u64,
+        homes: node.dependent_homes() as u64,
     }
 }

@@ -111,7 +111,8 @@ pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
     let found = node.linking().status(link);
     let rows = found.map(|(LinkEntry { config, .. }, status, _)| {
         let row = |event: spanmq_linking::Event| {
-            let explained = event.reason.as_ref().map(|reason| explain(node, &config, reason, None));
+            let explained =
+                event.reason.as_ref().map(|reason| explain(node, &config, reason, None));
             LinkEvent {
                 node: node.name().to_string(),
                 at: rfc3339(event.at),
@@ -120,7 +121,9 @@ pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
                 state: event.state.to_owned(),
                 reason: explained.as_ref().map(|explained| explained.code.clone()),
                 message: explained.as_ref().map(|explained| explained.message.clone()),
-                advice: explained.map(|explained| explained.advice).filter(|advice| !advice.is_empty()),
+                advice: explained
+                    .map(|explained| explained.advice)
+                    .filter(|advice| !advice.is_empty()),
             }
         };
         status.events().into_iter().map(row).collect::<Vec<_>>()

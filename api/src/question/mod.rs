@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::ports::{Node, OwnAlarm, RuleFileView};
+use crate::ports::{LocalAlarm, Node, RuleFileView};
 use crate::time::{now_ms, rfc3339_ms};
 use clients::{ClientFilter, SubscriptionFilter};
 use spanmq_api_model::{AccessRules, AlarmView, RuleFile};
@@ -58,7 +58,7 @@ pub(crate) enum Question {
     /// End a drain, and accept clients again.
     EndDrain,
     /// Get the node's alarms that are not in the replicated state.
-    OwnAlarms,
+    LocalAlarms,
     /// Get the node's metric history, in total or for one link.
     History { minutes: u64, link: Option<String> },
     /// List the certificates that the node presents or trusts.
@@ -211,7 +211,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Facts => Reply::rows(&Facts::of(node)),
         Question::DrainState => Reply::rows(&drain::state(node)),
         Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),
-        Question::OwnAlarms => Reply::rows(&own_alarms(node)),
+        Question::LocalAlarms => Reply::rows(&local_alarms(node)),
         Question::EndDrain => Reply::rows(&drain::end_drain(node)),
         Question::Rules => Reply::rows(&rules(node)),
         Question::LinkEvents(link) => links::local_events(node, link),
@@ -321,8 +321,8 @@ pub(crate) async fn gather<T: serde::de::DeserializeOwned>(
     (rows, unreachable)
 }
 
-pub(crate) fn own_alarms(node: &dyn Node) -> Vec<AlarmView> {
-    let view = |alarm: OwnAlarm| AlarmView {
+pub(crate) fn local_alarms(node: &dyn Node) -> Vec<AlarmView> {
+    let view = |alarm: LocalAlarm| AlarmView {
         node: node.name().to_string(),
         name: alarm.name.to_owned(),
         message: alarm.message.to_owned(),
@@ -331,7 +331,7 @@ pub(crate) fn own_alarms(node: &dyn Node) -> Vec<AlarmView> {
         activate_at: rfc3339_ms(alarm.since_ms),
         deactivate_at: "infinity".to_owned(),
     };
-    node.own_alarms().into_iter().map(view).collect()
+    node.local_alarms().into_iter().map(view).collect()
 }
 
 /// The access rules in force on this node, in their REST form.

@@ -102,7 +102,7 @@ fn use_and_renew(rig: &Rig, caller: &Http) {
 
 #[test]
 fn idle_token_expires_and_each_use_renews_it_a2() {
-    let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(30 * 60));
+    let rig = Rig::with(1, |config| config.token_lifetime = Duration::from_secs(30 * 60));
     let (used, idle) = (with_admin(&rig), login(&rig, "admin", PASSWORD));
     pass_minutes(&rig, 20);
     use_and_renew(&rig, &used);
@@ -115,7 +115,7 @@ fn idle_token_expires_and_each_use_renews_it_a2() {
 
 #[test]
 fn token_in_constant_use_expires_after_a_day_a2() {
-    let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(10 * 3_600));
+    let rig = Rig::with(1, |config| config.token_lifetime = Duration::from_secs(10 * 3_600));
     let used = with_admin(&rig);
     for _ in 0..2 {
         pass_minutes(&rig, 8 * 60);

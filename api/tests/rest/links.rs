@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use spanmq_state::Command;
 use spanmq_state::command::{RemoteCommand, RemoteOp};
 
-use crate::client::{RestResponse, Http, Mqtt};
+use crate::client::{Http, Mqtt, RestResponse};
 use crate::rig::{Rig, eventually};
 
 const LIST: &str = "/cluster/links";

@@ -1,7 +1,7 @@
 //! Health, nodes, metrics, alarms.
 
 use serde_json::{Value, json};
-use spanmq_api::ports::OwnAlarm;
+use spanmq_api::ports::LocalAlarm;
 use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
 
@@ -184,8 +184,8 @@ fn alarms_are_activated_deactivated_and_cleared_o3() {
 fn node_local_alarm_is_listed_on_every_node_without_quorum() {
     let rig = Rig::with(2, |_| {});
     rig.lose_quorum();
-    let alarm = OwnAlarm { name: "disk_full", message: "full", since_ms: 1_000 };
-    rig.nodes[1].own_alarms.lock().push(alarm);
+    let alarm = LocalAlarm { name: "disk_full", message: "full", since_ms: 1_000 };
+    rig.nodes[1].local_alarms.lock().push(alarm);
     for node in 0..2 {
         let active = rig.admin_of(node).get("/alarms").expect(200).json();
         assert_eq!(active[0]["node"], "n2@127.0.0.1");

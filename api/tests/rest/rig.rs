@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use spanmq_access::{Acl, Action, ApiKey, ApiSecretHash, ClientInfo, Decision, Role};
 use spanmq_api::ports::{
-    BoxFuture, ClusterView, JoinTokenView, MemberView, NoQuorum, Node, NotChanged, NotMade,
-    OwnAlarm,
+    BoxFuture, ClusterChangeError, ClusterView, CommitError, JoinTokenView, LocalAlarm, MemberView,
+    NoQuorum, Node,
 };
 use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_link_protocol::config::{ParseContext, parse_stored};
@@ -36,7 +36,7 @@ pub struct TestNode {
     health_checks: spanmq_api::HealthChecks,
     peers: Arc<OnceLock<Vec<Weak<TestNode>>>>,
     pub running: AtomicBool,
-    pub own_alarms: Mutex<Vec<OwnAlarm>>,
+    pub local_alarms: Mutex<Vec<LocalAlarm>>,
     _data: tempfile::TempDir,
 }
 
@@ -96,18 +96,18 @@ impl Node for TestNode {
         }
     }
 
-    fn own_alarms(&self) -> Vec<OwnAlarm> {
-        self.own_alarms.lock().clone()
+    fn local_alarms(&self) -> Vec<LocalAlarm> {
+        self.local_alarms.lock().clone()
     }
 
-    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>> {
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>> {
         let links = commands.iter().any(|command| matches!(command, Command::Link(_)));
         let applied = self.replicated.apply(commands);
         if links {
             self.others().for_each(|node| node.follow_links());
         }
         let applied = applied.map(|(index, replies)| Applied { index, replies });
-        Box::pin(async move { applied.ok_or(NotMade::NoQuorum) })
+        Box::pin(async move { applied.ok_or(CommitError::NoQuorum) })
     }
 
     fn barrier(&self) -> BoxFuture<Result<(), NoQuorum>> {
@@ -175,7 +175,7 @@ impl Node for TestNode {
         Box::pin(async { spanmq_api::HomesInfo { copies: 1, homes: Vec::new() } })
     }
 
-    fn depending_homes(&self) -> usize {
+    fn dependent_homes(&self) -> usize {
         0
     }
 
@@ -195,13 +195,13 @@ impl Node for TestNode {
         &self.health_checks
     }
 
-    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>> {
-        let refused = NotChanged::Refused(format!("node {node} is a fixture"));
+    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), ClusterChangeError>> {
+        let refused = ClusterChangeError::Refused(format!("node {node} is a fixture"));
         Box::pin(async move { Err(refused) })
     }
 
-    fn transfer_leader(&self, _: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>> {
-        Box::pin(async move { Err(NotChanged::NotMade(NotMade::NoQuorum)) })
+    fn transfer_leader(&self, _: Option<NodeId>) -> BoxFuture<Result<(), ClusterChangeError>> {
+        Box::pin(async move { Err(ClusterChangeError::CommitError(CommitError::NoQuorum)) })
     }
 
     fn linking(&self) -> Arc<Linking> {
@@ -333,7 +333,7 @@ fn make_node(
         health_checks: Default::default(),
         peers: peers.clone(),
         running: true.into(),
-        own_alarms: Mutex::default(),
+        local_alarms: Mutex::default(),
         _data: data,
     })
 }

@@ -315,7 +315,7 @@ impl linking::Leader for LinkingPort {
         false
     }
 
-    fn standing_alarms(&self) -> BTreeMap<String, String> {
+    fn active_alarms(&self) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
 

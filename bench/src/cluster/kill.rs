@@ -247,8 +247,9 @@ pub(super) fn run(binary: &str, version: Version, leads: bool) -> anyhow::Result
     load.end = Instant::now() + AFTER;
     load.settles = true;
     net.run(&mut load, LIMIT)?;
-    let elected =
-        elected.join().map_err(|_| anyhow::anyhow!("the thread that polls for a leader panicked"))?;
+    let elected = elected
+        .join()
+        .map_err(|_| anyhow::anyhow!("the thread that polls for a leader panicked"))?;
     let (missing, back) = (load.sum(Stream::missing), load.clients.times.max());
     let pause = load.streams.iter().map(|stream| stream.longest_pause).max().unwrap_or_default();
 

@@ -1,11 +1,12 @@
 //! Workloads for a three-node cluster: operations that go through the Raft log, and node failures.
 
-mod carried;
 mod connect;
 mod homes;
 mod kill;
 mod rabbitmq;
+mod relayed;
 mod retained;
+mod retained_memory;
 mod returning;
 mod routes;
 mod storm;
@@ -27,6 +28,7 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     ("xconn", "10,000 connects (window 90) to three nodes"),
     ("xroute", "routes added on three nodes, then a fourth joins; --routes sets their number"),
     ("xret", "1 KiB retained, QoS 1, through three nodes, while others subscribe"),
+    ("xretmem", "one node stores 300,000 retained messages of 1 KiB, replays them and restarts"),
     ("xvia", "x1 to persistent sessions, with clients relayed and with clients connected directly"),
     ("xstorm", "10,000 clients of a killed follower connect to the other two nodes, all at once"),
     ("xkill", "20 + 20 persistent sessions on three nodes, 1,000 msg/s QoS 1, kill -9 of one node"),
@@ -61,7 +63,8 @@ pub(crate) fn run(
         }
         "xconn" => connect::run(binary, version).map(one),
         "xret" => retained::run(binary, version, length).map(one),
-        "xvia" => carried::run(binary, version, length).map(one),
+        "xretmem" => retained_memory::run(binary, version).map(one),
+        "xvia" => relayed::run(binary, version, length).map(one),
         "xlost" => homes::lost(binary),
         "xdrain" => homes::drained(binary, version),
         "xcopy" => homes::cost(binary, version, length).map(one),

@@ -52,7 +52,8 @@ pub(super) fn run(binary: &str, version: Version) -> anyhow::Result<Numbers> {
     let mut net = Net::new()?;
     let names = names("c", CLIENTS);
     net.connect(&[first], version, &names, 90, false)?;
-    let mut storm = Storm { clients: Reconnecting::new(version, servers, names, false)?, refused: 0 };
+    let mut storm =
+        Storm { clients: Reconnecting::new(version, servers, names, false)?, refused: 0 };
     let others = |fleet: &Fleet| fleet.cpu_without(victim);
     let cpu = others(&fleet)?;
     fleet.kill(victim);

@@ -34,7 +34,7 @@ pub const NO_PLANTED_BUGS: &str = "the spanmq binary has no planted bugs; build 
 
 /// The traffic that a proxy carries. `from` and `to` are indexes into [`Grid::places`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum Hop {
     Peer {
         from: usize,
         to: usize,
@@ -52,7 +52,7 @@ pub enum Way {
 }
 
 struct Proxied {
-    hop: Way,
+    hop: Hop,
     proxy: FaultProxy,
     /// The active faults, each with the number of its plan step.
     faults: Mutex<Vec<(usize, Fault)>>,
@@ -107,10 +107,10 @@ impl Grid {
         let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (index, (cluster, _)) in names.iter().enumerate() {
             let peers = (0..names.len()).filter(|to| *to != index && names[*to].0 == *cluster);
-            let hops = peers.map(|to| Way::Peer { from: index, to });
-            let own = [Way::Mqtt { to: index }, Way::Rest { to: index }];
+            let hops = peers.map(|to| Hop::Peer { from: index, to });
+            let own = [Hop::Mqtt { to: index }, Hop::Rest { to: index }];
             for hop in hops.chain(own) {
-                let proxy = FaultProxy::unaimed()?;
+                let proxy = FaultProxy::without_target()?;
                 grid.proxies.push(Proxied { hop, proxy, faults: Mutex::default() });
             }
         }
@@ -134,7 +134,7 @@ impl Grid {
     pub fn external(nodes: &[(&str, SocketAddr)]) -> anyhow::Result<Self> {
         let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (place, (cluster, address)) in nodes.iter().enumerate() {
-            let hop = Way::Mqtt { to: place };
+            let hop = Hop::Mqtt { to: place };
             let proxy = FaultProxy::start(*address)?;
             grid.proxies.push(Proxied { hop, proxy, faults: Mutex::default() });
             let (name, cluster) = (format!("{cluster}/{address}"), (*cluster).to_owned());
@@ -166,7 +166,7 @@ impl Grid {
             flags.push("--init".into());
         } else {
             let seed =
-                self.address(Way::Peer { from: me, to: seed }).context("a proxy to the seed")?;
+                self.address(Hop::Peer { from: me, to: seed }).context("a proxy to the seed")?;
             flags.extend(["--join".into(), seed.to_string()]);
         }
         let config = config(plan, &dir);
@@ -183,15 +183,15 @@ impl Grid {
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;
         for proxied in &self.proxies {
             match proxied.hop {
-                Way::Mqtt { to } if to == me => proxied.proxy.aim(mqtt),
-                Way::Rest { to } if to == me => proxied.proxy.aim(addresses.api),
+                Hop::Mqtt { to } if to == me => proxied.proxy.set_target(mqtt),
+                Hop::Rest { to } if to == me => proxied.proxy.set_target(addresses.api),
                 _ => {}
             }
         }
         // Large socket buffers would hide a bandwidth limit from the sender.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
-        self.proxies.push(Proxied { hop: Way::Link { to: me }, proxy, faults: Mutex::default() });
+        self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
         let name = format!("{cluster}/n{number}");
         let managed = Some(ManagedNode { api: addresses.api, node: Mutex::new(node) });
         self.places.push(GridNode { name, cluster: cluster.to_owned(), managed });
@@ -205,11 +205,11 @@ impl Grid {
             let port = free_port()?;
             // Point the proxies at the port first: the leader dials a joining node before it is
             // ready.
-            let to_me = |p: &&Proxied| matches!(p.hop, Way::Peer { to, .. } if to == me);
-            self.proxies.iter().filter(to_me).for_each(|proxied| proxied.proxy.aim(port));
+            let to_me = |p: &&Proxied| matches!(p.hop, Hop::Peer { to, .. } if to == me);
+            self.proxies.iter().filter(to_me).for_each(|proxied| proxied.proxy.set_target(port));
             let options = NodeOptions { listen_cluster: Some(port), ..options.clone() };
             let mut node = Node::new(dir, options)?;
-            node.judge_log();
+            node.disable_log_check();
             if node.start().is_ok() {
                 return Ok(node);
             }
@@ -228,7 +228,7 @@ impl Grid {
     /// a member announces.
     fn dial_map(&self, from: usize, first: usize) -> String {
         let lines = self.proxies.iter().filter_map(|proxied| match proxied.hop {
-            Way::Peer { from: f, to } if f == from => {
+            Hop::Peer { from: f, to } if f == from => {
                 let number = to + 1 - first;
                 Some(format!("n{number}@127.0.0.1 = {}\n", proxied.proxy.address()))
             }
@@ -260,7 +260,7 @@ impl Grid {
 
     /// The listen address of the proxy for `hop`, or `None` if there is no such proxy.
     #[must_use]
-    pub fn address(&self, hop: Way) -> Option<SocketAddr> {
+    pub fn address(&self, hop: Hop) -> Option<SocketAddr> {
         self.proxies.iter().find(|p| p.hop == hop).map(|p| p.proxy.address())
     }
 
@@ -270,7 +270,7 @@ impl Grid {
     /// If there is no node `to`, which is a bug in the suite.
     #[must_use]
     pub fn mqtt_port(&self, to: usize) -> u16 {
-        self.address(Way::Mqtt { to }).expect("each node has an MQTT proxy").port()
+        self.address(Hop::Mqtt { to }).expect("each node has an MQTT proxy").port()
     }
 
     /// A REST client that goes through the node's fault proxy, as workloads do.
@@ -279,7 +279,7 @@ impl Grid {
     /// If there is no node `to`, which is a bug in the suite.
     #[must_use]
     pub fn rest(&self, to: usize, limit: Duration) -> Rest {
-        Node::rest_at(self.address(Way::Rest { to }).expect("each node has a REST proxy"), limit)
+        Node::rest_at(self.address(Hop::Rest { to }).expect("each node has a REST proxy"), limit)
     }
 
     /// A REST client that bypasses the fault proxies, for the suite's own requests.
@@ -336,13 +336,13 @@ impl Grid {
 
     /// The listen ports of the proxies that `chosen` selects.
     #[must_use]
-    pub fn ports(&self, chosen: impl Fn(Way) -> bool) -> Vec<u16> {
+    pub fn ports(&self, chosen: impl Fn(Hop) -> bool) -> Vec<u16> {
         let chosen = self.proxies.iter().filter(|proxied| chosen(proxied.hop));
         chosen.map(|proxied| proxied.proxy.address().port()).collect()
     }
 
     /// Applies `fault` to all proxies that `chosen` selects, and returns their number.
-    pub fn apply(&self, step: usize, fault: Fault, chosen: impl Fn(Way) -> bool) -> usize {
+    pub fn apply(&self, step: usize, fault: Fault, chosen: impl Fn(Hop) -> bool) -> usize {
         let mut count = 0;
         for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
             count += 1;
@@ -357,7 +357,7 @@ impl Grid {
     }
 
     /// Sums the counters of the proxies that `chosen` selects.
-    pub fn effect(&self, chosen: impl Fn(Way) -> bool) -> Effect {
+    pub fn effect(&self, chosen: impl Fn(Hop) -> bool) -> Effect {
         let mut sum = Effect::default();
         for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
             let effects = &proxied.proxy.effects;

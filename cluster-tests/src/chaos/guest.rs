@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::grid::Grid;
-use crate::harness::{Answer, Node, NodeOptions, within};
+use crate::harness::{Node, NodeOptions, RestResponse, within};
 
 const LIMIT: Duration = Duration::from_secs(30);
 const REST_LIMIT: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ impl Guest {
     }
 
     /// Asks the leader to remove this node from the cluster.
-    pub(super) fn ask_to_remove(&self, grid: &Grid) -> anyhow::Result<Answer> {
+    pub(super) fn ask_to_remove(&self, grid: &Grid) -> anyhow::Result<RestResponse> {
         let leader = grid.leader().context("no leader")?;
         grid.direct(leader, REST_LIMIT).delete(&format!("/cluster/{}/force_leave", self.name))
     }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::arena::Arena;
 use super::check;
-use super::grid::Way;
+use super::grid::Hop;
 use super::history::{Kind, Op};
 use super::workload::ping;
 use crate::client::Client;
@@ -45,7 +45,7 @@ fn dials(arena: &Arena) {
     while !arena.done() {
         let begun = Instant::now();
         for (to, known) in counts.iter_mut().enumerate() {
-            let count = arena.grid.effect(|hop| hop == Way::Link { to }).connections;
+            let count = arena.grid.effect(|hop| hop == Hop::Link { to }).connections;
             if count > *known {
                 let within_us = u64::try_from(previous.elapsed().as_micros()).unwrap_or(u64::MAX);
                 let value = json!({"count": count - *known, "within_us": within_us});

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::packet::{self, Packet, Properties, Property, Version};
-use crate::harness::PATIENCE;
+use crate::harness::WAIT_TIMEOUT;
 
 /// The timeout for an expected reply, generous enough for a slow machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -413,9 +413,9 @@ impl Client {
     /// Waits until the server closes the connection, and returns the packets received until then.
     ///
     /// # Errors
-    /// When the server does not close it within `limit`, or [`PATIENCE`] if that is longer.
+    /// When the server does not close it within `limit`, or [`WAIT_TIMEOUT`] if that is longer.
     pub fn expect_close(&mut self, limit: Duration) -> anyhow::Result<Vec<Packet>> {
-        let end = Instant::now() + limit.max(PATIENCE);
+        let end = Instant::now() + limit.max(WAIT_TIMEOUT);
         let mut last = Vec::new();
         while let Some(packet) = self.receive(end.saturating_duration_since(Instant::now()))? {
             last.push(packet);

@@ -67,7 +67,7 @@ impl Kafka {
         command.args(self.kcat_settings.iter().flat_map(|setting| ["-X", setting])).args(options);
         let (mut running, (sender, lines_read)) =
             (Running::start(&mut command)?, std::sync::mpsc::channel());
-        running.tell_lines(0, sender)?;
+        running.stream_lines(0, sender)?;
         running.finish()?;
         Ok(lines_read.into_iter().map(|(_, line)| line).collect())
     }

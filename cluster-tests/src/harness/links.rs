@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::{Value, json};
 
+use super::cluster::Cluster;
 use super::eventually;
 use super::node::{Node, NodeOptions};
-use super::trio::Cluster;
 
 /// The timeout for a link to come up or a route to arrive, generous enough for a loaded machine.
 pub const SETTLE: Duration = Duration::from_secs(30);

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::reserved::reserve;
 use super::rest::Rest;
-use super::{PATIENCE, eventually};
+use super::{WAIT_TIMEOUT, eventually};
 
 /// How often to retry starting a node whose port is in use, and the pause between attempts.
 const PORT_TRIES: usize = 20;
@@ -201,7 +201,7 @@ impl Node {
     /// As [`Node::start`].
     pub fn wait_ready(&mut self) -> anyhow::Result<()> {
         let path = self.data_dir().join("addresses.json");
-        let result = eventually(PATIENCE, || {
+        let result = eventually(WAIT_TIMEOUT, || {
             if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
                 return Ok(Err(anyhow::anyhow!("node exited: {status}")));
             }
@@ -241,7 +241,7 @@ impl Node {
     /// # Errors
     /// On timeout.
     pub fn wait_for_copies(&self) -> anyhow::Result<()> {
-        eventually(PATIENCE, || {
+        eventually(WAIT_TIMEOUT, || {
             let answer = self.rest().get("/cluster/homes")?;
             // Look only for bad states, because a 0.1.0 node has no homes and returns an error.
             let unsettled = [r#""copying""#, r#""unavailable""#, r#""in_sync":false"#];
@@ -361,7 +361,7 @@ impl Node {
 
     /// Stops `Drop` from panicking on a fatal log line. The caller checks [`Node::fatal_line`]
     /// instead.
-    pub fn judge_log(&mut self) {
+    pub fn disable_log_check(&mut self) {
         self.skip_log_check = true;
     }
 

@@ -116,17 +116,17 @@ impl FaultProxy {
     /// # Errors
     /// When no port can be bound.
     pub fn start(target: SocketAddr) -> anyhow::Result<Self> {
-        let proxy = Self::unaimed()?;
-        proxy.aim(target);
+        let proxy = Self::without_target()?;
+        proxy.set_target(target);
         Ok(proxy)
     }
 
-    /// Starts a proxy without a target. It resets every connection until [`FaultProxy::aim`] is
+    /// Starts a proxy without a target. It resets every connection until [`FaultProxy::set_target`] is
     /// called.
     ///
     /// # Errors
     /// When no port can be bound.
-    pub fn unaimed() -> anyhow::Result<Self> {
+    pub fn without_target() -> anyhow::Result<Self> {
         Self::listen(false)
     }
 
@@ -137,7 +137,7 @@ impl FaultProxy {
     /// When no port can be bound.
     pub fn line(target: SocketAddr) -> anyhow::Result<Self> {
         let proxy = Self::listen(true)?;
-        proxy.aim(target);
+        proxy.set_target(target);
         Ok(proxy)
     }
 
@@ -158,7 +158,7 @@ impl FaultProxy {
     }
 
     /// Sets the target of new connections.
-    pub fn aim(&self, target: SocketAddr) {
+    pub fn set_target(&self, target: SocketAddr) {
         self.target.send_replace(Some(target));
     }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 /// The status, body and relevant headers of a REST response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct RestResponse {
     pub status: u16,
     pub text: String,
     pub etag: Option<String>,
@@ -21,7 +21,7 @@ pub struct Answer {
     pub retry_after: Option<String>,
 }
 
-impl Answer {
+impl RestResponse {
     /// The body as JSON.
     ///
     /// # Errors
@@ -45,7 +45,7 @@ impl Answer {
     }
 }
 
-impl Answer {
+impl RestResponse {
     /// Checks that the status is `status` and that the body contains `part`.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Rest {
     ///
     /// # Errors
     /// As [`Rest::get`].
-    pub fn call(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub fn call(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<RestResponse> {
         match method {
             "GET" => self.get(path),
             "DELETE" => self.delete(path),
@@ -114,7 +114,7 @@ impl Rest {
     ///
     /// # Errors
     /// When the request or the read fails.
-    pub fn first_piece(&self, path: &str) -> anyhow::Result<String> {
+    pub fn read_first_chunk(&self, path: &str) -> anyhow::Result<String> {
         let request = self.agent.get(format!("{}{path}", self.base));
         let response = request.header("authorization", &self.authorization).call()?;
         let mut piece = vec![0; 4_096];
@@ -124,34 +124,34 @@ impl Rest {
 
     /// # Errors
     /// When there is no response. An HTTP error status is returned as `Ok`.
-    pub fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    pub fn get(&self, path: &str) -> anyhow::Result<RestResponse> {
         let url = format!("{}{path}", self.base);
         answer(self.agent.get(url).header("authorization", &self.authorization).call()?)
     }
 
     /// # Errors
     /// As [`Rest::get`].
-    pub fn delete(&self, path: &str) -> anyhow::Result<Answer> {
+    pub fn delete(&self, path: &str) -> anyhow::Result<RestResponse> {
         let url = format!("{}{path}", self.base);
         answer(self.agent.delete(url).header("authorization", &self.authorization).call()?)
     }
 
     /// # Errors
     /// As [`Rest::get`].
-    pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<RestResponse> {
         let request = self.agent.post(format!("{}{path}", self.base));
         answer(request.header("authorization", &self.authorization).send_json(body)?)
     }
 
     /// # Errors
     /// As [`Rest::get`].
-    pub fn put(&self, path: &str, body: &Value) -> anyhow::Result<Answer> {
+    pub fn put(&self, path: &str, body: &Value) -> anyhow::Result<RestResponse> {
         let request = self.agent.put(format!("{}{path}", self.base));
         answer(request.header("authorization", &self.authorization).send_json(body)?)
     }
 }
 
-fn answer(mut response: ureq::http::Response<ureq::Body>) -> anyhow::Result<Answer> {
+fn answer(mut response: ureq::http::Response<ureq::Body>) -> anyhow::Result<RestResponse> {
     let header = |name| {
         let value = response.headers().get(name);
         value.and_then(|value| value.to_str().ok()).map(str::to_owned)
@@ -159,7 +159,13 @@ fn answer(mut response: ureq::http::Response<ureq::Body>) -> anyhow::Result<Answ
     let (etag, retry_after) = (header("etag"), header("retry-after"));
     let status = response.status().as_u16();
     let stale = response.headers().contains_key("x-spanmq-stale");
-    Ok(Answer { status, text: response.body_mut().read_to_string()?, etag, stale, retry_after })
+    Ok(RestResponse {
+        status,
+        text: response.body_mut().read_to_string()?,
+        etag,
+        stale,
+        retry_after,
+    })
 }
 
 /// Standard base64 with padding (RFC 4648 §4).

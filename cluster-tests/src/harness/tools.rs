@@ -55,7 +55,7 @@ impl Running {
     ///
     /// # Errors
     /// When standard output has already been taken.
-    pub fn tell_lines(&mut self, tag: usize, to: Sender<(usize, String)>) -> anyhow::Result<()> {
+    pub fn stream_lines(&mut self, tag: usize, to: Sender<(usize, String)>) -> anyhow::Result<()> {
         let output = self.0.as_mut().and_then(|child| child.stdout.take());
         let lines = BufReader::new(output.context("stdout is already taken")?).lines();
         std::thread::spawn(move || {

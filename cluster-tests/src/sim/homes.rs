@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use spanmq_replica::{History, Resume, Server, Standing, hand_over, take_over};
+use spanmq_replica::{CopyStatus, History, Primary, Resume, hand_over, take_over};
 use spanmq_state::{Home, NodeId, Replica};
 
 use self::publishers::{Inbox, Publisher, Record};
@@ -57,7 +57,7 @@ impl Disk {
 }
 
 struct Serving {
-    server: Server,
+    server: Primary,
     inbox: Inbox,
     /// The journal's end after the oldest record was rewritten. That record is purged once this
     /// position is confirmed.
@@ -72,7 +72,7 @@ struct Node {
     serving: Option<Serving>,
     /// A failover poll in progress: the register as read, the nodes still to ask, and their
     /// replies.
-    poll: Option<(Home, Vec<NodeId>, Vec<Standing>)>,
+    poll: Option<(Home, Vec<NodeId>, Vec<CopyStatus>)>,
     /// The number of the replication stream from which this node accepts appends.
     follows: Option<u64>,
     paused_until: usize,
@@ -299,7 +299,7 @@ impl World {
             && node.known.in_sync.contains(&node.copy)
             && let Some(history) = node.disk.history.begin(node.known.epoch, end)
         {
-            let server = Server::new(self.now, node.known.clone(), end);
+            let server = Primary::new(self.now, node.known.clone(), end);
             node.serving = Some(Serving { server, inbox: Inbox::default(), purging: None });
             (node.disk.history, node.follows) = (history, None);
         } else if self.nodes[self.register.server as usize].serving.is_none()
@@ -318,10 +318,10 @@ impl World {
         }
     }
 
-    fn copy_status(&self, at: usize) -> Standing {
+    fn copy_status(&self, at: usize) -> CopyStatus {
         let Node { copy, disk, serving, .. } = &self.nodes[at];
         let active_in = if serving.is_some() { disk.history.epoch() } else { 0 };
-        Standing { copy: *copy, position: disk.history.position(disk.range().end), active_in }
+        CopyStatus { copy: *copy, position: disk.history.position(disk.range().end), active_in }
     }
 
     fn poll(&mut self, at: usize) {

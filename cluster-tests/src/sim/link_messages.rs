@@ -374,7 +374,9 @@ impl World {
         let missing = (1..=self.appended).find(|s| !first.contains(s) && !self.excused.contains(s));
         match missing {
             Some(seq) => Err(format!("message {seq} of {} never arrived", self.appended)),
-            None if !self.buffer.is_empty() => Err(format!("{} items remain buffered", self.buffer.len())),
+            None if !self.buffer.is_empty() => {
+                Err(format!("{} items remain buffered", self.buffer.len()))
+            }
             None => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use spanmq_forward::{
-    Answer, Command, Event, Item, Limits, Outcome, Receiver, Sender, first_sequence,
+    Command, Event, Item, Limits, Outcome, RangeOutcome, Receiver, Sender, first_sequence,
 };
 
 use super::Trace;
@@ -28,7 +28,7 @@ const DRAIN_STEPS: usize = 4_000;
 #[derive(Debug, Clone)]
 enum Due {
     Frame { wire: u64, stream: u64, items: Vec<Item> },
-    Answers { wire: u64, stream: u64, outcomes: Vec<Answer> },
+    Answers { wire: u64, stream: u64, outcomes: Vec<RangeOutcome> },
     Spooled { run: u64, upto: u64, items: Vec<Item>, fails: bool },
     Stored { run: u64, stream: u64, item: Item },
 }
@@ -303,9 +303,7 @@ impl World {
             let (number, lane) = (message / LANES, message % LANES);
             if let Some(before) = first.get(&number) {
                 if before == runs {
-                    return Err(format!(
-                        "message {number} was delivered twice without a restart"
-                    ));
+                    return Err(format!("message {number} was delivered twice without a restart"));
                 }
                 continue;
             }

@@ -21,7 +21,7 @@ const SESSION_EXPIRY: u8 = 0x11;
 
 /// The SpanMQ node's reply to a link handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum InitReply {
     Result(InitResult),
     /// The node sent DISCONNECT with this reason code instead of a handshake result.
     Disconnected(u8),
@@ -80,7 +80,7 @@ impl Downstream {
     ///
     /// # Errors
     /// When neither a reply nor a DISCONNECT arrives in time.
-    pub fn handshake(&mut self, incarnation: u64) -> anyhow::Result<Answer> {
+    pub fn handshake(&mut self, incarnation: u64) -> anyhow::Result<InitReply> {
         self.incarnation = incarnation;
         self.requests += 1;
         let correlation = format!("{:016x}", self.requests).into_bytes();
@@ -107,11 +107,11 @@ impl Downstream {
                     }
                     let limits = DecodeLimits::default();
                     match ControlOp::decode(payload.into(), limits)?.message {
-                        ControlOp::ActorInitAck(ack) => return Ok(Answer::Result(ack.result)),
+                        ControlOp::ActorInitAck(ack) => return Ok(InitReply::Result(ack.result)),
                         other => bail!("{other:?} instead of a handshake reply"),
                     }
                 }
-                Some(Packet::Disconnect { code, .. }) => return Ok(Answer::Disconnected(code)),
+                Some(Packet::Disconnect { code, .. }) => return Ok(InitReply::Disconnected(code)),
                 Some(_) => {}
                 None => bail!("closed without DISCONNECT"),
             }

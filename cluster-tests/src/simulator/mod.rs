@@ -11,6 +11,6 @@ mod profile;
 mod upstream;
 mod wire;
 
-pub use downstream::{Answer, Downstream};
+pub use downstream::{Downstream, InitReply};
 pub use profile::Profile;
 pub use upstream::{Seen, Upstream};

@@ -98,7 +98,7 @@ impl Upstream {
     ///
     /// # Panics
     /// As [`Self::seen`].
-    pub fn set_gone(&self, reason: Option<&str>) {
+    pub fn set_refusal(&self, reason: Option<&str>) {
         *self.shared.refusal.lock().expect("lock is not poisoned") = reason.map(str::to_owned);
     }
 

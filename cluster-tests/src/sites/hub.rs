@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, NodeOptions, PATIENCE, command, eventually, on_node};
+use crate::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, command, eventually, on_node};
 
 pub struct Hub {
     pub cluster: Cluster,
@@ -43,7 +43,7 @@ impl Hub {
         let hub = Self { cluster, root, dir };
         // Retry a trial invitation, because a node announces its listeners shortly after it becomes
         // ready.
-        eventually(PATIENCE, || hub.invite("trial --topic t --replace"))?;
+        eventually(WAIT_TIMEOUT, || hub.invite("trial --topic t --replace"))?;
         hub.cluster.nodes[0].rest().delete("/sites/trial")?.expect(204)?;
         Ok(hub)
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::client::{Client, Connect};
-use crate::harness::{Node, PATIENCE, eventually};
+use crate::harness::{Node, WAIT_TIMEOUT, eventually};
 pub use hub::Hub;
 use network::Network;
 use plant::Plant;
@@ -86,7 +86,7 @@ impl Fleet {
         let device = End::new(device, "down")?;
         let node = &self.hub.cluster.nodes[usize::from(number) % 3];
         let route = format!("/routes?topic={name}/down");
-        eventually(PATIENCE, || node.rest().get(&route)?.expect_text(200, &name))?;
+        eventually(WAIT_TIMEOUT, || node.rest().get(&route)?.expect_text(200, &name))?;
         let at_hub = End::new(connect(node, &name)?, &format!("{name}/up"))?;
         self.sites.push(Site { name, device, at_hub, _plant });
         Ok(())
@@ -131,7 +131,7 @@ impl Fleet {
         let begun = Instant::now();
         self.hub.cluster.nodes.iter_mut().try_for_each(Node::spawn)?;
         self.hub.cluster.nodes.iter_mut().try_for_each(Node::wait_ready)?;
-        eventually(PATIENCE, || {
+        eventually(WAIT_TIMEOUT, || {
             std::thread::sleep(ROUND / 5);
             let connected = self.hub.sites("connected")?.len();
             ensure!(connected == self.sites.len(), "only {connected} sites reconnected");
@@ -140,7 +140,7 @@ impl Fleet {
         let back = begun.elapsed();
         self.hub.cluster.wait_for_copies()?;
         for (site, node) in self.sites.iter_mut().zip(self.hub.cluster.nodes.iter().cycle()) {
-            site.at_hub.client = eventually(PATIENCE, || connect(node, &site.name))?;
+            site.at_hub.client = eventually(WAIT_TIMEOUT, || connect(node, &site.name))?;
         }
         self.send_down()?;
         Ok(back)

@@ -76,7 +76,10 @@ impl Publisher {
             if self.resend(&mut client, load).is_err() {
                 continue;
             }
-            match self.exchange(&mut client, load).with_context(|| self.connect.client_id.clone())? {
+            match self
+                .exchange(&mut client, load)
+                .with_context(|| self.connect.client_id.clone())?
+            {
                 End::Finished => return Ok((self.topic, self.qos, self.next)),
                 End::Lost => load.ensure_ok()?,
             }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::harness::tools::{Running, missing, program, scripts};
-use cluster_tests::harness::{Cluster, PATIENCE, eventually, free_port, on_node};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, free_port, on_node};
 
 const CLIENTS: usize = 30;
 /// HAProxy's default interval between health checks.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
 fn all_are_connected(cluster: &Cluster) -> Result<()> {
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let page = cluster.nodes[0].rest().get("/clients?conn_state=connected")?.expect(200)?;
         let count = page["data"].as_array().unwrap().len();
         ensure!(count == CLIENTS, "{count} are connected");

@@ -249,7 +249,7 @@ fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
     Ok(())
 }
 
-// Scenario J2 of docs/dev/chaos.md, and rule C2 of docs/limits.md.
+// Scenario J2 of docs/dev/chaos.md, and rule C2 of docs/dev/rules.md.
 #[test]
 fn join_with_a_different_cluster_name_is_refused_with_a_reason() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 1)?;

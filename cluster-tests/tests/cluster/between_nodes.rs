@@ -106,8 +106,7 @@ impl Pair {
 }
 
 #[test]
-fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent()
--> anyhow::Result<()> {
+fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent() -> anyhow::Result<()> {
     let (mut pair, mut subscriber) = Pair::start("away", &NodeOptions::without_copies())?;
     pair.publisher.publish("t", b"first", 0)?;
     // The peer's acknowledgement of this QoS 1 message also covers the QoS 0 message before it.

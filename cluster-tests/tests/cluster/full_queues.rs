@@ -124,8 +124,7 @@ fn full_spool_evicts_from_the_session_with_the_largest_backlog() -> anyhow::Resu
 }
 
 #[test]
-fn drop_newest_overflow_disconnects_a_3_1_1_publisher_and_logs_why() -> anyhow::Result<()>
-{
+fn drop_newest_overflow_disconnects_a_3_1_1_publisher_and_logs_why() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 1\n\
                   limits { session_stored_messages = 1, session_overflow = drop_newest }\n";
     let cluster = Cluster::start_with("refuse", 1, &options(config))?;
@@ -139,7 +138,7 @@ fn drop_newest_overflow_disconnects_a_3_1_1_publisher_and_logs_why() -> anyhow::
     publisher.expect_close(SETTLE)?;
     eventually(SETTLE, || {
         let log = node.log();
-        let why = log.lines().find(|line| line.contains("MQTT 3.1.1 cannot tell its client"));
+        let why = log.lines().find(|line| line.contains("MQTT 3.1.1 cannot report a refusal"));
         let named = why.is_some_and(|line| line.contains("old") && line.contains("is full"));
         anyhow::ensure!(named, "{log}");
         Ok(())

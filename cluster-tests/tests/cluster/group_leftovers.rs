@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Property};
-use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 
 const GROUP: &str = "$share/workers/jobs";
 
@@ -56,7 +56,7 @@ fn queue_of_an_expired_group_member_moves_to_a_member_on_another_node() -> Resul
 fn online_group_member_gets_all_messages_while_the_other_is_offline() -> Result<()> {
     let cluster = Cluster::start("online", 3)?;
     member(&cluster.nodes[0], &Connect::new("absent").persistent())?.disconnect()?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         cluster.nodes[0].rest().get("/clients/absent")?.expect_text(200, r#""connected":false"#)
     })?;
     let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::chaos::grid::{Grid, Way};
+use cluster_tests::chaos::grid::{Grid, Hop};
 use cluster_tests::chaos::plan::Plan;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Fault, NodeOptions, eventually};
@@ -73,7 +73,7 @@ fn messages_spooled_for_an_unreachable_node_follow_the_moved_session() -> anyhow
     assert_eq!(keeper.payload()?, [0]);
 
     let between = |way| match way {
-        Way::Peer { from, to } => {
+        Hop::Peer { from, to } => {
             (from, to) == (publishes, owns) || (from, to) == (owns, publishes)
         }
         _ => false,
@@ -116,7 +116,7 @@ fn spooled_messages_follow_the_session_although_its_old_node_crashes() -> anyhow
     let (mut keeper, _) = Client::connect(grid.mqtt_port(owns), &connect)?;
     keeper.subscribe("q", 1)?;
     let between = |way| match way {
-        Way::Peer { from, to } => {
+        Hop::Peer { from, to } => {
             (from, to) == (publishes, owns) || (from, to) == (owns, publishes)
         }
         _ => false,
@@ -156,7 +156,7 @@ fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Resu
     let mut publisher = Client::simple(grid.mqtt_port(alone), "pub")?;
     assert_eq!(publisher.publish("q", &[0], 1)?, 0);
 
-    let around = |way| matches!(way, Way::Peer { from, to } if from == alone || to == alone);
+    let around = |way| matches!(way, Hop::Peer { from, to } if from == alone || to == alone);
     assert_eq!(grid.apply(1, Fault::partition(), around), 4);
     for number in 1..10u8 {
         let qos = if number % 2 == 0 { 1 } else { 2 };

@@ -66,8 +66,7 @@ fn round_robin_distributes_evenly_across_nodes_and_workers() -> anyhow::Result<(
 /// Whether the load is high enough for round robin to assign messages in batches depends on the
 /// machine. The distribution must be even in both cases.
 #[test]
-fn flood_from_two_workers_is_spread_evenly_without_duplicates()
--> anyhow::Result<()> {
+fn flood_from_two_workers_is_spread_evenly_without_duplicates() -> anyhow::Result<()> {
     const EACH: usize = 30_000;
     let config = "mqtt.max_inflight = 1000\nmqtt.max_mqueue_len = 100000\n";
     let options = NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() };

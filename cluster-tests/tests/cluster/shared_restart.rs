@@ -92,7 +92,11 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
         assert_eq!(publisher.publish("job", &[number], 1)?, 0, "message {number}");
         assert_eq!(publisher.publish("task", &[number], 1)?, 0, "task {number}");
     }
-    assert_eq!(collect_sorted(&mut members, MESSAGES)?, numbers(MESSAGES), "each once, with a node down");
+    assert_eq!(
+        collect_sorted(&mut members, MESSAGES)?,
+        numbers(MESSAGES),
+        "each once, with a node down"
+    );
 
     // The messages spooled for the sole member follow its session to another node.
     let connect = Connect::new("single").persistent();
@@ -108,8 +112,7 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
 // Found by the chaos suite: a member's unacknowledged messages were being passed to another member
 // when it reconnected, and its session was written to the journal without them.
 #[test]
-fn messages_being_redistributed_survive_a_session_resume_and_a_crash()
--> anyhow::Result<()> {
+fn messages_being_redistributed_survive_a_session_resume_and_a_crash() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leader = cluster.leader()?;
     let (here, there) = ((leader + 1) % 3, (leader + 2) % 3);

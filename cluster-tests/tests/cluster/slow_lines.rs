@@ -8,7 +8,7 @@ use cluster_tests::harness::{Cluster, Fault, FaultProxy, NodeOptions, eventually
 
 const SETTLE: Duration = Duration::from_secs(20);
 
-// Rule L5 of docs/limits.md.
+// Rule L5 of docs/dev/rules.md.
 #[test]
 fn relayed_client_survives_a_slow_download_and_times_out_when_it_stalls() -> Result<()> {
     let cluster = Cluster::start("download", 2)?;

@@ -61,7 +61,8 @@ fn check_reconnects(cluster: &Cluster, connect: &Connect) -> anyhow::Result<()> 
         let old = (round % 2 == 0).then_some(client);
         client = connect_online(&cluster.nodes[round % 3], connect)?;
         drop(old);
-        expect(&mut watcher, &["offline", "online"]).with_context(|| format!("reconnect {round}"))?;
+        expect(&mut watcher, &["offline", "online"])
+            .with_context(|| format!("reconnect {round}"))?;
     }
     client.disconnect()?;
     expect_retained(&cluster.nodes)?;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::links::Setup;
-use cluster_tests::harness::{Node, PATIENCE, eventually};
+use cluster_tests::harness::{Node, WAIT_TIMEOUT, eventually};
 
 fn crash(node: &mut Node) -> Result<Client> {
     node.kill();
@@ -27,8 +27,7 @@ fn superuser_will_bypasses_the_acl_after_a_crash() -> Result<()> {
 }
 
 #[test]
-fn after_a_crash_clean_start_fires_a_delayed_will_and_resume_cancels_it()
--> Result<()> {
+fn after_a_crash_clean_start_fires_a_delayed_will_and_resume_cancels_it() -> Result<()> {
     let mut cluster = Setup::default().start("wills", 1)?;
     let node = &mut cluster.nodes[0];
     for id in ["resumes", "starts-clean"] {
@@ -36,7 +35,7 @@ fn after_a_crash_clean_start_fires_a_delayed_will_and_resume_cancels_it()
             Connect::new(id).persistent().will("status/device", id.as_bytes(), 1, false);
         connect.will.as_mut().unwrap().properties.push(Property::Four(0x18, 600));
         drop(Client::connect(node.mqtt_port(), &connect)?);
-        eventually(PATIENCE, || {
+        eventually(WAIT_TIMEOUT, || {
             node.rest().get(&format!("/clients/{id}"))?.expect_text(200, r#""connected":false"#)
         })?;
     }

@@ -229,8 +229,7 @@ fn link_commands_create_show_edit_and_delete_links() -> anyhow::Result<()> {
 }
 
 #[test]
-fn log_and_link_add_warn_about_the_default_cluster_name()
--> anyhow::Result<()> {
+fn log_and_link_add_warn_about_the_default_cluster_name() -> anyhow::Result<()> {
     for (cluster, is_default) in [("emqxcl", true), ("named", false)] {
         let options = NodeOptions {
             name: "n1@127.0.0.1".to_owned(),

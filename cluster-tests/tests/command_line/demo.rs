@@ -65,13 +65,13 @@ fn demo_keys_inject_faults_and_quitting_cleans_up() -> anyhow::Result<()> {
     demo.terminal.wait_for("the link is cut", STEP_TIMEOUT)?;
     demo.terminal.wait_for("━ ╳ ━", STEP_TIMEOUT)?;
     demo.terminal.press("h")?;
-    demo.terminal.wait_for("the link is whole again", STEP_TIMEOUT)?;
+    demo.terminal.wait_for("the link is restored", STEP_TIMEOUT)?;
     demo.terminal.wait_until("nothing is under way", STEP_TIMEOUT, |screen| {
         let waiting = screen.split("under way").nth(1).and_then(|rest| rest.split("lost").next());
         waiting.and_then(|number| number.trim().parse::<u32>().ok()).is_some_and(|n| n < 20)
     })?;
     demo.terminal.press("d")?;
-    demo.terminal.wait_for("no browser here: open http://127.0.0.1:", STEP_TIMEOUT)?;
+    demo.terminal.wait_for("no browser available: open http://127.0.0.1:", STEP_TIMEOUT)?;
     demo.terminal.resize(60, 12)?;
     demo.terminal.wait_for("60x12", STEP_TIMEOUT)?;
     demo.terminal.resize(96, 28)?;
@@ -97,7 +97,7 @@ fn demo_reports_a_port_conflict_and_cleans_up_on_sigterm() -> anyhow::Result<()>
     demo.terminal.wait_for("kill -9 n1 of eu-west", STEP_TIMEOUT)?;
     let taken = eventually(STEP_TIMEOUT, || Ok(TcpListener::bind(format!("127.0.0.1:{port}"))?))?;
     demo.terminal.press("r")?;
-    demo.terminal.wait_for("n1 of eu-west does not come back", STEP_TIMEOUT)?;
+    demo.terminal.wait_for("n1 of eu-west failed to restart", STEP_TIMEOUT)?;
     drop(taken);
     demo.terminal.press("r")?;
     demo.terminal.wait_for("n1 of eu-west is back", STEP_TIMEOUT)?;

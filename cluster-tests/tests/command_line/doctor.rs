@@ -62,7 +62,7 @@ fn doctor_passes_a_healthy_node_and_explains_each_failure() -> anyhow::Result<()
         assert!(!found.is_empty() && found.iter().all(|(result, _)| result != "fail"), "{good}");
     }
     let clocks = select(&good, "clock")?;
-    assert!(clocks[0].0 == "ok" && clocks[0].1.contains("that was asked"), "{good}");
+    assert!(clocks[0].0 == "ok" && clocks[0].1.contains("the queried node"), "{good}");
     assert!(select(&good, "port")?.iter().all(|(_, text)| text.contains("a node runs")), "{good}");
 
     // Cause two failures: an expired certificate, and a port that another program holds.

@@ -287,7 +287,7 @@ fn add_both_creates_both_links_or_neither_and_watch_reports_them() -> anyhow::Re
     command(&["link", "watch", "nowhere", "--context", "east"], &env, b"", 3)?;
 
     let (_, exists) = command(&[&base[..], &sides, &ids].concat(), &env, b"", 1)?;
-    assert!(exists.contains("exists already"), "{exists}");
+    assert!(exists.contains("already exists"), "{exists}");
     on_node(east, &["link", "rm", "w", "--yes"], 0)?;
     let mut seen = Vec::new();
     for line in &mut lines {

@@ -192,7 +192,8 @@ fn tls_connects_only_to_a_broker_with_a_trusted_certificate() -> anyhow::Result<
         command(&[&publish[..], &place("localhost"), &["--tls"]].concat(), &[], b"", 4)?;
     assert!(printed.to_lowercase().contains("certificate"), "{printed}");
     let trusting = ["--cafile", &*ca];
-    let (_, printed) = command(&[&publish[..], &place("127.0.0.1"), &trusting].concat(), &[], b"", 4)?;
+    let (_, printed) =
+        command(&[&publish[..], &place("127.0.0.1"), &trusting].concat(), &[], b"", 4)?;
     assert!(printed.to_lowercase().contains("certificate"), "wrong host name: {printed}");
     command(&[&publish[..], &place("localhost"), &trusting].concat(), &[], b"", 0)?;
     let listen = ["sub", "-t", "tls/+", "-C", "1", "-q", "2"];

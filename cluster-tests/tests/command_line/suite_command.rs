@@ -23,8 +23,8 @@ fn stderr(output: &Output) -> String {
 fn invalid_arguments_give_a_one_line_error_and_exit_code_2() -> anyhow::Result<()> {
     for (arguments, expected) in [
         (&[][..], "say what to run"),
-        (&["--soak", "soon"], "is no time"),
-        (&["--slow-line", "soon"], "is no time"),
+        (&["--soak", "soon"], "is not a duration"),
+        (&["--slow-line", "soon"], "is not a duration"),
         (&["--seed", "1", "--link", "smoke"], "cluster, mqtt, site"),
         (&["--plan", "plan.json", "--link", "site"], "cannot be used with"),
         (&["--plan", "/nowhere/plan.json"], "cannot read the plan"),

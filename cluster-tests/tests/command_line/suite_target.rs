@@ -51,8 +51,8 @@ fn invalid_or_unreachable_target_gives_a_one_line_error() -> anyhow::Result<()> 
     let dir = tempfile::tempdir()?;
     for (target, expected) in [
         ("mqtt = []", "names no node"),
-        ("mqtt = [\"127.0.0.1\"]", "is no HOST:PORT"),
-        ("mqtt = [\"127.0.0.1:1\"]", "does not let us in"),
+        ("mqtt = [\"127.0.0.1\"]", "is not HOST:PORT"),
+        ("mqtt = [\"127.0.0.1:1\"]", "cannot connect to"),
     ] {
         let output = suite(dir.path(), target)?;
         let text = text(&output);

@@ -337,8 +337,7 @@ fn connack_omits_unrequested_auth_method_and_response_information() -> anyhow::R
 
 // [MQTT-3.2.2-22] [MQTT-3.1.2-22] [MQTT311-3.1.2-24]
 #[test]
-fn keep_alive_disconnects_a_silent_client_but_not_a_pinging_one() -> anyhow::Result<()>
-{
+fn keep_alive_disconnects_a_silent_client_but_not_a_pinging_one() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         // Repeat the round if a busy machine delayed a ping beyond the keep-alive.

@@ -148,8 +148,7 @@ fn reconnect_after_pubrec_resends_only_pubrel() -> anyhow::Result<()> {
 // [MQTT-4.3.3-10] [MQTT-4.3.3-11] [MQTT-4.3.3-12] [MQTT-4.3.2-5] [MQTT311-4.3.3-2]
 // [MQTT311-4.3.2-2]
 #[test]
-fn duplicate_qos_2_publish_is_delivered_once_across_reconnects() -> anyhow::Result<()>
-{
+fn duplicate_qos_2_publish_is_delivered_once_across_reconnects() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let connect = persistent_connect(version, "repeat");
@@ -344,8 +343,7 @@ fn in_flight_message_is_resent_after_its_expiry() -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-4] [MQTT-4.8.2-5]
 #[test]
-fn in_flight_shared_qos_2_message_is_not_reassigned_to_another_member() -> anyhow::Result<()>
-{
+fn in_flight_shared_qos_2_message_is_not_reassigned_to_another_member() -> anyhow::Result<()> {
     let node = node();
     let mut publisher = plain(&node, "member-pub")?;
     for comes_back in [true, false] {

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use nix::sys::signal::Signal;
 
-use crate::{offline_session, collect, destroy, fail_point, is_elsewhere, publish, under_load, wait_for_home};
+use crate::{
+    collect, destroy, fail_point, is_elsewhere, offline_session, publish, under_load, wait_for_home,
+};
 
 #[test]
 fn queue_keeps_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()> {
@@ -23,7 +25,7 @@ fn queue_keeps_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::
     let client = cluster.nodes[2].rest().get("/clients/s")?.expect(200)?;
     assert_eq!(client["node"], home["server"]);
     collect(&cluster.nodes[2], "s", 0..60)?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         cluster.nodes[1].rest().get("/alarms")?.expect_text(200, "session_copies_missing")
     })
 }
@@ -121,7 +123,9 @@ fn partially_synced_mirror_is_not_promoted() -> anyhow::Result<()> {
     cluster.nodes[1].kill();
     std::fs::remove_dir_all(cluster.nodes[1].data_dir().join("homes"))?;
     cluster.nodes[1].start()?;
-    wait_for_home(&cluster.nodes[0], "n1", |home| home["copies"][1]["progress"].as_f64() > Some(0.0))?;
+    wait_for_home(&cluster.nodes[0], "n1", |home| {
+        home["copies"][1]["progress"].as_f64() > Some(0.0)
+    })?;
     cluster.nodes[0].kill();
     cluster.nodes.iter_mut().try_for_each(|node| node.write_config(""))?;
     cluster.nodes[2].start()?;
@@ -151,8 +155,7 @@ fn start_all(nodes: &mut [Node]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn restored_folder_or_lost_journal_does_not_overwrite_the_mirrors()
--> anyhow::Result<()> {
+fn restored_folder_or_lost_journal_does_not_overwrite_the_mirrors() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("backup", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
@@ -168,7 +171,7 @@ fn restored_folder_or_lost_journal_does_not_overwrite_the_mirrors()
         std::fs::remove_dir_all(node.data_dir())?;
         std::fs::rename(&backup, node.data_dir())
     })?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let (status, _) = on_node(&cluster.nodes[1], &["cluster", "status"], 0)?;
         ensure!(status.contains("Alarm data_folder_restored on n1"), "{status}");
         Ok(())
@@ -188,13 +191,14 @@ fn any_majority_serves_sessions_regardless_of_stop_order() -> anyhow::Result<()>
     publish(&cluster.nodes[1], "s", 0..5)?;
     cluster.nodes[1..].iter_mut().try_for_each(Node::stop)?;
     start_all(&mut cluster.nodes[..2])?;
-    wait_for_home(&cluster.nodes[0], "n1", |home| home["state"] == "degraded" && !is_elsewhere(home))?;
+    wait_for_home(&cluster.nodes[0], "n1", |home| {
+        home["state"] == "degraded" && !is_elsewhere(home)
+    })?;
     collect(&cluster.nodes[0], "s", 0..5)
 }
 
 #[test]
-fn mirrors_are_compacted_and_a_lagging_mirror_resyncs_fully() -> anyhow::Result<()>
-{
+fn mirrors_are_compacted_and_a_lagging_mirror_resyncs_fully() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("cleaned", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;

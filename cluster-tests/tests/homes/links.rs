@@ -4,7 +4,7 @@ use cluster_tests::harness::links::{Setup, change_link, linked, routes_learnt, r
 use cluster_tests::harness::{Cluster, on_node};
 use serde_json::json;
 
-use crate::{offline_session, collect, destroy, publish};
+use crate::{collect, destroy, offline_session, publish};
 
 /// Links two clusters, stops the remote, and buffers twenty messages on the third local node.
 fn linked_with_backlog(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
@@ -43,8 +43,7 @@ fn deleted_link_buffer_is_restored_from_the_mirrors() -> anyhow::Result<()> {
 }
 
 #[test]
-fn buffer_dropped_by_disabling_a_link_is_not_restored_from_mirrors() -> anyhow::Result<()>
-{
+fn buffer_dropped_by_disabling_a_link_is_not_restored_from_mirrors() -> anyhow::Result<()> {
     let (a, mut b) = linked_with_backlog(&Setup::default())?;
     change_link(&a, "b", &json!({ "enable": false }))?;
     change_link(&a, "b", &json!({ "enable": true }))?;

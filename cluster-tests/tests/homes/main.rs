@@ -11,7 +11,7 @@ use std::ops::Range;
 use anyhow::{Context, ensure};
 use cluster_tests::chaos::lost_disk;
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 use cluster_tests::streams::{self, Load};
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ fn publish(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
 fn collect(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
     let connect = Connect::new(name).persistent();
     let (mut client, present) =
-        eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?;
+        eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), &connect))?;
     ensure!(present, "the session of {name} is gone");
     for number in numbers {
         assert_eq!(client.payload()?, [number]);
@@ -44,7 +44,7 @@ fn collect(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
 
 /// Waits until `node` reports a home whose name starts with `name` and that satisfies `holds`.
 fn wait_for_home(node: &Node, name: &str, holds: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let all = node.rest().get("/cluster/homes")?.expect(200)?;
         let mut homes = all["homes"].as_array().into_iter().flatten();
         let is_meant = |home: &Value| home["home"].as_str().is_some_and(|it| it.starts_with(name));

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use cluster_tests::chaos::lost_disk;
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use cluster_tests::streams::{self, Load};
 use serde_json::Value;
 
-use crate::{offline_session, collect, destroy, is_elsewhere, publish, under_load, wait_for_home};
+use crate::{collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home};
 
 fn with(config: &str) -> NodeOptions {
     NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
@@ -20,8 +20,7 @@ fn copies(home: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[test]
-fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients()
--> anyhow::Result<()> {
+fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients() -> anyhow::Result<()> {
     let options = with("session { copies = 3, copy_rate = 1MB }");
     let mut cluster = Cluster::start_with("grows", 1, &options)?;
     offline_session(&cluster.nodes[0], "large")?;
@@ -52,19 +51,20 @@ fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients()
 }
 
 #[test]
-fn drain_moves_the_home_and_cancel_moves_it_back_without_leaks() -> anyhow::Result<()>
-{
+fn drain_moves_the_home_and_cancel_moves_it_back_without_leaks() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("drains", 3)?;
     under_load(&mut cluster, |cluster, _| {
         for node in &cluster.nodes {
             on_node(node, &["cluster", "drain", "--timeout", "120s"], 0)?;
             wait_for_home(node, &node.options.name, is_elsewhere)?;
             on_node(node, &["cluster", "drain", "--cancel"], 0)?;
-            wait_for_home(node, &node.options.name, |home| home["state"] == "ok" && !is_elsewhere(home))?;
+            wait_for_home(node, &node.options.name, |home| {
+                home["state"] == "ok" && !is_elsewhere(home)
+            })?;
         }
         Ok(())
     })?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let sum = cluster.nodes[0].rest().get("/stats?aggregate=true")?.expect(200)?;
         let gauges = ["sessions", "subscriptions", "clients", "clients_carried", "homes_served"]
             .map(|name| sum[0][name].as_i64());
@@ -74,8 +74,7 @@ fn drain_moves_the_home_and_cancel_moves_it_back_without_leaks() -> anyhow::Resu
 }
 
 #[test]
-fn home_of_a_removed_member_lasts_until_its_last_session_ends()
--> anyhow::Result<()> {
+fn home_of_a_removed_member_lasts_until_its_last_session_ends() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("replaced", 3)?;
     offline_session(&cluster.nodes[2], "s")?;
     destroy(&mut cluster.nodes[2])?;
@@ -85,7 +84,7 @@ fn home_of_a_removed_member_lasts_until_its_last_session_ends()
     cluster.add(&NodeOptions::default())?;
     cluster.wait_for_copies()?;
     on_node(&cluster.nodes[1], &["cluster", "leave", "--yes", "--timeout", "120s"], 0)?;
-    cluster.nodes[1].wait_exit(PATIENCE)?;
+    cluster.nodes[1].wait_exit(WAIT_TIMEOUT)?;
     on_node(
         &cluster.nodes[0],
         &["cluster", "status", "--wait", "healthy", "--timeout", "120s"],
@@ -94,7 +93,7 @@ fn home_of_a_removed_member_lasts_until_its_last_session_ends()
     destroy(&mut cluster.nodes[0])?;
     collect(&cluster.nodes[3], "s", 0..5)?;
     Client::simple(cluster.nodes[3].mqtt_port(), "s")?.disconnect()?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let homes = cluster.nodes[4].rest().get("/cluster/homes")?.text;
         ensure!(!homes.contains("(removed)"), "{homes}");
         Ok(())
@@ -121,7 +120,7 @@ fn stale_mirror_is_not_used_after_reducing_copies_to_one() -> anyhow::Result<()>
     destroy(&mut cluster.nodes[0])?;
     on_node(&cluster.nodes[1], &["cluster", "remove", "n1@127.0.0.1", "--yes"], 0)?;
     let connect = Connect::new("s").persistent();
-    eventually(PATIENCE, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?
+    eventually(WAIT_TIMEOUT, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?
         .0
         .expect_silence()
 }
@@ -180,13 +179,13 @@ fn after_a_restart_of_each_node_under_load_old_queues_are_replicated() -> anyhow
 }
 
 #[test]
-fn group_messages_are_redistributed_only_once_when_a_home_moves()
--> anyhow::Result<()> {
+fn group_messages_are_redistributed_only_once_when_a_home_moves() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("regroups", 3)?;
     on_node(&cluster.nodes[0], &["cluster", "status", "--wait", "healthy"], 0)?;
     let join = |node: &Node, name| {
         let connect = Connect::new(name).persistent();
-        let (mut member, _) = eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?;
+        let (mut member, _) =
+            eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), &connect))?;
         member.subscribe("$share/g/t", 1)?;
         anyhow::Ok(member)
     };

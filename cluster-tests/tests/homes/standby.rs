@@ -3,13 +3,13 @@
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::{offline_session, collect, destroy, fail_point, is_elsewhere, publish, wait_for_home};
+use crate::{collect, destroy, fail_point, is_elsewhere, offline_session, publish, wait_for_home};
 
 fn total(node: &Node, path: &str, name: &str, expected: i64) -> anyhow::Result<()> {
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let sum = node.rest().get(&format!("/{path}?aggregate=true"))?.expect(200)?;
         ensure!(sum[0][name] == expected, "{name}: {}", sum[0][name]);
         Ok(())
@@ -94,7 +94,7 @@ fn connect_is_not_refused_while_the_home_moves_back() -> anyhow::Result<()> {
     let (mut client, _) = Client::connect(primary.mqtt_port(), &connect)?;
     fail_point(primary, "homes::serve", "sleep(1000)")?;
     fail_point(primary, "homes::standby", "off")?;
-    client.expect_close(PATIENCE)?;
+    client.expect_close(WAIT_TIMEOUT)?;
     let answer = Client::try_connect(primary.mqtt_port(), &connect).map(|(_, packet)| packet);
     ensure!(matches!(answer, Err(_) | Ok(Packet::ConnAck { code: 0, .. })), "{answer:?}");
     collect(primary, "s", 0..0)
@@ -137,7 +137,7 @@ fn large_preloaded_mirror_keeps_all_messages_after_compaction() -> anyhow::Resul
     for name in ["kept", "last"] {
         let connect = Connect::new(name).persistent();
         let (mut client, _) =
-            eventually(PATIENCE, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?;
+            eventually(WAIT_TIMEOUT, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?;
         for number in 0..40 {
             ensure!(client.payload()? == vec![number; 900_000], "{name} #{number}");
         }

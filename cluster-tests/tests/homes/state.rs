@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster_tests::client::{Client, Connect, Property};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 
-use crate::{offline_session, collect, destroy, is_elsewhere, publish, wait_for_home};
+use crate::{collect, destroy, is_elsewhere, offline_session, publish, wait_for_home};
 
 const PUBACK: u8 = 4;
 const PUBREC: u8 = 5;
@@ -25,7 +25,7 @@ type Check = anyhow::Result<Box<dyn FnOnce(&Node) -> anyhow::Result<()>>>;
 
 fn connect(node: &Node, name: &str) -> anyhow::Result<Client> {
     let connect = Connect::new(name).persistent().property(Property::Two(RECEIVE_MAXIMUM, 2));
-    Ok(eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?.0)
+    Ok(eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), &connect))?.0)
 }
 
 fn inflight_messages_are_resent_with_their_ids(primary: &Node, other: &Node) -> Check {
@@ -84,10 +84,7 @@ fn resent_qos_2_publish_is_deduplicated(primary: &Node, other: &Node) -> Check {
     }))
 }
 
-fn offline_subscription_keeps_its_options(
-    primary: &Node,
-    _: &Node,
-) -> Check {
+fn offline_subscription_keeps_its_options(primary: &Node, _: &Node) -> Check {
     let id = Property::Variable(SUBSCRIPTION_ID, 77);
     connect(primary, "options")?
         .subscribe_with(&[("options", 1 | NO_LOCAL)], std::slice::from_ref(&id))?;
@@ -145,7 +142,7 @@ fn a_session_still_expires(primary: &Node, _: &Node) -> Check {
     let connect = Connect::new("brief").property(Property::Four(SESSION_EXPIRY, 4));
     Client::connect(primary.mqtt_port(), &connect)?.0.subscribe("brief", 1)?;
     Ok(Box::new(|node| {
-        eventually(PATIENCE, || node.rest().get("/clients/brief")?.expect(404).map(drop))
+        eventually(WAIT_TIMEOUT, || node.rest().get("/clients/brief")?.expect(404).map(drop))
     }))
 }
 

@@ -67,8 +67,7 @@ fn link_disabled_deleted_or_renamed_at_the_remote_is_reported_and_recovers() -> 
 
 // the `inbound` rule requires a username that the remote does not have.
 #[test]
-fn mismatched_inbound_rule_is_reported_on_both_sides_until_fixed() -> anyhow::Result<()>
-{
+fn mismatched_inbound_rule_is_reported_on_both_sides_until_fixed() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["t"])?;
     change_link(&b, "a", &json!({ "inbound": { "username": "somebody-else" } }))?;
     expect_failure(&a, "b", "acl_denied")?;
@@ -132,11 +131,11 @@ fn with_emqx(setup: &Setup) -> anyhow::Result<(Cluster, Upstream, Downstream)> {
 #[test]
 fn link_deleted_at_emqx_is_detected_without_traffic() -> anyhow::Result<()> {
     let (us, remote, peer) = with_emqx(&Setup::short_ttl(Duration::from_secs(6)))?;
-    remote.set_gone(Some("unknown_cluster"));
+    remote.set_refusal(Some("unknown_cluster"));
     drop(peer);
     expect_failure(&us, "eu", "unknown_cluster")?;
     // EMQX accepts our handshake again, but its own link actor does not reconnect.
-    remote.set_gone(None);
+    remote.set_refusal(None);
     expect_failure(&us, "eu", "remote_silent")?;
     let mut peer = Downstream::connect(Profile::P6, us.nodes[0].mqtt_port(), "eu", "us")?;
     peer.handshake(2_000)?;
@@ -151,7 +150,7 @@ fn link_deleted_at_emqx_is_detected_without_traffic() -> anyhow::Result<()> {
 #[test]
 fn unmatched_messages_at_emqx_trigger_a_diagnostic_handshake() -> anyhow::Result<()> {
     let (us, remote, mut peer) = with_emqx(&Setup::default())?;
-    remote.set_gone(Some("cluster_link_disabled"));
+    remote.set_refusal(Some("cluster_link_disabled"));
     let mut publisher = Client::simple(us.nodes[0].mqtt_port(), "pub")?;
     eventually(SETTLE, || {
         // EMQX's actor still sends heartbeats, so the only symptom is that no subscriber matches.

@@ -10,8 +10,7 @@ use cluster_tests::harness::links::{
 use serde_json::json;
 
 #[test]
-fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once()
--> anyhow::Result<()> {
+fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once() -> anyhow::Result<()> {
     // Heartbeats are hours apart, so the route must arrive without a retry on a heartbeat.
     let (a, b) = linked(&Setup::short_ttl(Duration::from_secs(36_000)), 3, 3, &["global/#"])?;
     let mut subscriber = Client::simple(b.nodes[2].mqtt_port(), "sub")?;
@@ -33,7 +32,8 @@ fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once()
 #[test]
 fn a_compressed_message_may_be_as_large_as_max_packet_size() -> anyhow::Result<()> {
     let setup = Setup::default().config("mqtt.max_packet_size = 4MB");
-    let (a, b, nowhere) = (setup.start("a", 1)?, setup.start("b", 1)?, FaultProxy::unaimed()?);
+    let (a, b, nowhere) =
+        (setup.start("a", 1)?, setup.start("b", 1)?, FaultProxy::without_target()?);
     // Until a link has reached its remote, it buffers messages as compressed Erlang terms.
     let mut body = link_body("a", &b, &[]);
     let server = std::mem::replace(&mut body["server"], json!(nowhere.address()));

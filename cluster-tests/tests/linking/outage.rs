@@ -41,8 +41,7 @@ fn only_the_routes_of_a_killed_remote_node_expire_after_the_ttl() -> anyhow::Res
 
 // The network cut lasts twice as long as the TTL of remote link actors.
 #[test]
-fn network_cut_longer_than_the_ttl_causes_no_loss_or_reordering()
--> anyhow::Result<()> {
+fn network_cut_longer_than_the_ttl_causes_no_loss_or_reordering() -> anyhow::Result<()> {
     survive_a_cut(&Setup::short_ttl(TTL), 1, TTL * 2).map(drop)
 }
 

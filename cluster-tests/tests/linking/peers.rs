@@ -7,7 +7,7 @@ use cluster_tests::harness::links::{
     SETTLE, Setup, change_link, create_link, link_becomes, linked, routes_learnt,
 };
 use cluster_tests::harness::{Cluster, eventually};
-use cluster_tests::simulator::{Answer, Downstream, Profile, Seen, Upstream};
+use cluster_tests::simulator::{Downstream, InitReply, Profile, Seen, Upstream};
 use serde_json::{Value, json};
 use spanmq_link_protocol::message::{
     COMPACT_OFFER, InitResult, MessageProperties, MessageRecord, Publisher, Qos, RouteOp, Sender,
@@ -117,7 +117,7 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(port, "sub")?;
     subscriber.subscribe("#", 2)?;
-    let accepted = |need_bootstrap| Answer::Result(InitResult::Accepted { need_bootstrap });
+    let accepted = |need_bootstrap| InitReply::Result(InitResult::Accepted { need_bootstrap });
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
         let name = profile.name();
         let mut peer = Downstream::connect(profile, port, name, "us")?;
@@ -163,7 +163,7 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
         peer = Downstream::connect(profile, port, name, "us")?;
         assert_eq!(peer.handshake(2_000)?, accepted(true), "{profile:?}");
         peer = Downstream::connect(profile, port, name, "us")?;
-        assert_eq!(peer.handshake(1_500)?, Answer::Disconnected(0x83), "{profile:?}");
+        assert_eq!(peer.handshake(1_500)?, InitReply::Disconnected(0x83), "{profile:?}");
 
         // Malformed control messages close only their own connection (W-25).
         for garbage in [&b"\x83\x61\x01"[..], b"", b"\x83\x50\x7f\xff\xff\xff\x78\x9c\x03"] {
@@ -261,7 +261,7 @@ fn mismatch_between_link_name_and_remote_cluster_name_is_reported() -> anyhow::R
     // The reverse case: an incoming handshake is addressed to another cluster name.
     let port = us.nodes[0].mqtt_port();
     let mut peer = Downstream::connect(Profile::P5, port, "eu", "somebody-else")?;
-    let refused = |reason: &str| Answer::Result(InitResult::Refused { reason: reason.into() });
+    let refused = |reason: &str| InitReply::Result(InitResult::Refused { reason: reason.into() });
     assert_eq!(peer.handshake(1)?, refused("bad_remote_cluster_link_name"));
     let mut stranger = Downstream::connect(Profile::P5, port, "nobody", "us")?;
     assert_eq!(stranger.handshake(1)?, refused("unknown_cluster"));
@@ -316,8 +316,7 @@ fn hostile_link_payloads_are_rejected_with_bounded_memory() -> anyhow::Result<()
 
 // W-43, O-6: the remote's clock is an hour behind or ahead of ours.
 #[test]
-fn messages_from_a_remote_with_clock_skew_expire_by_their_timestamps() -> anyhow::Result<()>
-{
+fn messages_from_a_remote_with_clock_skew_expire_by_their_timestamps() -> anyhow::Result<()> {
     const HOUR_MS: i64 = 3_600_000;
     let us = Setup::default().start("us", 1)?;
     // Only the inbound direction is tested, so nothing listens at the link's server address.
@@ -326,7 +325,7 @@ fn messages_from_a_remote_with_clock_skew_expire_by_their_timestamps() -> anyhow
     let mut subscriber = Client::simple(port, "sub")?;
     subscriber.subscribe("t/#", 1)?;
     let mut peer = Downstream::connect(Profile::P6, port, "eu", "us")?;
-    let accepted = Answer::Result(InitResult::Accepted { need_bootstrap: true });
+    let accepted = InitReply::Result(InitResult::Accepted { need_bootstrap: true });
     assert_eq!(peer.handshake(1_000)?, accepted);
     let at = |number, shift_ms: i64, expiry_s| {
         let mut record = record("t/x", number, Qos::AtLeastOnce);

@@ -46,8 +46,7 @@ fn every_node_announces_persistent_routes_so_they_survive_a_crash() -> anyhow::R
 
 // W-11: a restarted node has a new incarnation, so the remote drops the routes of the old one.
 #[test]
-fn route_removed_during_an_outage_is_dropped_after_both_sides_restart()
--> anyhow::Result<()> {
+fn route_removed_during_an_outage_is_dropped_after_both_sides_restart() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let keeper = Connect::new("keeper").persistent();
     let mut client = Client::connect(a.nodes[0].mqtt_port(), &keeper)?.0;

@@ -364,10 +364,11 @@ fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> any
 }
 
 #[test]
-fn panic_in_a_critical_link_task_exits_the_node_and_links_resume_on_restart() -> anyhow::Result<()> {
+fn panic_in_a_critical_link_task_exits_the_node_and_links_resume_on_restart() -> anyhow::Result<()>
+{
     let (mut a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let node = &mut a.nodes[0];
-    node.judge_log();
+    node.disable_log_check();
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
     for (point, end) in [

@@ -120,8 +120,7 @@ fn link_without_an_inbound_rule_warns_and_suggests_a_working_one() -> anyhow::Re
 }
 
 #[test]
-fn node_outage_makes_link_status_inconsistent_but_metrics_stay_available() -> anyhow::Result<()>
-{
+fn node_outage_makes_link_status_inconsistent_but_metrics_stay_available() -> anyhow::Result<()> {
     let (mut a, _b) = linked(&Setup::default(), 3, 1, &["t"])?;
     a.nodes[2].kill();
     let gone = a.nodes[2].options.name.clone();
@@ -189,8 +188,7 @@ fn both_rest_api_styles_store_the_same_link_and_list_in_creation_order() -> anyh
 }
 
 #[test]
-fn leader_crash_during_link_update_and_route_sync_leaves_consistent_state() -> anyhow::Result<()>
-{
+fn leader_crash_during_link_update_and_route_sync_leaves_consistent_state() -> anyhow::Result<()> {
     const FILTERS: u64 = 2_000;
     let (mut a, b) = linked(&Setup::default(), 3, 1, &["t/#"])?;
     let dies = a.leader()?;

@@ -37,8 +37,7 @@ fn topic_change_blocks_removed_filters_at_once_and_keeps_the_others() -> anyhow:
 }
 
 #[test]
-fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals()
--> anyhow::Result<()> {
+fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;

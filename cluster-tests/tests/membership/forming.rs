@@ -34,8 +34,7 @@ fn identical_nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
 
 // Scenarios J4 and J8 of docs/dev/chaos.md.
 #[test]
-fn cluster_init_forms_exactly_one_cluster_from_identical_nodes()
--> anyhow::Result<()> {
+fn cluster_init_forms_exactly_one_cluster_from_identical_nodes() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut nodes = identical_nodes(dir.path())?;
     nodes[0].spawn()?;
@@ -134,8 +133,7 @@ fn by_secret(count: usize) -> anyhow::Result<(tempfile::TempDir, Vec<Node>)> {
 }
 
 #[test]
-fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<()>
-{
+fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut nodes = founded_by_flag(dir.path(), 3, &["--dev"])?;
     nodes[0].kill();
@@ -163,8 +161,7 @@ fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<(
 }
 
 #[test]
-fn wiped_init_node_is_detected_by_its_only_peer_without_a_quorum()
--> anyhow::Result<()> {
+fn wiped_init_node_is_detected_by_its_only_peer_without_a_quorum() -> anyhow::Result<()> {
     let (_dir, mut nodes) = by_secret(2)?;
     nodes[0].kill();
     wipe(&nodes[0])?;

@@ -9,11 +9,12 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually, on_node};
 use serde_json::{Value, json};
 
 mod catching_up;
-mod copied;
+mod cloned_folder;
 mod forming;
 mod growing;
 mod joining;
 mod recovery;
+mod retained_on_disk;
 mod revoking;
 mod shrinking;
 mod upgrade;

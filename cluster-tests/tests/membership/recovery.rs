@@ -1,5 +1,5 @@
 //! The recovery procedures of docs/operations.md, step by step, on clusters that use TLS between
-//! their members. docs/guarantees.md lists the tests of the other procedures.
+//! their members. docs/dev/guarantee-tests.md lists the tests of the other procedures.
 
 use std::net::SocketAddr;
 use std::path::Path;

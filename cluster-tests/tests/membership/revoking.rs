@@ -53,8 +53,7 @@ fn revoked_join_token_is_refused_and_other_tokens_stay_valid() -> Result<()> {
 }
 
 #[test]
-fn secret_rotation_waits_for_all_members_and_revokes_the_old_secret()
--> Result<()> {
+fn secret_rotation_waits_for_all_members_and_revokes_the_old_secret() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut nodes, old) = start(dir.path(), 3)?;
     nodes[2].kill();

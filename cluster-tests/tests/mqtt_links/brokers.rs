@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, PATIENCE, eventually, free_port};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, free_port};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
@@ -16,7 +16,7 @@ use cluster_tests::harness::tools::{Running, missing, program};
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
 /// Start timeout. RabbitMQ needs seconds on an idle machine, and minutes on a busy one.
-const START_LIMIT: std::time::Duration = PATIENCE.saturating_mul(3);
+const START_LIMIT: std::time::Duration = WAIT_TIMEOUT.saturating_mul(3);
 
 pub(crate) trait Remote {
     fn port(&self) -> u16;
@@ -107,7 +107,7 @@ impl Remote for Foreign {
     fn stop(&mut self) -> Result<()> {
         let child = self.child.as_mut().context("the broker is not running")?;
         kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM)?;
-        eventually(PATIENCE, || child.try_wait()?.context("the broker is still running"))?;
+        eventually(WAIT_TIMEOUT, || child.try_wait()?.context("the broker is still running"))?;
         self.child = None;
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use cluster_tests::client::{Packet, Property};
 use cluster_tests::harness::links::{change_link, link_body, metrics_become, routes_learnt};
-use cluster_tests::harness::{Fault, PATIENCE};
+use cluster_tests::harness::{Fault, WAIT_TIMEOUT};
 
 use crate::brokers::Foreign;
 use crate::*;
@@ -85,7 +85,7 @@ fn mqtt_link_compresses_both_directions_also_when_relayed() -> Result<()> {
         })?;
         line.set(Fault::reset());
         is_down(&site, HUB)?;
-        line.aim(([127, 0, 0, 1], hub.nodes[1].mqtt_port()).into());
+        line.set_target(([127, 0, 0, 1], hub.nodes[1].mqtt_port()).into());
         line.heal();
         running(&site, HUB)?;
     }
@@ -119,7 +119,7 @@ fn corrupt_compressed_packet_closes_only_its_own_connection() -> Result<()> {
     link.send(ACCEPTANCE)?;
     link.publish("t", b"plain", 1)?;
     link.send(b"\x30\x07\0\x02$z\0\xff\xff")?;
-    let last = link.expect_close(PATIENCE)?;
+    let last = link.expect_close(WAIT_TIMEOUT)?;
     assert!(matches!(last.last(), Some(Packet::Disconnect { code: 0x82, .. }) | None), "{last:?}");
     publish(port(&hub), "t", "later")?;
     expect_messages(&mut other, &["t=plain", "t=later"])

@@ -48,9 +48,9 @@ impl Flow {
         while self.delivered != self.sent {
             let Ok(message) = next(&mut client) else {
                 // Reconnect and retry, because the session may be moving to another node.
-                tries
-                    .next()
-                    .with_context(|| format!("sent {:?}, received {:?}", self.sent, self.delivered))?;
+                tries.next().with_context(|| {
+                    format!("sent {:?}, received {:?}", self.sent, self.delivered)
+                })?;
                 client = keeper(port)?;
                 continue;
             };
@@ -90,7 +90,7 @@ fn survive_outages(remote: &mut dyn Remote) -> Result<()> {
     is_down(&site, HUB)?;
     up.send_from_each(&site)?;
     remote.start()?;
-    line.aim(([127, 0, 0, 1], remote.port()).into());
+    line.set_target(([127, 0, 0, 1], remote.port()).into());
     down.send(remote.port(), "down/x")?;
     up.arrives(remote.port())
         .and(down.arrives(port(&site)))
@@ -129,7 +129,9 @@ fn has_no_echo(remote: u16, version: &str, prevention: &str) -> Result<()> {
     assert_eq!(subscribed(&site, 1)?["session"]["loop_prevention"], prevention);
     for (number, from) in [port(&site), remote, port(&site), remote].into_iter().enumerate() {
         publish(from, "both/x", &number.to_string())?;
-        listeners.iter_mut().try_for_each(|it| expect_messages(it, &[&format!("both/x={number}")]))?;
+        listeners
+            .iter_mut()
+            .try_for_each(|it| expect_messages(it, &[&format!("both/x={number}")]))?;
     }
     Ok(())
 }

@@ -46,8 +46,7 @@ pub(crate) fn wait_for_retained_count(cluster: &Cluster, count: usize) -> Result
 }
 
 #[test]
-fn mosquitto_retained_values_and_deletions_sync_under_the_local_prefix()
--> Result<()> {
+fn mosquitto_retained_values_and_deletions_sync_under_the_local_prefix() -> Result<()> {
     for version in ["5.0", "3.1.1"] {
         let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
         retain(broker.port, &["down/a=1", "down/b=1", "other=1"])?;
@@ -106,9 +105,9 @@ fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Resul
     retain(port(b), &["s/1=late", "s/3=", "s/5=late", "s/2=early", "s/4=early", "s/6="])?;
     retain(port(a), &["s/2=late", "s/4=", "s/6=late"])?;
     lines.iter().for_each(FaultProxy::heal);
-    [a, b, a]
-        .into_iter()
-        .try_for_each(|side| wait_for_retained(port(side), &["s/1=late", "s/2=late", "s/5=late", "s/6=late"]))
+    [a, b, a].into_iter().try_for_each(|side| {
+        wait_for_retained(port(side), &["s/1=late", "s/2=late", "s/5=late", "s/6=late"])
+    })
 }
 
 #[test]
@@ -140,8 +139,7 @@ fn later_retained_write_wins_on_both_sides_of_a_cluster_link() -> Result<()> {
 }
 
 #[test]
-fn retained_sync_with_mosquitto_restores_lost_values_and_last_arrival_wins()
--> Result<()> {
+fn retained_sync_with_mosquitto_restores_lost_values_and_last_arrival_wins() -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (site, line) = (single("site")?, proxy(broker.port)?);
     retain(port(&site), &["ours=1"])?;

@@ -10,7 +10,7 @@ use cluster_tests::harness::Fault;
 use cluster_tests::harness::links::change_link;
 
 use crate::brokers::{Foreign, Remote};
-use crate::retained::{wait_for_retained_count, retain, wait_for_retained};
+use crate::retained::{retain, wait_for_retained, wait_for_retained_count};
 use crate::*;
 
 const CONNECT: u8 = 1;

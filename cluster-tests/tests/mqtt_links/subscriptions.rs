@@ -38,8 +38,7 @@ fn first_link_of_a_single_node_subscribes_for_existing_subscribers() -> Result<(
 }
 
 #[test]
-fn remote_session_drops_filters_removed_offline_and_ends_with_the_link() -> Result<()>
-{
+fn remote_session_drops_filters_removed_offline_and_ends_with_the_link() -> Result<()> {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
     let mut site = site(line.address().port(), json!({ "topics": ["old/#", "/kept/#"] }))?;

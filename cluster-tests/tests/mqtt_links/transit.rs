@@ -53,8 +53,7 @@ fn prefixes_separate_sites_with_equal_topics_and_apply_to_response_topics() -> R
 }
 
 #[test]
-fn ring_of_transit_links_delivers_once_and_removes_unused_routes()
--> Result<()> {
+fn ring_of_transit_links_delivers_once_and_removes_unused_routes() -> Result<()> {
     let ring = [single("a")?, single("b")?, single("c")?];
     let pairs = || (0..3).map(|n| (&ring[n], &ring[(n + 1) % 3]));
     for (from, to) in pairs() {
@@ -68,7 +67,9 @@ fn ring_of_transit_links_delivers_once_and_removes_unused_routes()
     routes(2)?;
     for from in ring.iter().chain(&ring) {
         publish(port(from), "g/x", &from.name)?;
-        listeners.iter_mut().try_for_each(|it| expect_messages(it, &[&format!("g/x={}", from.name)]))?;
+        listeners
+            .iter_mut()
+            .try_for_each(|it| expect_messages(it, &[&format!("g/x={}", from.name)]))?;
     }
     metrics_become(&ring[2].nodes[0], "a", |it| it["inbound"]["looped"] == 2)?;
     drop(listeners);

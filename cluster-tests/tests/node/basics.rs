@@ -51,8 +51,7 @@ fn mqtt_5_publisher_gets_no_matching_subscribers_code() -> anyhow::Result<()> {
 }
 
 #[test]
-fn retained_message_reaches_new_subscribers_until_it_is_cleared() -> anyhow::Result<()>
-{
+fn retained_message_reaches_new_subscribers_until_it_is_cleared() -> anyhow::Result<()> {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
     let mut publisher = Client::simple(port, "pub")?;
@@ -123,8 +122,7 @@ fn acknowledged_messages_of_a_persistent_session_survive_kill_9() -> anyhow::Res
 }
 
 #[test]
-fn will_is_published_on_connection_loss_but_not_on_disconnect()
--> anyhow::Result<()> {
+fn will_is_published_on_connection_loss_but_not_on_disconnect() -> anyhow::Result<()> {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
     let mut watcher = Client::simple(port, "watcher")?;
@@ -231,7 +229,7 @@ fn second_sigterm_ends_a_node_whose_shutdown_hangs() -> anyhow::Result<()> {
     node.signal(Signal::SIGTERM)?;
     let (code, log) = node.wait_exit(CLOSE)?;
     assert_eq!(code, Some(130), "{log}");
-    assert!(log.contains("second signal: ending at once"), "{log}");
+    assert!(log.contains("second signal: exiting immediately"), "{log}");
     Ok(())
 }
 
@@ -285,8 +283,7 @@ fn protocol_violation_is_logged_with_the_client_id() -> anyhow::Result<()> {
 /// In a connection storm, the workers accept most connections themselves. Each time the kernel grew
 /// the file descriptor table, they would stall for an RCU grace period.
 #[test]
-fn connection_storm_is_served_without_growing_the_fd_table()
--> anyhow::Result<()> {
+fn connection_storm_is_served_without_growing_the_fd_table() -> anyhow::Result<()> {
     let cluster = Cluster::start("storm", 1)?;
     let node = &cluster.nodes[0];
     let status = format!("/proc/{}/status", node.pid().context("the node is not running")?);

@@ -219,8 +219,7 @@ fn qos_0_flows(node: &Node) -> anyhow::Result<Client> {
 }
 
 #[test]
-fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Result<()>
-{
+fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Result<()> {
     let Some(disk) = SmallDisk::new(64)? else { return Ok(()) };
     let mut node = node_on(&disk)?;
     node.start()?;
@@ -303,7 +302,7 @@ fn panic_at(node: &Node, point: &str, times: u8) -> anyhow::Result<()> {
 #[test]
 fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panics", 3)?;
-    cluster.nodes.iter_mut().for_each(Node::judge_log);
+    cluster.nodes.iter_mut().for_each(Node::disable_log_check);
     let node = &cluster.nodes[1];
     for point in PARTS {
         panic_at(node, point, 2)?;
@@ -344,7 +343,7 @@ fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
 #[test]
 fn peer_queue_resumes_from_its_spool_after_a_panic() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("queue", 3, &NodeOptions::without_copies())?;
-    cluster.nodes.iter_mut().for_each(Node::judge_log);
+    cluster.nodes.iter_mut().for_each(Node::disable_log_check);
     let (mut client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &keeper())?;
     client.subscribe("q", 1)?;
     cluster.nodes[2].kill();
@@ -430,7 +429,7 @@ fn node_starts_although_the_leader_is_lost_during_startup() -> anyhow::Result<()
 fn journal_writer_panic_stops_the_node_without_data_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("writer", 1)?;
     let node = &mut cluster.nodes[0];
-    node.judge_log();
+    node.disable_log_check();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper())?;
     client.subscribe("q", 1)?;
     client.disconnect()?;
@@ -480,7 +479,7 @@ fn node_with_a_stalled_disk_still_receives_from_peers() -> anyhow::Result<()> {
 fn node_exits_when_its_data_folder_is_deleted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("gone", 1)?;
     let node = &mut cluster.nodes[0];
-    node.judge_log();
+    node.disable_log_check();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper())?;
     client.subscribe("q", 1)?;
     client.disconnect()?;

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 const ALL: &str = "{allow, all, all, [\"#\"]}.\n";
 const LESS: &str = "{deny, all, all, [\"secret/#\"]}.\n{allow, all, all, [\"#\"]}.\n";
 
-// Rules A7 and A8 of docs/security.md.
+// Rules A7 and A8 of docs/dev/rules.md.
 #[test]
 fn acl_reload_revokes_subscriptions_and_ignores_an_invalid_file() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -31,7 +31,10 @@ fn acl_reload_revokes_subscriptions_and_ignores_an_invalid_file() -> anyhow::Res
     std::fs::write(&rules, "")?;
     node.signal(Signal::SIGHUP)?;
     eventually(Duration::from_secs(10), || {
-        node.log().contains("the former ones hold").then_some(()).context("not refused yet")
+        node.log()
+            .contains("the previous rules stay in effect")
+            .then_some(())
+            .context("not refused yet")
     })?;
     assert_eq!(client.publish("secret/1", b"y", 1)?, 0, "the old rules still apply");
     client.payload()?;
@@ -125,7 +128,7 @@ fn reload_applies_users_certificates_and_log_level_and_lists_other_changes() -> 
     let count = |text: &str| node.log().matches(text).count();
     let named = |times: usize| {
         eventually(Duration::from_secs(20), || {
-            let found = count("from the next start only keys=\"mqtt.max_inflight\"");
+            let found = count("only after a restart keys=\"mqtt.max_inflight\"");
             anyhow::ensure!(found == times, "{found} of {times} times: {}", node.log());
             Ok(())
         })

@@ -256,7 +256,7 @@ fn expired_retained_messages_are_deleted() -> anyhow::Result<()> {
     })
 }
 
-// Rule L8 of docs/limits.md.
+// Rule L8 of docs/dev/rules.md.
 #[test]
 fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyhow::Result<()> {
     let cluster = one(

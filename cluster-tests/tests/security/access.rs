@@ -213,8 +213,7 @@ fn leading_wildcards_match_no_sys_or_link_topics_even_for_a_superuser() -> anyho
 
 // A5: one SUBSCRIBE may mix allowed and denied filters.
 #[test]
-fn filters_are_authorized_individually_and_denied_ones_are_not_stored()
--> anyhow::Result<()> {
+fn filters_are_authorized_individually_and_denied_ones_are_not_stored() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let refused = if version == Version::V5 { 0x87 } else { 0x80 };

@@ -205,7 +205,8 @@ fn failed_tls_handshake_sends_an_alert_and_logs_the_reason() -> anyhow::Result<(
     ] {
         let mut stream = authority.dial_with(address, own)?;
         let peer = stream.sock.local_addr()?;
-        let failure = connect(&mut stream, &Connect::new("c")).err().context("expected a refusal")?;
+        let failure =
+            connect(&mut stream, &Connect::new("c")).err().context("expected a refusal")?;
         assert!(format!("{failure:#}").contains(alert), "{alert}: {failure:#}");
         expect_logged(node, peer, reason)?;
     }

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Packet, Property, Version, publish, subscribe};
-use cluster_tests::harness::{Cluster, Lease, Node, NodeOptions, PATIENCE, SharedNode, eventually};
+use cluster_tests::harness::{
+    Cluster, Lease, Node, NodeOptions, SharedNode, WAIT_TIMEOUT, eventually,
+};
 
 const CLOSE: Duration = Duration::from_secs(15);
 const VERSIONS: [Version; 2] = [Version::V311, Version::V5];
@@ -95,7 +97,7 @@ fn is_closed(mut stream: TcpStream, mut feed: impl FnMut(&mut TcpStream)) -> any
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => feed(&mut stream),
             Err(_) => return Ok(()),
         }
-        anyhow::ensure!(start.elapsed() < PATIENCE, "still open");
+        anyhow::ensure!(start.elapsed() < WAIT_TIMEOUT, "still open");
     }
 }
 
@@ -441,7 +443,7 @@ fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyho
     }
     assert!(Client::try_connect(node.mqtt_port(), &Connect::new("newcomer")).is_err());
     drop(stalled);
-    eventually(PATIENCE, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
+    eventually(WAIT_TIMEOUT, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
 }
 
 // L11: the node differs from a release build only by the fail point.
@@ -449,7 +451,7 @@ fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyho
 fn panic_in_a_connection_closes_only_that_connection_and_is_counted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panic", 1)?;
     // Panics are expected, so turn off the harness's log check. They are counted at the end.
-    cluster.nodes[0].judge_log();
+    cluster.nodes[0].disable_log_check();
     let node = &cluster.nodes[0];
     let panics = || -> anyhow::Result<Option<u64>> {
         let text = node.rest().get("/prometheus/stats")?.text;

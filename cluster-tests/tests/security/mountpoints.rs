@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::Setup;
-use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 
 const LISTENER: &str =
     r#"listeners.tcp.tenants { bind = "127.0.0.1:0", mountpoint = "t/${username}/" }"#;
@@ -85,7 +85,7 @@ fn session_keeps_its_mountpoint_after_a_crash_and_via_another_node() -> Result<(
     drop(dying);
     cluster.nodes[0].start()?;
     let other = &cluster.nodes[1];
-    let mut writer = eventually(PATIENCE, || tenant(other, &of("ann", "writer")))?;
+    let mut writer = eventually(WAIT_TIMEOUT, || tenant(other, &of("ann", "writer")))?;
     writer.publish("news", b"queued", 1)?;
     assert_eq!(tenant(other, &device)?.received()?.topic, "news");
     assert_eq!(tenant(other, &of("ann", "watcher").persistent())?.received()?.topic, "gone");

@@ -2,7 +2,7 @@
 //! revokes it on all (A-2, D-4, A1).
 
 use anyhow::Context;
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// Sends a REST request with an optional bearer token, and returns the response's status and body.
@@ -79,7 +79,10 @@ fn rest_login_and_logout_apply_to_every_node() -> anyhow::Result<()> {
         log_out(next, &token)?;
         refuses(next, &token)?;
         // The other nodes refuse the token as soon as they have applied the logout.
-        cluster.nodes.iter().try_for_each(|node| eventually(PATIENCE, || refuses(node, &token)))?;
+        cluster
+            .nodes
+            .iter()
+            .try_for_each(|node| eventually(WAIT_TIMEOUT, || refuses(node, &token)))?;
     }
     let logs: String = cluster.nodes.iter().map(Node::log).collect();
     anyhow::ensure!(!logs.contains(PASSWORD), "the password is in a log");

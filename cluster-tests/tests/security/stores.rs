@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Packet, Property, Will};
-use cluster_tests::harness::{Answer, Cluster, Node, NodeOptions, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, RestResponse, eventually};
 use serde_json::json;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
@@ -192,7 +192,7 @@ fn secrets_never_appear_in_logs_responses_or_errors() -> anyhow::Result<()> {
     let node = &cluster.nodes[0];
     let rest = node.rest();
     let mut answers = String::new();
-    let mut keep = |answer: Answer| answers.push_str(&answer.text);
+    let mut keep = |answer: RestResponse| answers.push_str(&answer.text);
     let token = rest.post("/login", &json!({"username": "admin", "password": PLANTED[0]}))?;
     let token = token.expect(200)?["token"].as_str().context("a token")?.to_owned();
     let link = json!({

@@ -38,7 +38,8 @@ impl Compressor {
     /// carriers.
     #[must_use]
     pub fn new(effort: Effort, packet_bytes_max: usize, now: Instant) -> Option<Self> {
-        let space = packet_bytes_max.checked_sub(GROWTH_MAX).filter(|space| *space >= GROWTH_MAX)?;
+        let space =
+            packet_bytes_max.checked_sub(GROWTH_MAX).filter(|space| *space >= GROWTH_MAX)?;
         Some(Self {
             stream: None,
             effort,

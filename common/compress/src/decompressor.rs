@@ -60,7 +60,8 @@ impl Decompressor {
         let status =
             stream.decompress(&input, &mut inflated, FlushDecompress::Sync).map_err(|_| Damaged)?;
         inflated.truncate((stream.total_out() - written) as usize);
-        let is_whole = stream.total_in() - read == input.len() as u64 && inflated.len() <= CHUNK_BYTES;
+        let is_whole =
+            stream.total_in() - read == input.len() as u64 && inflated.len() <= CHUNK_BYTES;
         if !is_whole || status == Status::StreamEnd {
             return Err(Damaged);
         }

@@ -39,7 +39,7 @@ pub enum Effort {
 
 /// The client's response to the compression offer, read from its first packet after CONNACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum OfferResponse {
     /// Too few bytes have arrived to decide.
     Incomplete,
     /// The client sent an ordinary packet, so the connection stays uncompressed.
@@ -57,7 +57,7 @@ impl Effort {
     }
 }
 
-impl Answer {
+impl OfferResponse {
     /// Reads the response from `input`. Bytes are consumed only if they are an acceptance.
     pub fn take(input: &mut &[u8]) -> Self {
         for effort in [Effort::Limited, Effort::Unlimited] {

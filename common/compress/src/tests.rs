@@ -93,7 +93,10 @@ fn incompressible_write_suspends_compression_of_large_writes() {
     let mut writer = compressor(Effort::Unlimited, now);
     assert_eq!((0..34).filter(|_| writer.compress(now, &[&noise(4_000)]).is_some()).count(), 2);
     writer.compress(now, &[&noise(4_000)]).unwrap();
-    assert!(writer.compress(now, &[&packet(&[b'x'; 100])]).is_some(), "small writes are still compressed");
+    assert!(
+        writer.compress(now, &[&packet(&[b'x'; 100])]).is_some(),
+        "small writes are still compressed"
+    );
 }
 
 #[test]
@@ -112,9 +115,9 @@ fn only_the_acceptance_packet_accepts_the_compression_offer() {
     let accepted = [&Effort::Unlimited.acceptance()[..], &[0xc0, 0]].concat();
     let mut input = &accepted[..];
     assert_eq!(
-        (Answer::take(&mut input), input),
-        (Answer::Accepted(Effort::Unlimited), &[0xc0, 0][..])
+        (OfferResponse::take(&mut input), input),
+        (OfferResponse::Accepted(Effort::Unlimited), &[0xc0, 0][..])
     );
-    assert_eq!(Answer::take(&mut &accepted[..7]), Answer::Incomplete);
-    assert_eq!(Answer::take(&mut &[0xc0, 0][..]), Answer::Declined);
+    assert_eq!(OfferResponse::take(&mut &accepted[..7]), OfferResponse::Incomplete);
+    assert_eq!(OfferResponse::take(&mut &[0xc0, 0][..]), OfferResponse::Declined);
 }

@@ -102,7 +102,7 @@ impl Exchange {
         }
         if bytes.is_empty() {
             return match &self.reading {
-                Some(Reading::Body(call)) if ends_by_close(call) => Ok(self.so_far()),
+                Some(Reading::Body(call)) if ends_by_close(call) => Ok(self.take_partial()),
                 _ => Err(io::Error::new(
                     ErrorKind::UnexpectedEof,
                     "the connection closed before the response was complete",
@@ -123,7 +123,7 @@ impl Exchange {
     }
 
     /// Takes the response with the part of its body received so far, if its head is complete.
-    pub fn so_far(&mut self) -> Option<Response> {
+    pub fn take_partial(&mut self) -> Option<Response> {
         self.response.take().map(|it| Response { is_reusable: false, ..it })
     }
 
@@ -221,6 +221,9 @@ mod tests {
                 .is_none()
         );
         assert!(exchange.receive(b"").is_err());
-        assert_eq!(exchange.so_far().map(|it| (it.status, it.is_reusable)), Some((202, false)));
+        assert_eq!(
+            exchange.take_partial().map(|it| (it.status, it.is_reusable)),
+            Some((202, false))
+        );
     }
 }

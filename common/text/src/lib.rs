@@ -15,7 +15,9 @@ pub enum NotText {
     Document { kind: &'static str },
     #[error("this is binary data, not text")]
     Binary,
-    #[error("the file contains only zero bytes, which can happen after a power loss; restore it from a backup")]
+    #[error(
+        "the file contains only zero bytes, which can happen after a power loss; restore it from a backup"
+    )]
     Emptied,
     #[error(
         "line {line} contains zero bytes: it is damaged, or was appended in UTF-16, as `>>` in Windows \

@@ -159,7 +159,7 @@ fn list_url(certificate: &X509Certificate<'_>) -> Option<String> {
 
 /// The revocation status of a client's certificate.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum RevocationStatus {
     /// The issuer's revocation list does not contain the certificate.
     Good,
     /// The client's certificate, or an intermediate CA in its chain, is revoked.
@@ -204,20 +204,20 @@ impl Revocations {
 
     /// The revocation status of a client's chain, which decides whether it may connect.
     #[must_use]
-    pub fn standing(&self, chain: &ClientChain) -> Standing {
+    pub fn revocation_status(&self, chain: &ClientChain) -> RevocationStatus {
         if self.is_revoked(chain) {
-            return Standing::Revoked;
+            return RevocationStatus::Revoked;
         }
         let is_own = |list: &RevocationList| {
             chain.ids.first().is_some_and(|(issuer, _)| *issuer == list.issuer)
         };
         match chain.source.as_ref().map(|(url, issuer)| (self.fetched.get(url), url, issuer)) {
             Some((None, url, issuer)) => {
-                Standing::Fetch { url: url.clone(), issuer: issuer.clone() }
+                RevocationStatus::Fetch { url: url.clone(), issuer: issuer.clone() }
             }
-            Some((Some(Some(list)), ..)) if is_own(list) => Standing::Good,
-            _ if self.from_file.iter().any(is_own) => Standing::Good,
-            _ => Standing::NoList,
+            Some((Some(Some(list)), ..)) if is_own(list) => RevocationStatus::Good,
+            _ if self.from_file.iter().any(is_own) => RevocationStatus::Good,
+            _ => RevocationStatus::NoList,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-use crate::steady::Parts;
+use crate::incremental_map::Parts;
 use crate::word::{Word, fold, spread};
 
 /// The ID of an interned word (topic level). IDs are reused after a release.

@@ -9,11 +9,11 @@ mod algebra;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod incremental_map;
 mod levels;
 mod limits;
 mod name;
 mod names;
-mod steady;
 mod subscription;
 mod table;
 mod text;
@@ -22,10 +22,10 @@ mod word;
 
 pub use algebra::{intersect, is_subset, matches};
 pub use filter::{BadFilter, TopicFilter, check_filter};
+pub use incremental_map::SteadyMap;
 pub use limits::{OverLimit, TEXT_BYTES_MAX, TopicLimits, check_limits};
 pub use name::{BadTopic, TopicName, check_name};
 pub use names::NameTable;
-pub use steady::SteadyMap;
 pub use subscription::{QUEUE_GROUP, SharedFilter, Subscription};
 pub use table::FilterTable;
 pub use union::{Union, intersections, union};

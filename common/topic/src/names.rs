@@ -88,8 +88,7 @@ impl<V> NameTable<V> {
         }
         let entry = self.node(at).entry;
         if entry != NONE {
-            let slot =
-                self.entries[entry as usize].as_mut().expect("nodes refer to live entries");
+            let slot = self.entries[entry as usize].as_mut().expect("nodes refer to live entries");
             return Some(std::mem::replace(&mut slot.1, value));
         }
         let entry = match self.free_entries.pop() {

@@ -6,7 +6,7 @@
 mod trie;
 
 use crate::filter::{TopicFilter, has_wildcard};
-use crate::steady::SteadyMap;
+use crate::incremental_map::SteadyMap;
 use trie::WildTrie;
 
 /// Topic filters with one value each.

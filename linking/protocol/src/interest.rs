@@ -79,7 +79,7 @@ impl Interest {
         if self.live.contains_key(id.as_str()) == wanted {
             return Vec::new();
         }
-        let filters = self.prefixes.asked(&self.topics, &subscription.filter);
+        let filters = self.prefixes.requested_filters(&self.topics, &subscription.filter);
         if !wanted {
             self.live.remove(id.as_str());
             return filters.iter().map(|filter| RouteOp::delete(filter, &id)).collect();
@@ -93,7 +93,7 @@ impl Interest {
     /// The routes of a subscription; `None` if it has routes but has not been added yet.
     pub fn routes_of(&self, subscription: &LocalSubscription) -> Option<Vec<RouteKey>> {
         let id = subscription.route_id();
-        let filters = self.prefixes.asked(&self.topics, &subscription.filter);
+        let filters = self.prefixes.requested_filters(&self.topics, &subscription.filter);
         let is_known = filters.is_empty() || self.live.contains_key(id.as_str());
         is_known.then(|| filters.iter().map(|filter| RouteKey::new(filter, &id)).collect())
     }
@@ -108,7 +108,7 @@ impl Interest {
         ops.retain(|op| !old.contains_key(&*op.key.id));
         for (id, filter) in old {
             if !self.live.contains_key(&id) {
-                let filters = self.prefixes.asked(&self.topics, &filter);
+                let filters = self.prefixes.requested_filters(&self.topics, &filter);
                 ops.extend(filters.iter().map(|filter| RouteOp::delete(filter, &id)));
             }
         }
@@ -119,7 +119,7 @@ impl Interest {
     pub fn snapshot(&self) -> Vec<RouteKey> {
         let mut routes = Vec::with_capacity(self.live.len());
         for (id, filter) in &self.live {
-            let filters = self.prefixes.asked(&self.topics, filter);
+            let filters = self.prefixes.requested_filters(&self.topics, filter);
             routes.extend(filters.iter().map(|filter| RouteKey::new(filter, id)));
         }
         routes

@@ -24,7 +24,6 @@
 
 pub mod binding;
 pub mod cap;
-pub mod checkup;
 pub mod config;
 pub mod crossing;
 pub mod dedup;
@@ -32,6 +31,7 @@ pub mod expiry;
 pub mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod health_check;
 pub mod hub;
 pub mod ids;
 pub mod inbound;

@@ -166,26 +166,26 @@ pub enum Direction {
 
 /// Collects the topics whose retained values may differ although no message was lost.
 #[derive(Debug, Default)]
-pub struct Doubts {
+pub struct SuspectTopics {
     directions: HashMap<Arc<str>, Direction>,
     due: Option<Scope>,
     is_remote_new: bool,
 }
 
-impl Doubts {
+impl SuspectTopics {
     /// Records that a retained message crossed the link. If the topic's previous one went the other
     /// way, the two sides may have swapped values, so the topic is compared.
     pub fn crossed(&mut self, topic: Arc<str>, direction: Direction) {
         if self.directions.len() >= DIRECTIONS_MAX {
             self.directions.clear();
-            self.doubt_all();
+            self.suspect_all();
         }
         if self.directions.insert(topic.clone(), direction).is_some_and(|last| last != direction) {
-            self.doubt(topic);
+            self.suspect_topic(topic);
         }
     }
 
-    pub fn doubt(&mut self, topic: Arc<str>) {
+    pub fn suspect_topic(&mut self, topic: Arc<str>) {
         self.due = Some(match self.due.take() {
             None => Scope::Topics([topic].into()),
             Some(Scope::Topics(mut topics)) => {
@@ -196,13 +196,13 @@ impl Doubts {
         });
     }
 
-    pub fn doubt_all(&mut self) {
+    pub fn suspect_all(&mut self) {
         self.due = Some(Scope::All);
     }
 
     /// Notes that the remote may have lost its values: it has no session for the link, or its state
     /// is unknown.
-    pub fn doubt_remote(&mut self) {
+    pub fn suspect_remote(&mut self) {
         self.is_remote_new = true;
     }
 

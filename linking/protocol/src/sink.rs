@@ -12,5 +12,5 @@ mod tests;
 
 pub use delivery::{Decision, Delivery, DeliveryResult, Refusal, Verdict};
 pub use event::Event;
-pub use http::{HttpResponse, HttpCredentials, HttpRequest};
+pub use http::{HttpCredentials, HttpRequest, HttpResponse};
 pub use kafka::KafkaRecord;

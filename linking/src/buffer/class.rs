@@ -95,7 +95,8 @@ impl Class {
         let max_age = self.max_age(of_buffer);
         for log in &mut self.logs {
             for _ in 0..EXPIRED_MAX {
-                let is_expired = log.queue.first().is_some_and(|it| it.head.is_expired(max_age, now_ms));
+                let is_expired =
+                    log.queue.first().is_some_and(|it| it.head.is_expired(max_age, now_ms));
                 let first =
                     log.queue.first_sequence().filter(|it| is_expired && !log.queue.is_sent(*it));
                 let Some(sequence) = first else { break };

@@ -148,7 +148,8 @@ fn class_buffer_share_and_max_age_are_enforced() {
 fn only_exempt_classes_are_sent_when_the_volume_cap_is_reached() {
     let mut rig = Rig::new(json!([{ "name": "a", "priority": 0, "exempt": true }]));
     rig.add(&["x=1", "a=1"]);
-    let (limits, now) = (FetchLimits { volume: 0, ..FetchLimits::of(10, usize::MAX) }, Instant::now());
+    let (limits, now) =
+        (FetchLimits { volume: 0, ..FetchLimits::of(10, usize::MAX) }, Instant::now());
     let mut fetched = || rig.buffer.fetch(0, 0, limits, now).map(|items| texts(&items));
     assert_eq!((fetched(), fetched()), (Some(vec!["a=1".to_owned()]), Some(Vec::new())));
 }

@@ -60,7 +60,8 @@ impl LinkBuffer {
             return Some(Vec::new());
         }
         let (now_ms, items) = (wall_ms(), Vec::new());
-        let mut fetch = Fetch { connection, limits, now, now_ms, items, bytes: 0, is_waiting: false };
+        let mut fetch =
+            Fetch { connection, limits, now, now_ms, items, bytes: 0, is_waiting: false };
         let mut order: SmallVec<[usize; 8]> = (0..self.classes.len()).collect();
         order.sort_by_key(|at| (Reverse(self.classes[*at].tag().priority), self.classes[*at].turn));
         for class in order {
@@ -88,14 +89,16 @@ impl LinkBuffer {
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
         let log = &mut class.logs[log];
         // Expired messages are never sent, so they bypass the replay rate and delay no others.
-        let is_paced = |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_expired(max_age, now_ms);
+        let is_paced =
+            |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_expired(max_age, now_ms);
         while let Some(seq) = log.queue.next_unsent(fetch.connection) {
             let Some(entry) = log.queue.get(seq).filter(|_| fetch.bytes < volume) else {
                 return false;
             };
             if fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
-                || (is_paced(entry) && !self.pace.lets_out(fetch.now, self.config.replay_rate))
+                || (is_paced(entry)
+                    && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
                 fetch.is_waiting = true;
                 return false;

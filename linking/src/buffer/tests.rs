@@ -108,7 +108,10 @@ fn connection_of_an_old_generation_fetches_nothing() {
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
     let new = buffer.rewind(1);
-    assert_eq!(buffer.fetch(old, 0, FetchLimits::of(10, usize::MAX), Instant::now()), Some(Vec::new()));
+    assert_eq!(
+        buffer.fetch(old, 0, FetchLimits::of(10, usize::MAX), Instant::now()),
+        Some(Vec::new())
+    );
     assert_eq!(
         texts(&buffer.fetch(new, 0, FetchLimits::of(10, usize::MAX), Instant::now()).unwrap()),
         ["a"]

@@ -187,7 +187,11 @@ impl Packets {
             return Err(not_mqtt(&format!("a packet begins with 0x{first:02X}")));
         }
         let Some((remaining, used)) = varint(rest) else {
-            return if rest.len() < 4 { Ok(None) } else { Err(not_mqtt("a packet has an invalid Remaining Length")) };
+            return if rest.len() < 4 {
+                Ok(None)
+            } else {
+                Err(not_mqtt("a packet has an invalid Remaining Length"))
+            };
         };
         let total = 1 + used + remaining;
         let held = if total > self.bytes_max { total.min(PUBLISH_HEAD_BYTES_MAX) } else { total };

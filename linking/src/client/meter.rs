@@ -95,7 +95,7 @@ impl Meter {
 
     /// Bytes that the rate cap allows to be sent now.
     pub(crate) fn rate_left(&self, now: Instant) -> usize {
-        self.throttle.lock().room(now, self.written())
+        self.throttle.lock().available_bytes(now, self.written())
     }
 
     /// Returns the bytes sent and received since the first call of this method.

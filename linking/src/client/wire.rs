@@ -96,7 +96,8 @@ pub(crate) fn connect<A: Connected>(
 ) {
     let wire = actor.wire();
     wire.close();
-    login.preferred = wire.preferred.filter(|(_, since)| since.elapsed() > STABLE_AFTER).map(|(at, _)| at);
+    login.preferred =
+        wire.preferred.filter(|(_, since)| since.elapsed() > STABLE_AFTER).map(|(at, _)| at);
     let opening = stream::once(async move {
         ready.await;
         open(&login).await

@@ -17,8 +17,8 @@ use spanmq_link_protocol::mqtt::{Receipt, SendResult};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::sync::Notify;
 
-use super::{CONNECTION, TICK, relay};
-use crate::buffer::{LinkBuffer, FetchLimits};
+use super::{CONNECTION, TICK, runner_requests};
+use crate::buffer::{FetchLimits, LinkBuffer};
 use crate::context::LinkContext;
 use crate::registry::{Wake, Waker};
 
@@ -119,7 +119,8 @@ impl Feeder {
             room.volume = usize::MAX;
         }
         let mut items = self.context.fetch(&self.buffer, (self.generation, 0), room, now)?;
-        let too_large = items.extract_if(.., |it| it.payload.len() > relay::MESSAGE_BYTES_MAX);
+        let too_large =
+            items.extract_if(.., |it| it.payload.len() > runner_requests::MESSAGE_BYTES_MAX);
         let too_large: Vec<_> = too_large.map(|it| (it, SendResult::Code(TOO_LARGE))).collect();
         if too_large.is_empty() {
             return Some(items);
@@ -132,7 +133,7 @@ impl Feeder {
 
     async fn offer(&mut self, items: Vec<Item>) -> Receipt {
         let (first, now) = (self.next, Instant::now());
-        let receipt = relay::offer(&self.context, self.stream, first, &items).await;
+        let receipt = runner_requests::offer(&self.context, self.stream, first, &items).await;
         self.next += items.len() as u64;
         self.offered.extend((first..).zip(items.into_iter().map(|item| (item, now))));
         self.context.state.status.relayed_line(receipt.line);
@@ -156,7 +157,8 @@ impl Feeder {
         }
         self.context.state.status.latencies(&latencies);
         let volume = volume.unwrap_or(usize::MAX);
-        self.room = (FetchLimits { count: OFFER_MESSAGES_MAX, bytes: room, volume }, Instant::now());
+        self.room =
+            (FetchLimits { count: OFFER_MESSAGES_MAX, bytes: room, volume }, Instant::now());
         if !is_open {
             self.room = first_limits(&self.context);
             (self.stream, self.next) = (rand::random(), 0);

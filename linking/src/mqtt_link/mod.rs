@@ -8,7 +8,7 @@ mod feeder;
 pub(crate) mod probe;
 mod reader;
 mod record;
-pub(crate) mod relay;
+pub(crate) mod runner_requests;
 pub(crate) mod site;
 
 use std::rc::Rc;
@@ -132,8 +132,9 @@ impl MqttLink {
     fn poll_line(&mut self, ctx: &mut Context<Self>) {
         let is_paused = self.context.state.entry.read().paused;
         while let Some(connection) = &self.wire.connection {
-            let room = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
-            let has_sent = self.step(Event::Line { room, departed: connection.departed() }, ctx);
+            let send_capacity = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
+            let has_sent =
+                self.step(Event::Line { send_capacity, departed: connection.departed() }, ctx);
             // With classes or a cap, capacity is granted in small portions, so repeat after a send.
             if !(has_sent && self.context.link.has_budget()) {
                 break;
@@ -224,7 +225,8 @@ impl MqttLink {
 
     fn show(&mut self, (phase, reason): (Phase, Option<Reason>)) {
         let LinkContext { common, link, state } = &*self.context;
-        let has_changed = self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
+        let has_changed =
+            self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
             state.warnings.lock().session =
                 run.machine.report(&common.node, self.inbound.echoes.borrow().are_seen());
@@ -266,7 +268,7 @@ impl Actor for MqttLink {
             self.feed.clone(),
             ctx.address().recipient(),
         )));
-        let elsewhere = wrap_stream::<_, Self>(relay::phases(self.context.clone()));
+        let elsewhere = wrap_stream::<_, Self>(runner_requests::phases(self.context.clone()));
         ctx.spawn(
             elsewhere
                 .map(|phase, link, _| {
@@ -298,7 +300,7 @@ impl Connected for MqttLink {
         run.is_report_due = offers.reads_reports;
         self.inbound.intake.borrow_mut().connected(Instant::now(), remote.session_present);
         if !remote.session_present {
-            self.context.state.doubts.lock().doubt_remote();
+            self.context.state.doubts.lock().suspect_remote();
         }
         let reconnects = std::mem::replace(&mut run.was_connected, true).into();
         let counters = ForwardCounters { reconnects, ..Default::default() };
@@ -318,7 +320,8 @@ impl Connected for MqttLink {
             self.step(event, ctx);
         }
         let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) else { return };
-        if let Some((_, waiter)) = run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
+        if let Some((_, waiter)) =
+            run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
         {
             let _ = waiter.send(());
         }
@@ -331,7 +334,7 @@ impl Connected for MqttLink {
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
         let departed = self.wire.connection.as_ref().map_or(0, |it| it.departed());
-        self.step(Event::Line { room: 0, departed }, ctx);
+        self.step(Event::Line { send_capacity: 0, departed }, ctx);
         self.step(Event::Lost(reason), ctx);
     }
 }
@@ -380,7 +383,7 @@ impl Handler<Confirm> for MqttLink {
     fn handle(&mut self, Confirm(filters): Confirm, ctx: &mut Context<Self>) -> Self::Result {
         let (link, now) = (&self.context.link, Instant::now());
         let confirm = |filter: &String| {
-            let asked = link.prefixes.asked(&link.topics, filter);
+            let asked = link.prefixes.requested_filters(&link.topics, filter);
             self.run.as_mut().is_none_or(|run| run.machine.confirm(now, asked))
         };
         let confirmed = filters.iter().map(confirm).collect();

@@ -43,7 +43,7 @@ async fn examine(
     let mut report = ProbeReport {
         done: stages,
         failed: None,
-        warnings: remote.shortcomings(&options, link.syncs_retained),
+        warnings: remote.limitations(&options, link.syncs_retained),
         limits: Some((&remote).into()),
     };
     let filters =
@@ -52,8 +52,7 @@ async fn examine(
     let result = match remote.objection(&options, &link.topics) {
         Some(objection) => Err(objection),
         None if remote.session_present => {
-            let detail =
-                "the session may instead be left over from an interrupted test; subscriptions were not tested";
+            let detail = "the session may instead be left over from an interrupted test; subscriptions were not tested";
             report.warnings.push(Reason::with_detail(ReasonWord::ClientIdShared, detail));
             connection.disconnect();
             return report;

@@ -15,7 +15,7 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Echoes, Intake, Variant};
 use spanmq_link_protocol::reason::Reason;
 
-use super::{relay, site};
+use super::{runner_requests, site};
 use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
 
@@ -74,7 +74,7 @@ impl Reader {
     }
 
     async fn until_caught_up(&self) {
-        while relay::is_behind(&self.context).await {
+        while runner_requests::is_behind(&self.context).await {
             self.inbound.intake.borrow_mut().is_behind(Instant::now());
             tokio::time::sleep(PAUSE).await;
         }

@@ -42,7 +42,9 @@ impl Subscriber {
         *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
-            LinkActor::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
+            LinkActor::Mqtt(
+                state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone(),
+            )
         } else if link.sink.is_some() {
             LinkActor::Sink
         } else {
@@ -99,7 +101,7 @@ async fn confirm(context: Arc<LinkContext>, actor: LinkActor) {
         LinkActor::Sink => None,
         LinkActor::Mqtt(_) => {
             let filters = subscriptions.into_iter().map(|it| it.filter).collect();
-            mqtt_link::relay::confirm(&context, filters).await
+            mqtt_link::runner_requests::confirm(&context, filters).await
         }
     };
     context.state.status.subacks.serve(confirm).await;

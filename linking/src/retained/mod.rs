@@ -57,7 +57,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         shortcoming: None,
     };
     let mut trials = Trials::default();
-    context.state.doubts.lock().doubt_remote();
+    context.state.doubts.lock().suspect_remote();
     loop {
         tokio::time::sleep(PERIOD).await;
         if !context.is_runner() {
@@ -75,7 +75,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
         let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);
         if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
-            context.state.doubts.lock().doubt_all();
+            context.state.doubts.lock().suspect_all();
         }
         // A comparison downloads every value, so it also waits while the volume cap is reached.
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
@@ -206,8 +206,7 @@ fn up_since(context: &LinkContext) -> Option<SystemTime> {
     let (_, (timed, _)) = context.state.status.view().replication.pop_first()?;
     let has_stamps =
         || context.common.ports.cluster.get(|state| state.cluster().features() >= CROSSING_LEVEL);
-    (timed.state == Phase::Online && context.is_runner() && has_stamps())
-        .then_some(timed.since)
+    (timed.state == Phase::Online && context.is_runner() && has_stamps()).then_some(timed.since)
 }
 
 /// Whether the link has a backlog, in which case the remote's retained values may be about to
@@ -242,7 +241,7 @@ pub(crate) fn received(context: &LinkContext, record: &MessageRecord) {
         // Recheck the topic: a hub forwards another site's delayed write even if it has a newer
         // value.
         if Trail::of(record).and_then(|trail| trail.written_ms).is_some_and(is_late) {
-            context.state.doubts.lock().doubt(record.topic.clone());
+            context.state.doubts.lock().suspect_topic(record.topic.clone());
         }
     }
 }

@@ -7,7 +7,7 @@ use ntex_bytes::BytesMut;
 use spanmq_http::{Exchange, Response};
 use spanmq_link_protocol::config::HttpOptions;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::sink::{Event, HttpAnswer, HttpCredentials, HttpRequest, Verdict};
+use spanmq_link_protocol::sink::{Event, HttpCredentials, HttpRequest, HttpResponse, Verdict};
 
 use crate::client::{self, Login, Stage, Stream, millis};
 use crate::probe::ProbeReport;
@@ -138,7 +138,7 @@ fn is_quiet(stream: &Stream) -> bool {
 }
 
 fn judge(response: &Response, request_body: Option<&[u8]>) -> Verdict {
-    let answer = HttpAnswer {
+    let answer = HttpResponse {
         status: response.status,
         retry_after: response.header("retry-after"),
         location: response.header("location"),
@@ -189,5 +189,5 @@ async fn exchange(
             );
         }
     };
-    exchange.so_far().map(|response| (response, bytes.len())).ok_or(failure)
+    exchange.take_partial().map(|response| (response, bytes.len())).ok_or(failure)
 }

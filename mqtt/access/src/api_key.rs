@@ -191,7 +191,7 @@ pub fn parse_api_keys(text: &str) -> Result<Vec<ApiKeyLine>, ApiKeyError> {
 }
 
 /// Returns warnings about lines that are valid but probably mistaken. They never quote the line.
-pub fn api_key_doubts(text: &str) -> Vec<String> {
+pub fn api_key_file_warnings(text: &str) -> Vec<String> {
     let warning = |(number, line): (usize, &str)| {
         let is_quote = |c: char| "\"'\u{2018}\u{2019}\u{201c}\u{201d}".contains(c);
         let parts = || line.split(':').map(str::trim);

@@ -13,12 +13,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Instant;
 
-use crate::recent::Recent;
+use crate::lru::Recent;
 use crate::throttle::Throttle;
 
 /// The kind of caller that requests a password check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// An MQTT client.
     Client,
     /// A caller of the management API, which throttles failed logins itself.
@@ -64,12 +64,12 @@ pub struct Ticket {
 
 /// The username and address by which a client is recognized across login attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Who {
+pub struct LoginIdentity {
     name: String,
     address: IpAddr,
 }
 
-impl Who {
+impl LoginIdentity {
     pub fn new(name: &str, address: IpAddr) -> Self {
         Self { name: name.chars().take(NAME_MAX).collect(), address }
     }
@@ -77,10 +77,10 @@ impl Who {
 
 /// The result of adding a request to the queue.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Joined<J> {
-    Waits(Ticket),
+pub enum EnqueueResult<J> {
+    Queued(Ticket),
     /// The request is queued, and the returned job was evicted to make space.
-    InPlaceOf(Ticket, J),
+    QueuedWithEviction(Ticket, J),
     /// The request is rejected: the queue is full, and no queued request has a lower priority.
     Full(J),
 }
@@ -88,7 +88,7 @@ pub enum Joined<J> {
 /// The fair queue of password checks.
 #[derive(Debug)]
 pub struct CheckQueue<J> {
-    classes: [BTreeMap<Ticket, (Who, J)>; 3],
+    classes: [BTreeMap<Ticket, (LoginIdentity, J)>; 3],
     waiting_max: usize,
     /// The start of the wait of each client that left the queue before its check.
     absent: Recent<u64, Instant>,
@@ -118,11 +118,17 @@ impl<J> CheckQueue<J> {
     }
 
     /// Adds a request to the queue. A returning client gets its previous position.
-    pub fn join(&mut self, now: Instant, asker: Asker, who: Who, job: J) -> Joined<J> {
-        let class = match asker {
-            Asker::Operator => Class::Operators,
-            Asker::Client if self.is_suspect(now, &who) => Class::Suspects,
-            Asker::Client => Class::Clients,
+    pub fn join(
+        &mut self,
+        now: Instant,
+        requester: Requester,
+        who: LoginIdentity,
+        job: J,
+    ) -> EnqueueResult<J> {
+        let class = match requester {
+            Requester::Operator => Class::Operators,
+            Requester::Client if self.is_suspect(now, &who) => Class::Suspects,
+            Requester::Client => Class::Clients,
         };
         let since = self.absent.remove(&self.hasher.hash_one(&who)).unwrap_or(now);
         self.requests += 1;
@@ -135,14 +141,14 @@ impl<J> CheckQueue<J> {
             });
             let Some((last_class, last)) = last.filter(|last| (class, place) < *last) else {
                 self.keep_place(&who, since);
-                return Joined::Full(job);
+                return EnqueueResult::Full(job);
             };
             evicted = self.take(last_class, last);
         }
         self.classes[class as usize].insert(place, (who, job));
         match evicted {
-            Some(evicted) => Joined::InPlaceOf(place, evicted),
-            None => Joined::Waits(place),
+            Some(evicted) => EnqueueResult::QueuedWithEviction(place, evicted),
+            None => EnqueueResult::Queued(place),
         }
     }
 
@@ -153,7 +159,7 @@ impl<J> CheckQueue<J> {
     }
 
     /// Removes and returns the next request to check.
-    pub fn next(&mut self, now: Instant) -> Option<(Who, J)> {
+    pub fn next(&mut self, now: Instant) -> Option<(LoginIdentity, J)> {
         loop {
             let wanted = SCHEDULE[self.served % SCHEDULE.len()];
             let mut classes = [wanted].into_iter().chain(CLASSES);
@@ -171,14 +177,14 @@ impl<J> CheckQueue<J> {
 
     /// Records whether a client's password was correct, which decides whether it counts as a
     /// suspect.
-    pub fn checked(&mut self, now: Instant, who: &Who, right: bool) {
+    pub fn checked(&mut self, now: Instant, who: &LoginIdentity, right: bool) {
         match right {
             true => self.throttle.succeeded(&who.name, who.address),
             false => self.throttle.failed(now, &who.name, who.address),
         }
     }
 
-    fn is_suspect(&self, now: Instant, who: &Who) -> bool {
+    fn is_suspect(&self, now: Instant, who: &LoginIdentity) -> bool {
         self.throttle.check(now, &who.name, who.address).is_err()
     }
 
@@ -188,7 +194,7 @@ impl<J> CheckQueue<J> {
         Some(job)
     }
 
-    fn keep_place(&mut self, who: &Who, since: Instant) {
+    fn keep_place(&mut self, who: &LoginIdentity, since: Instant) {
         self.absent.insert(self.hasher.hash_one(who), since);
     }
 }

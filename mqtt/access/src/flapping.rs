@@ -11,11 +11,11 @@ const IDS_MAX: usize = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flap {
     /// The client is below the limit.
-    Calm,
+    BelowLimit,
     /// The client has just reached the limit and must be banned.
     Detected,
     /// The client is above the limit, and its ban is not stored yet.
-    Beyond,
+    AboveLimit,
 }
 
 /// Counts the connects of each client ID within a window that starts at its first connect.
@@ -48,9 +48,9 @@ impl Flapping {
             self.counts.insert(key, (end_ms, count.saturating_add(1)));
         }
         match count.saturating_add(1).cmp(&self.count_max) {
-            std::cmp::Ordering::Less => Flap::Calm,
+            std::cmp::Ordering::Less => Flap::BelowLimit,
             std::cmp::Ordering::Equal => Flap::Detected,
-            std::cmp::Ordering::Greater => Flap::Beyond,
+            std::cmp::Ordering::Greater => Flap::AboveLimit,
         }
     }
 
@@ -63,16 +63,16 @@ impl Flapping {
 
 #[cfg(test)]
 mod tests {
-    use super::Flap::{Beyond, Calm, Detected};
+    use super::Flap::{AboveLimit, BelowLimit, Detected};
     use super::*;
 
     #[test]
     fn connects_are_counted_per_client_and_window() {
         let mut flapping = Flapping::new(1_000, 3);
-        assert_eq!([0, 999, 1_000, 1_500].map(|at| flapping.connected(at, "a")), [Calm; 4]);
-        assert_eq!(flapping.connected(1_600, "b"), Calm);
-        assert_eq!([1_700, 1_800].map(|at| flapping.connected(at, "a")), [Detected, Beyond]);
+        assert_eq!([0, 999, 1_000, 1_500].map(|at| flapping.connected(at, "a")), [BelowLimit; 4]);
+        assert_eq!(flapping.connected(1_600, "b"), BelowLimit);
+        assert_eq!([1_700, 1_800].map(|at| flapping.connected(at, "a")), [Detected, AboveLimit]);
         flapping.forget("a");
-        assert_eq!(flapping.connected(1_900, "a"), Calm);
+        assert_eq!(flapping.connected(1_900, "a"), BelowLimit);
     }
 }

@@ -1,6 +1,6 @@
 //! Authentication and authorization: users, password hashes, acl.conf, JWT and HTTP formats. Pure.
 //!
-//! Rule IDs are defined in docs/security.md. This crate only makes decisions. Callers read files,
+//! Rule IDs are defined in docs/dev/rules.md. This crate only makes decisions. Callers read files,
 //! generate salts, and keep the CPU-heavy password checks off the worker threads.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
@@ -16,7 +16,7 @@ mod grant;
 pub mod http;
 mod json_value;
 pub mod jwt;
-mod recent;
+mod lru;
 mod secret;
 mod template;
 mod throttle;
@@ -25,11 +25,11 @@ mod verified;
 
 pub use acl::{Acl, AclError, BadClientAcl, Cause, Decision, Permission, Place, is_reserved};
 pub use api_key::{
-    ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole, api_key_doubts,
-    parse_api_keys,
+    ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole,
+    api_key_file_warnings, parse_api_keys,
 };
 pub use bans::{BadBan, Ban, BanKind, BanList, PATTERN_BANS_MAX};
-pub use check_queue::{Asker, CheckQueue, Joined, Ticket, Who};
+pub use check_queue::{CheckQueue, EnqueueResult, LoginIdentity, Requester, Ticket};
 pub use client::{Action, ClientInfo};
 pub use flapping::{Flap, Flapping};
 pub use grant::{Accepted, Grant};
@@ -39,6 +39,6 @@ pub use throttle::Throttle;
 pub use users::{
     BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
-    import_mosquitto, user_file_doubt,
+    import_mosquitto, user_file_warning,
 };
 pub use verified::Verified;

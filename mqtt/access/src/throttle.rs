@@ -116,7 +116,11 @@ mod tests {
             assert_eq!(throttle.check(now, "ann", HERE), Err(Duration::from_secs(pause)));
         }
         assert_eq!(throttle.check(now, "bob", HERE), Ok(()));
-        assert_eq!(throttle.check(now, "ann", there(1)), Ok(()), "other addresses are not affected");
+        assert_eq!(
+            throttle.check(now, "ann", there(1)),
+            Ok(()),
+            "other addresses are not affected"
+        );
         assert_eq!(throttle.check(now + PAUSE_MAX, "ann", HERE), Ok(()));
         throttle.succeeded("ann", HERE);
         assert_eq!(throttle.check(now, "ann", HERE), Ok(()));

@@ -6,7 +6,7 @@
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use crate::recent::Recent;
+use crate::lru::Recent;
 use crate::secret::same_bytes;
 use crate::users::PasswordHash;
 
@@ -43,7 +43,8 @@ impl Verified {
     }
 
     fn digest(&self, parts: &[&[u8]]) -> [u8; 16] {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC accepts keys of any length");
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC accepts keys of any length");
         for part in parts {
             // Prefix each part with its length, so that part boundaries are unambiguous.
             mac.update(&part.len().to_le_bytes());

@@ -2,7 +2,7 @@
 
 use spanmq_queue::Outcome;
 
-use crate::frame::{RangeOutcome, Item};
+use crate::frame::{Item, RangeOutcome};
 
 /// Identifies the caller that waits for the outcome of an item.
 pub trait Token {

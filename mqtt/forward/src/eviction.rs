@@ -79,7 +79,8 @@ pub fn choose_evictions(held: &[Held], interest: &Interest) -> Choice {
     let mut least = vec![u64::MAX; interest.kinds.len()];
     for (kind, least) in (0..).zip(&mut least) {
         mark += 1;
-        interest.each(kind, &mut seen, mark, |session| *least = backlog[session as usize].min(*least));
+        interest
+            .each(kind, &mut seen, mark, |session| *least = backlog[session as usize].min(*least));
     }
     let least_of = |held: &Held| least.get(held.kind as usize).copied().unwrap_or(u64::MAX);
     let mut order: Vec<&Held> = held.iter().collect();

@@ -164,7 +164,8 @@ impl Frame {
                 write(&Written::<_, ()>::Items(*stream, items.iter().map(burst).collect()), out)
             }
             (Self::Answers { stream, outcomes }, Version::Singles) => {
-                let each = |(range, outcome): RangeOutcome| range.map(move |it| (it, Compat(outcome)));
+                let each =
+                    |(range, outcome): RangeOutcome| range.map(move |it| (it, Compat(outcome)));
                 let answers = outcomes.iter().cloned().flat_map(each).collect();
                 write(&Written::<(), SingleAnswer>::Answers(*stream, answers), out)
             }

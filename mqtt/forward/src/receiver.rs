@@ -6,7 +6,7 @@ use std::ops::Range;
 use rangemap::RangeMap;
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::{RangeOutcome, Item, push_answer};
+use crate::frame::{Item, RangeOutcome, push_answer};
 
 /// Maximum number of ranges remembered for duplicate detection. A sender has fewer messages than
 /// this in flight (`Limits::items_max`).

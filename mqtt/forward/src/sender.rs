@@ -1,7 +1,7 @@
 //! The outbound queue for one peer: unsent, in-flight and spooled messages.
 
 mod bursts;
-mod full;
+mod overflow;
 mod spooling;
 
 use std::ops::Range;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
 use crate::event::{Command, Event, Process, Token};
-use crate::frame::{RangeOutcome, Item, Version};
+use crate::frame::{Item, RangeOutcome, Version};
 
 /// Index of the queue's only connection: a peer has a single connection for messages.
 const WIRE: usize = 0;
@@ -220,7 +220,8 @@ impl<T: Token> Sender<T> {
             Event::Append { item, token, elsewhere, from_link } => {
                 let elsewhere = elsewhere && token.is_some();
                 let (since, spool, reassigning) = (now, SpoolState::Not, false);
-                let entry = Unanswered { item, token, since, spool, elsewhere, from_link, reassigning };
+                let entry =
+                    Unanswered { item, token, since, spool, elsewhere, from_link, reassigning };
                 if entry.item.rest.is_some() {
                     self.append_burst(entry, &mut out);
                 } else {
@@ -378,7 +379,8 @@ impl<T: Token> Sender<T> {
         let mut reassigned = Vec::new();
         for (mut sequences, outcome) in outcomes {
             while let Some(sequence) = self.next_whole(&mut sequences) {
-                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.reassigning) else {
+                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.reassigning)
+                else {
                     continue;
                 };
                 if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {

@@ -219,7 +219,10 @@ fn failed_spool_write_keeps_messages_that_the_peer_may_still_answer() {
     assert!(matches!(&sender.handle(late, Event::Tick)[..], [Command::Spool(_)]));
     assert_eq!(sender.handle(late, Event::SpoolFailed(1)), []);
     sender.handle(late, Event::Down);
-    assert!(matches!(&sender.handle(late + limits.spool_delay, Event::Tick)[..], [Command::Spool(_)]));
+    assert!(matches!(
+        &sender.handle(late + limits.spool_delay, Event::Tick)[..],
+        [Command::Spool(_)]
+    ));
     let refused = [Command::Done(1, Outcome::Refused(BUSY))];
     assert_eq!(sender.handle(late, Event::SpoolFailed(1)), refused);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::{RangeOutcome, Item};
+use crate::frame::{Item, RangeOutcome};
 
 /// Maximum time for which answers to QoS 0 messages are delayed for batching.
 pub const ANSWER_DELAY: Duration = Duration::from_millis(10);

@@ -25,14 +25,20 @@ pub struct CopyStatus {
 /// backup. A reopened copy therefore defers to any copy with a registered run ID, and to any copy
 /// that is further ahead.
 #[must_use]
-pub fn take_over(home: &Home, own: &CopyStatus, answers: &[CopyStatus], waits: bool) -> Option<Home> {
+pub fn take_over(
+    home: &Home,
+    own: &CopyStatus,
+    answers: &[CopyStatus],
+    waits: bool,
+) -> Option<Home> {
     let is_served = answers.iter().any(|other| other.active_in >= home.epoch);
     if is_served || !home.is_on(own.copy.node) {
         return None;
     }
     if !home.in_sync.contains(&own.copy) {
-        let is_better =
-            |other: &CopyStatus| home.in_sync.contains(&other.copy) || other.position > own.position;
+        let is_better = |other: &CopyStatus| {
+            home.in_sync.contains(&other.copy) || other.position > own.position
+        };
         if waits || answers.iter().any(is_better) {
             return None;
         }

@@ -3,7 +3,7 @@
 //! One node, the *primary*, writes the journal of a home and streams it to *mirrors*. The cluster's
 //! Raft group holds the home's [register](spanmq_state::Home), which names the primary and the
 //! in-sync copies. A record is *confirmed* when all in-sync copies have it, so any of them can
-//! become the next primary. `docs/session-homes.md` gives the rules and their reasons.
+//! become the next primary. `docs/dev/session-replication.md` gives the rules and their reasons.
 //!
 //! - [`Primary`]: decides which records are confirmed, and which copies join or leave the in-sync
 //!   set.
@@ -18,10 +18,10 @@ mod append;
 mod failover;
 mod history;
 mod placement;
-mod server;
+mod primary;
 
 pub use append::Append;
 pub use failover::{CopyStatus, hand_over, take_over};
 pub use history::{History, Position, Resume};
 pub use placement::{Candidate, place};
-pub use server::Primary;
+pub use primary::Primary;

@@ -16,7 +16,12 @@ pub struct Candidate {
 /// the ring of node IDs, preferring the zones with the fewest copies. Without zones, all nodes get
 /// the same number of copies.
 #[must_use]
-pub fn place(home: NodeId, primary: NodeId, candidates: &[Candidate], copies: usize) -> Vec<NodeId> {
+pub fn place(
+    home: NodeId,
+    primary: NodeId,
+    candidates: &[Candidate],
+    copies: usize,
+) -> Vec<NodeId> {
     // The home's own node always gets a copy, even beyond `copies`, so that the home can move back.
     let (mut chosen, mut left): (Vec<_>, Vec<_>) =
         candidates.iter().partition(|it| it.node == primary || it.node == home);

@@ -101,7 +101,9 @@ impl BrokerHandle {
             backlog = backlog.get(part.messages.len()..).unwrap_or_default();
             match encode_export(&part, spanmq_clock::Instant::now()) {
                 Ok(batch) => batches.push(batch),
-                Err(error) => tracing::error!(%error, %client_id, "cannot encode late messages for a moved session"),
+                Err(error) => {
+                    tracing::error!(%error, %client_id, "cannot encode late messages for a moved session")
+                }
             }
         }
         batches

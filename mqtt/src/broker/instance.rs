@@ -130,7 +130,11 @@ enum Step {
 type Finished = std::sync::mpsc::Sender<()>;
 
 impl Starting {
-    pub(crate) fn new(resources: &NodeResources, ports: Ports, role: Role) -> Result<Self, StartError> {
+    pub(crate) fn new(
+        resources: &NodeResources,
+        ports: Ports,
+        role: Role,
+    ) -> Result<Self, StartError> {
         let mut config = resources.config.clone();
         let (journal, gateway_to, listeners) = match role {
             Role::Own(journal) => (journal, None, resources.accepting(Duration::ZERO)?),

@@ -24,7 +24,7 @@ use spanmq_queue::Gather;
 use spanmq_session::{Limits, Message};
 use spanmq_state::NodeId;
 
-use self::instance::{Instance, Listening, Role, NodeResources, Starting};
+use self::instance::{Instance, Listening, NodeResources, Role, Starting};
 use self::standby::Standby;
 use crate::config::{BrokerConfig, ListenerConfig, Transport};
 use crate::mailbox::Mailbox;
@@ -109,7 +109,8 @@ impl Broker {
         let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
         let states = listeners.iter().map(|listener| listener.state.clone()).collect();
         let gate = Arc::new(Gate::new(config.connections.accept_per_second));
-        let resources = NodeResources { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
+        let resources =
+            NodeResources { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
         let instances = RwLock::new(vec![Starting::new(&resources, ports, role)?.run()?]);
         Ok(BrokerHandle {
             host: Arc::new(Host { resources, bound, listeners: states, instances }),
@@ -408,7 +409,7 @@ impl BrokerHandle {
     /// Number of checks that found memory use above the high watermark (L10).
     #[must_use]
     pub fn looks_above_memory_mark(&self) -> u64 {
-        self.shared().config.connections.memory_is_high.looks_above()
+        self.shared().config.connections.memory_is_high.checks_above_limit()
     }
 
     /// The sessions and shared groups whose queues are full.

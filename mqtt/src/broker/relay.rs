@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::BrokerHandle;
 use crate::connection::relay::RelayedConnection;
 use crate::connection::spawn_relayed;
-use crate::net::greeting::Greeting;
+use crate::net::relay_handshake::RelayHandshake;
 use crate::ports::Pipe;
 use crate::worker::mail::Mail;
 
@@ -13,7 +13,7 @@ impl BrokerHandle {
     /// Accepts a client connection that another node relays here because this node holds the
     /// session. This is the receiving end of [`Peers::relay`](crate::ports::Peers::relay).
     pub fn accept_relayed(&self, via: Arc<str>, greeting: &[u8], pipe: Box<dyn Pipe>) {
-        let Some(greeting) = Greeting::decode(greeting) else { return };
+        let Some(greeting) = RelayHandshake::decode(greeting) else { return };
         let shared = &self.shared();
         let client_id = &greeting.client.client_id;
         let any = || (crate::worker::lane_of(client_id) % shared.workers.len() as u64) as usize;

@@ -7,8 +7,8 @@ use ntex_codec::{Decoder as _, Encoder as _};
 use ntex_mqtt::{v3::codec as v3, v5::codec as v5};
 
 use super::{
-    Encoder, Frame, Packet, PublishIn, PublishOut, Version, check, cut, decode, protocol_header, kind,
-    parse_publish,
+    Encoder, Frame, Packet, PublishIn, PublishOut, Version, check, cut, decode, kind,
+    parse_publish, protocol_header,
 };
 
 /// Maximum packet size in the fuzz targets; fuzz inputs are smaller anyway.

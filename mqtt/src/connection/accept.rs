@@ -86,7 +86,8 @@ impl Acceptor {
         let mut count = 0;
         while count < run && !self.shared.is_stopping() {
             self.wait_for_rates().await;
-            let Ok(Ok((stream, peer))) = tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
+            let Ok(Ok((stream, peer))) =
+                tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
             else {
                 // After an error, the accept thread hits the same error and logs it.
                 break;

@@ -11,8 +11,8 @@ use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
 use tokio::time::timeout;
 
+use super::abandoned::is_abandoned;
 use super::fetch::{Fetched, obtain};
-use super::left::is_abandoned;
 use super::login::identify;
 use super::refusal::Refusal;
 use super::relay;
@@ -123,7 +123,7 @@ impl Admitted {
             connack: parts.connack,
             moved,
         });
-        worker.welcome(key, parts.clean_start);
+        worker.after_attach(key, parts.clean_start);
         if seen.is_some() {
             worker.put_seen(key, seen);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_session::reason::{NOT_AUTHORIZED, SERVER_UNAVAILABLE};
 
-use super::left::gone;
+use super::abandoned::gone;
 use super::refusal::Refusal;
 use crate::codec::Connect;
 use crate::config::UsernameSource;
@@ -78,8 +78,12 @@ async fn authenticate(
         Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
         Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
         Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
-        Authenticated::DeniedOpenly(why) => {
-            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), reason_string: Some(why) });
+        Authenticated::DeniedWithReasonString(why) => {
+            return Err(Refusal {
+                code: NOT_AUTHORIZED,
+                why: why.into(),
+                reason_string: Some(why),
+            });
         }
         Authenticated::Allowed { principal, is_superuser } => {
             (principal, is_superuser, username, None)

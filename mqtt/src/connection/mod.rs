@@ -1,9 +1,9 @@
 //! The task of one connection: open the transport, read CONNECT, get the session, read packets.
 
+mod abandoned;
 pub(crate) mod accept;
 pub(crate) mod connect;
 mod fetch;
-mod left;
 mod login;
 mod refusal;
 pub(crate) mod relay;
@@ -31,7 +31,7 @@ use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
 use crate::worker::close_reason::USE_ANOTHER_SERVER;
-use crate::worker::lookups::look_up;
+use crate::worker::external_authorization::look_up;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
 use crate::worker::throttle::pause;

@@ -25,10 +25,10 @@ use tokio::time::timeout;
 
 use self::boundary::Boundary;
 use self::reporter::Reporter;
-use super::left::abandoned;
+use super::abandoned::abandoned;
 use crate::codec::{Connect, Disconnect, Encoder};
-use crate::net::greeting::Greeting;
 use crate::net::listener::Permit;
+use crate::net::relay_handshake::RelayHandshake;
 use crate::net::socket;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
@@ -60,7 +60,7 @@ pub(crate) async fn elsewhere(
     let peers = &shared.ports.peers;
     let home = (!connect.clean_start).then(|| peers.node_of(&client.client_id)).flatten();
     for home in home.into_iter().chain(shared.gateway_to) {
-        let greeting = Greeting::new(client, connect, &opened.listener.config)
+        let greeting = RelayHandshake::new(client, connect, &opened.listener.config)
             .encode()
             .ok_or(PACKET_TOO_LARGE)?;
         let is_replicated = peers.is_replicated(home) || shared.gateway_to == Some(home);
@@ -213,7 +213,8 @@ impl Relay {
                 return Poll::Pending;
             }
             let received = into.filled();
-            if received.is_empty() || self.io.with_write_buf(|out| out.put_slice(received)).is_err() {
+            if received.is_empty() || self.io.with_write_buf(|out| out.put_slice(received)).is_err()
+            {
                 return Poll::Ready(());
             }
             self.output_boundary.pass(received);
@@ -225,7 +226,7 @@ impl Relay {
 pub(crate) struct RelayedConnection {
     /// Name of the relaying node.
     pub(crate) via: Arc<str>,
-    pub(crate) greeting: Greeting,
+    pub(crate) greeting: RelayHandshake,
     pub(crate) pipe: Box<dyn Pipe>,
 }
 
@@ -239,8 +240,10 @@ impl RelayedConnection {
         shared: &Shared,
     ) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
         let Self { via, greeting, mut pipe } = self;
-        let is_here = accepts_any_client(shared) || worker.borrow().keeps(&greeting.client.client_id);
-        if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
+        let is_here =
+            accepts_any_client(shared) || worker.borrow().keeps(&greeting.client.client_id);
+        if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[ACCEPTED]).ok()? == 0
+        {
             return None;
         }
         let listener = shared.remote_listeners.find(&greeting, &shared.limits);

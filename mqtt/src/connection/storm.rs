@@ -96,7 +96,11 @@ mod tests {
             assert!(most - least <= count / 4 / 6, "{count}: {got:?}");
         }
         assert_eq!(fresh(30_000, FAST).1, RUN_MAX);
-        assert_eq!(fresh(30_000, Duration::from_micros(600)).1, RUN_MAX, "a storm spread over several nodes");
+        assert_eq!(
+            fresh(30_000, Duration::from_micros(600)).1,
+            RUN_MAX,
+            "a storm spread over several nodes"
+        );
     }
 
     #[test]

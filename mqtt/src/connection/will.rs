@@ -67,6 +67,6 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         properties: will.properties.clone(),
         delay_s: will.delay_secs,
     };
-    shared.config.rules.limit_life(&mut will.properties);
+    shared.config.rules.apply_default_expiry(&mut will.properties);
     if will.fits(&shared.limits) { Ok(will) } else { Err(QUOTA_EXCEEDED.into()) }
 }

@@ -4,11 +4,11 @@ pub(crate) mod bypass;
 pub(crate) mod certificate;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-pub(crate) mod greeting;
 pub(crate) mod listener;
 pub(crate) mod plain;
 pub(crate) mod progress;
 mod proxy;
+pub(crate) mod relay_handshake;
 pub(crate) mod revocation;
 pub(crate) mod socket;
 pub(crate) mod subject;

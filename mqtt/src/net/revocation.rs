@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ntex_io::IoRef;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use spanmq_tls::{ClientChain, Revocations, Standing};
+use spanmq_tls::{ClientChain, RevocationStatus, Revocations};
 use tokio::sync::{Notify, watch};
 
 use crate::config::RevocationConfig;
@@ -67,17 +67,17 @@ impl Revocation {
     ) -> io::Result<()> {
         let (chain, mut lists) = (self.chain(presented), self.lists.subscribe());
         loop {
-            let standing = lists.borrow_and_update().standing(&chain);
-            let (why, refused) = match standing {
-                Standing::Good => break,
-                Standing::Revoked => {
+            let revocation_status = lists.borrow_and_update().revocation_status(&chain);
+            let (why, refused) = match revocation_status {
+                RevocationStatus::Good => break,
+                RevocationStatus::Revoked => {
                     ("the certificate of the client is revoked", &metrics.refused_revoked)
                 }
-                Standing::NoList => (
+                RevocationStatus::NoList => (
                     "there is no revocation list for the certificate of the client",
                     &metrics.refused_without_crl,
                 ),
-                Standing::Fetch { url, issuer } => {
+                RevocationStatus::Fetch { url, issuer } => {
                     self.wanted.lock().insert(url, issuer);
                     self.is_wanted.notify_one();
                     lists.changed().await.map_err(io::Error::other)?;

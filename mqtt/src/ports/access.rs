@@ -75,7 +75,7 @@ pub enum Authenticated {
     /// Like `Denied`, with a reason for the log.
     DeniedBecause(u8, String),
     /// Refused with CONNACK 0x87 and a reason that is also sent to an MQTT 5.0 client.
-    DeniedOpenly(&'static str),
+    DeniedWithReasonString(&'static str),
 }
 
 /// Checks credentials. Passwords are hashed on other threads, so workers never block on that.

@@ -7,6 +7,7 @@ mod access;
 mod directory;
 mod done;
 mod handover;
+mod retained;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -19,8 +20,8 @@ use smallvec::SmallVec;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
-use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
-use spanmq_topic::{Subscription, TopicFilter, TopicName};
+use spanmq_state::{Command, Epoch, Incarnation, NodeId, Reply};
+use spanmq_topic::{Subscription, TopicName};
 use tokio::io::ReadBuf;
 
 pub use spanmq_state::view::Targets;
@@ -32,6 +33,7 @@ pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::handover::HandoverPeers;
+pub use self::retained::{Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
 /// A boxed future that may be awaited on any thread.
@@ -397,38 +399,6 @@ pub trait LinkIn: Send + Sync + 'static {
     /// The protocol extensions to offer in CONNACK, if the client is a link.
     fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
         None
-    }
-}
-
-/// One retained message as stored.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Retained {
-    /// Topic name.
-    pub topic: Arc<str>,
-    /// The message, encoded by this crate.
-    pub message: Opaque,
-    /// Expiry time.
-    pub expiry_at_ms: Option<Millis>,
-}
-
-/// A page of retained messages, and the cursor of the next page (`None` after the last).
-pub type RetainedPage = (Vec<Retained>, Option<usize>);
-
-/// Reads retained messages from this node's copy of the replicated state.
-pub trait RetainedSource: Send + Sync + 'static {
-    /// Returns about `limit` messages that match `filter`, starting at `cursor` (0 = first page).
-    /// Never blocks: returns `None` while the state is being modified, and the caller retries.
-    fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage>;
-
-    /// Like `page`, for one client. Another cluster's link also gets timestamps and deletions.
-    fn page_for(
-        &self,
-        _client_id: &str,
-        filter: &TopicFilter,
-        cursor: usize,
-        limit: usize,
-    ) -> Option<RetainedPage> {
-        self.page(filter, cursor, limit)
     }
 }
 

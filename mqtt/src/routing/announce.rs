@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::gather::Gatherer;
 use super::node_routes::{Applied, NodeRoutes, RouteSharing};
-use super::visibility::{OutcomeNotifier, InFlight, Replies, RouteOutcome, is_done};
+use super::visibility::{InFlight, OutcomeNotifier, Replies, RouteOutcome, is_done};
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
@@ -118,7 +118,8 @@ impl Announcer {
         tokio::task::spawn_local(Critical::of("the task that answers subscribers", notifier));
         let mut needed = self.withhold();
         let is_long = self.recovered_changes > LONG_ANNOUNCEMENT;
-        let mut announcing = if is_long { announce_after(LONG_ANNOUNCEMENT_DELAY) } else { self.announce() };
+        let mut announcing =
+            if is_long { announce_after(LONG_ANNOUNCEMENT_DELAY) } else { self.announce() };
         let recovered =
             Applied { waiting: std::mem::take(&mut self.recovered), ..Applied::default() };
         let mut waiting = Deferred { late: vec![recovered], rejected: Vec::new(), waiter: None };

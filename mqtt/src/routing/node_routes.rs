@@ -172,7 +172,8 @@ impl NodeRoutes {
         RouteBatch { worker, batch, ops }: RouteBatch,
         retained: &AtomicU64,
     ) {
-        let (mut effects, mut unpublished) = (BatchEffects::default(), HashMap::with_capacity(ops.len()));
+        let (mut effects, mut unpublished) =
+            (BatchEffects::default(), HashMap::with_capacity(ops.len()));
         let mut sums = self.sums.lock();
         if !sums.is_counted && self.interest.is_counting() {
             // This home started on the node after the initial count, so count its filters now.
@@ -199,7 +200,8 @@ impl NodeRoutes {
         }
         // Retained messages that were routed with the old view must be in the replicated state
         // before the new subscriber reads it.
-        let keeps_order = sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
+        let keeps_order =
+            sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
         let waiting = vec![(worker, batch)];
         self.applied.send(Applied { changes: effects.changes, keeps_order, waiting });
     }
@@ -266,10 +268,17 @@ impl Sums {
     }
 
     fn is_announced(&self, workers: Workers) -> bool {
-        workers.persistent != 0 || (workers.transient != 0 && self.sharing != RouteSharing::Withheld)
+        workers.persistent != 0
+            || (workers.transient != 0 && self.sharing != RouteSharing::Withheld)
     }
 
-    fn plain(&mut self, filter: TopicFilter, before: Workers, after: Workers, effects: &mut BatchEffects) {
+    fn plain(
+        &mut self,
+        filter: TopicFilter,
+        before: Workers,
+        after: Workers,
+        effects: &mut BatchEffects,
+    ) {
         if after == before {
             return;
         }
@@ -304,7 +313,8 @@ impl Sums {
             effects.changes.push(shared_change(&filter, after));
         }
         if self.is_counted && has_transient(&counts) != had_transient {
-            effects.interest
+            effects
+                .interest
                 .push((Subscription::Shared(SharedFilter::clone(&filter)), !had_transient));
         }
         self.view.append(ViewOp::Shared { filter, workers: counts });

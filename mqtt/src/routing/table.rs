@@ -111,7 +111,9 @@ impl Table {
     ) -> Added {
         match filter {
             Subscription::Plain(filter) => self.add_plain(subscriber, filter, options, batch),
-            Subscription::Shared(shared) => self.add_shared(subscriber, shared, options, online, batch),
+            Subscription::Shared(shared) => {
+                self.add_shared(subscriber, shared, options, online, batch)
+            }
         }
     }
 
@@ -166,7 +168,11 @@ impl Table {
     }
 
     /// Removes a subscription. Returns the route change to report, if any.
-    pub(crate) fn remove(&mut self, subscriber: Subscriber, filter: &Subscription) -> Option<RouteOp> {
+    pub(crate) fn remove(
+        &mut self,
+        subscriber: Subscriber,
+        filter: &Subscription,
+    ) -> Option<RouteOp> {
         let slot = subscriber.slot;
         match filter {
             Subscription::Plain(filter) => {

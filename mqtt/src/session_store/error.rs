@@ -29,7 +29,7 @@ pub enum StoreError {
          than half of the free memory ({max} bytes); start with `durability = local` until they are \
          delivered"
     )]
-    TooMuch {
+    TooLargeForMemory {
         /// Message bytes in the journal.
         bytes: u64,
         /// Maximum bytes that may be loaded into memory.

@@ -132,8 +132,7 @@ impl HomeJournal {
     pub fn confirm(&self, next: u64) {
         let mut acks = self.acks.lock();
         acks.confirmed = acks.confirmed.max(next);
-        while let Some((_, worker, stored)) = acks.waiting.pop_front_if(|(end, ..)| *end <= next)
-        {
+        while let Some((_, worker, stored)) = acks.waiting.pop_front_if(|(end, ..)| *end <= next) {
             worker(stored);
         }
     }

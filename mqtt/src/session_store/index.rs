@@ -107,7 +107,11 @@ impl Journal {
         let deliveries = self.deliveries.values();
         let deliveries = deliveries.flat_map(|of| std::iter::once(of.record).chain(of.sent));
         let inbound = self.inbound.values().map(|of| of.record);
-        self.meta.into_iter().chain(self.long_lived.iter().copied()).chain(deliveries).chain(inbound)
+        self.meta
+            .into_iter()
+            .chain(self.long_lived.iter().copied())
+            .chain(deliveries)
+            .chain(inbound)
     }
 
     fn needs(&self, op: &JournalOp, sequence: u64) -> bool {
@@ -140,7 +144,9 @@ impl OpIndexer<'_> {
     fn op(&mut self, op: &JournalOp, record: u64) {
         match op {
             JournalOp::Meta(_) => self.journal.meta = Some(record),
-            JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_) => self.journal.keep_record(record),
+            JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_) => {
+                self.journal.keep_record(record)
+            }
             JournalOp::Enqueued(entry) => {
                 // Take this reference before releasing the replaced delivery, which may use the
                 // same body.

@@ -7,7 +7,7 @@ use spanmq_segment::SegmentLog;
 use spanmq_session::MessageId;
 
 use super::home::HomeJournal;
-use super::index::{OldReferences, Index};
+use super::index::{Index, OldReferences};
 use super::links::LinkBatch;
 use super::rebuild::load_body;
 use super::record::{self, Read};
@@ -226,7 +226,8 @@ impl Journal {
                 _ => None,
             }
         };
-        let ids: Vec<_> = self.home.index.links.lock().ending_after(run, after).take(4_096).collect();
+        let ids: Vec<_> =
+            self.home.index.links.lock().ending_after(run, after).take(4_096).collect();
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for batch in ids.into_iter().map_while(read) {
             bytes += batch.bytes.len();

@@ -270,7 +270,7 @@ fn recover_into_memory(
     found.index.settle_remembered();
     let bytes = found.index.bodies.bytes();
     if let Some(max) = config.taken_out_max.filter(|max| bytes > *max) {
-        return Err(StoreError::TooMuch { bytes, max });
+        return Err(StoreError::TooLargeForMemory { bytes, max });
     }
     tracing::warn!(
         sessions = found.sessions.len(),

@@ -133,11 +133,7 @@ impl<'a> Rebuild<'a> {
         let mut lost = Vec::new();
         for op in &*ops {
             if let JournalOp::Enqueued(entry) = op
-                && self
-                    .loaded
-                    .entry(entry.message)
-                    .or_insert_with(|| load(entry.message))
-                    .is_none()
+                && self.loaded.entry(entry.message).or_insert_with(|| load(entry.message)).is_none()
             {
                 lost.push(JournalOp::Dropped { seq: entry.seq });
             }

@@ -78,7 +78,7 @@ impl Worker {
 
     /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
     /// because a new token or HTTP response may grant less than the previous one.
-    pub(crate) fn welcome(&mut self, key: SlotKey, clean_start: bool) {
+    pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
         }

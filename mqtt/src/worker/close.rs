@@ -2,7 +2,7 @@
 
 use spanmq_session::{CloseCause, SessionExpiry, WillVerdict};
 use spanmq_state::Command;
-use spanmq_state::command::{SessionCommand, WillFate};
+use spanmq_state::command::{SessionCommand, WillAction};
 
 use super::Worker;
 use super::clients::Place;
@@ -102,7 +102,9 @@ impl Worker {
     /// Logs a warning if the connection was closed for a reason that the client's operator can fix.
     fn log_close(&self, client: &Client, close: Close) {
         let why = match close.reason {
-            CloseReason::Protocol | CloseReason::TooLarge => "a client broke a rule of MQTT or of this broker and was disconnected",
+            CloseReason::Protocol | CloseReason::TooLarge => {
+                "a client broke a rule of MQTT or of this broker and was disconnected"
+            }
             CloseReason::V3Refusal => {
                 "a client was disconnected because MQTT 3.1.1 cannot report a refusal"
             }
@@ -144,7 +146,7 @@ impl Worker {
     }
 
     /// Reports the disconnect to the directory, then ends the session or starts its expiry timer.
-    fn detach(&mut self, key: SlotKey, expiry: SessionExpiry, will: WillFate) {
+    fn detach(&mut self, key: SlotKey, expiry: SessionExpiry, will: WillAction) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let epoch = slot.session.meta().epoch;
         let command = SessionCommand::Detached {
@@ -169,13 +171,13 @@ impl Worker {
 
     /// Discards, publishes or schedules the will. Returns the instruction for the directory, which
     /// keeps a will until it has been published.
-    fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict) -> WillFate {
+    fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict) -> WillAction {
         match verdict {
             WillVerdict::Discard => {
                 if let Some(slot) = self.slots.get_mut(key) {
                     slot.will = None;
                 }
-                WillFate::Discard
+                WillAction::Discard
             }
             WillVerdict::Publish => self.publish_will(key),
             WillVerdict::PublishAt(due) => {
@@ -183,7 +185,7 @@ impl Worker {
                     slot.will_due = Some(due);
                     self.timers.add(due, key, Due::Will);
                 }
-                WillFate::Publish
+                WillAction::Publish
             }
         }
     }

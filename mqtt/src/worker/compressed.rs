@@ -1,6 +1,6 @@
 //! Reads the input of a link connection that was offered compression (decision 32).
 
-use spanmq_compress::{Answer, CHUNK_BYTES, Compressor, Decompressor};
+use spanmq_compress::{CHUNK_BYTES, Compressor, Decompressor, OfferResponse};
 
 use super::mail::SlotKey;
 use super::slot::{Conn, Inflow};
@@ -28,10 +28,10 @@ impl Worker {
         conn.last_seen = now;
         let Some(mut inflow) = conn.inflow.take() else { return Step::End };
         if inflow.decompressor.is_none() {
-            match Answer::take(buf) {
-                Answer::Declined => return self.on_packets(key, number, buf),
-                Answer::Incomplete => {}
-                Answer::Accepted(effort) => {
+            match OfferResponse::take(buf) {
+                OfferResponse::Declined => return self.on_packets(key, number, buf),
+                OfferResponse::Incomplete => {}
+                OfferResponse::Accepted(effort) => {
                     conn.start_compressing(effort);
                     inflow.decompressor = Some(Decompressor::default());
                 }

@@ -283,8 +283,7 @@ impl Worker {
     fn send_claims(&mut self) {
         while !self.outbox.claims.is_empty() {
             let count = self.outbox.claims.len().min(CLAIMS_MAX);
-            let (commands, waiting): (Vec<_>, Vec<_>) =
-                self.outbox.claims.drain(..count).unzip();
+            let (commands, waiting): (Vec<_>, Vec<_>) = self.outbox.claims.drain(..count).unzip();
             let replies = self.shared.ports.propose.propose(commands);
             tokio::task::spawn_local(answer_claims(replies, waiting));
         }

@@ -124,8 +124,12 @@ impl<T> LateMessages<T> {
         arrived: impl IntoIterator<Item = (Arc<Message>, MatchedOptions)>,
     ) -> Vec<T> {
         let arrived = arrived.into_iter();
-        let arrived =
-            arrived.map(|(message, options)| LateMessage { message, options, token: None, kept: 0 });
+        let arrived = arrived.map(|(message, options)| LateMessage {
+            message,
+            options,
+            token: None,
+            kept: 0,
+        });
         let (mut pending_sources, mut arrived) =
             (pending_sources.into_iter().collect::<HashSet<_>>(), arrived.collect());
         let mut inner = self.inner.lock();

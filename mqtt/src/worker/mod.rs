@@ -17,17 +17,17 @@ pub(crate) mod denied;
 pub(crate) mod directory;
 mod durable;
 pub(crate) mod events;
+pub(crate) mod external_authorization;
 mod flush;
 mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
+mod group_reroute;
 mod group_routing;
 pub(crate) mod handover;
 pub(crate) mod late_messages;
 mod lease_wait;
-mod leftovers;
 mod link_control;
-pub(crate) mod lookups;
 pub(crate) mod mail;
 pub(crate) mod output;
 mod overflow;
@@ -127,7 +127,7 @@ pub(crate) struct Worker {
     /// Connections relayed to other nodes. Sending on a channel closes its connection.
     pub(crate) relayed: Vec<oneshot::Sender<Close>>,
     backlog: GroupBacklog,
-    leftovers: leftovers::Leftovers,
+    leftovers: group_reroute::Leftovers,
     recent: replay_order::RecentValues,
     /// Number of SUBSCRIBE packets handled so far.
     subscribes: u64,
@@ -220,7 +220,7 @@ impl Worker {
             awaiting_lease: VecDeque::new(),
             relayed: Vec::new(),
             backlog: GroupBacklog::default(),
-            leftovers: leftovers::Leftovers::default(),
+            leftovers: group_reroute::Leftovers::default(),
             recent: replay_order::RecentValues::default(),
             subscribes: 0,
             proposed: 0,

@@ -386,7 +386,7 @@ impl Worker {
         let slot = self.slots.get(key)?;
         let conn = slot.conn.as_ref()?;
         let mut properties = properties(packet);
-        self.shared.config.rules.limit_life(&mut properties);
+        self.shared.config.rules.apply_default_expiry(&mut properties);
         let message = Message {
             id: self.ids.next(),
             topic,

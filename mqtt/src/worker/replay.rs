@@ -7,12 +7,13 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_session::codec::decode_message;
 use spanmq_session::{MatchedOptions, Message, SubscriptionOptions};
+use spanmq_state::Payload;
 use spanmq_topic::{Subscription, TopicFilter};
 
 use super::Worker;
-use super::mail::SlotKey;
+use super::mail::{Mail, SlotKey};
 use super::replay_order::{Ahead, LEAD_MAX, Verdict};
-use super::replay_state::{Replay, Terms};
+use super::replay_state::{DiskReads, Replay, Terms};
 use super::slot::Slot;
 use super::timers::Due;
 use crate::clock::expiry_clock_ms_at;
@@ -35,7 +36,7 @@ fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
     if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
         return None;
     }
-    let mut message = match decode_message(&retained.message.0, now, Duration::ZERO) {
+    let mut message = match decode_message(&retained.message.read(), now, Duration::ZERO) {
         Ok(message) => message,
         Err(error) => {
             tracing::warn!(topic = %retained.topic, %error, "a retained message cannot be read");
@@ -103,6 +104,9 @@ impl Worker {
     /// Ends the replays on disconnect. A persistent session first queues as many of the retained
     /// messages as its memory limit allows.
     pub(super) fn end_replays(&mut self, key: SlotKey) {
+        if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
+            replays.disk_reads = DiskReads::Blocking;
+        }
         self.feed_replays(key);
         if let Some(slot) = self.slots.get_mut(key) {
             slot.replays = None;
@@ -124,6 +128,16 @@ impl Worker {
         let slot = self.slots.get_mut(key)?;
         let replays = slot.replays.as_mut()?;
         let replay = replays.queue.front_mut()?;
+        if replay.waiting.first_key_value().is_some_and(|(_, next)| next.message.is_on_disk()) {
+            if replays.disk_reads != DiskReads::Blocking {
+                replays.disk_reads = DiskReads::Pending;
+                let on_disk = replay.next_on_disk();
+                self.read_from_disk(key, on_disk);
+                return None;
+            } else if Instant::now() >= until {
+                return None;
+            }
+        }
         if let Some((topic, retained)) = replay.waiting.pop_first() {
             if !replay.early.contains(&topic) {
                 let terms = replay.terms.clone();
@@ -139,6 +153,22 @@ impl Worker {
             replays.end_first(self.recent.since(expiry_clock_ms_at(self.now)));
         }
         Some(())
+    }
+
+    /// Reads payloads on another thread, and then continues the session's replay.
+    fn read_from_disk(&self, key: SlotKey, payloads: Vec<(Arc<str>, Payload)>) {
+        let mailbox = self.mailbox().clone();
+        self.shared.ports.retained.read_in_background(Box::new(move || {
+            let read =
+                Vec::from_iter(payloads.into_iter().map(|(topic, it)| (topic, it.read(), it)));
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                if let Some(replays) = worker.slots.get_mut(key).and_then(|it| it.replays.as_mut())
+                {
+                    replays.on_read(read);
+                    worker.mark_dirty(key);
+                }
+            })));
+        }));
     }
 
     fn send_stored(
@@ -222,7 +252,7 @@ impl Worker {
     }
 
     /// Sends the stored value of a live message's topic first, if replay number `at` has not
-    /// reached that topic yet.
+    /// reached that topic yet. A payload on disk is read here, because the live message cannot wait.
     fn send_early(&mut self, key: SlotKey, at: usize, live: &Message) -> Option<()> {
         let slot = self.slots.get_mut(key)?;
         let replays = slot.replays.as_mut().filter(|it| it.early_count < REMEMBERED_MAX)?;

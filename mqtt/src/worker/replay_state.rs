@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
 use spanmq_clock::Instant;
 use spanmq_session::MatchedOptions;
+use spanmq_state::Payload;
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::replay_order::{Ahead, Since};
@@ -15,6 +17,8 @@ use crate::ports::Retained;
 pub(super) const RESTARTS_MAX: u8 = 2;
 /// Replays allowed per session beyond twice its subscription count, before duplicates are merged.
 const REPEATS_MAX: usize = 1_024;
+/// Payload bytes that are read from disk at a time for one session, plus one payload.
+const READ_BYTES: usize = 64 << 10;
 
 /// The replay of retained messages for one filter of one SUBSCRIBE.
 pub(super) struct Replay {
@@ -57,6 +61,30 @@ impl Replay {
             restarts_left,
         }
     }
+
+    /// The payloads on disk among the next messages to send.
+    pub(super) fn next_on_disk(&self) -> Vec<(Arc<str>, Payload)> {
+        let mut bytes = 0;
+        let next = self.waiting.values().take_while(|retained| {
+            let fits = bytes < READ_BYTES;
+            bytes += retained.message.len();
+            fits
+        });
+        let on_disk = next.filter(|retained| retained.message.is_on_disk());
+        on_disk.map(|retained| (retained.topic.clone(), retained.message.clone())).collect()
+    }
+}
+
+/// How a session's replays get payloads that are on disk.
+#[derive(Default, PartialEq)]
+pub(super) enum DiskReads {
+    /// They are read on another thread.
+    #[default]
+    Background,
+    /// Such a read is under way, and the replays wait for it.
+    Pending,
+    /// The worker reads them itself, within its time budget: the replays are about to end.
+    Blocking,
 }
 
 /// The pending retained replays of a session. Allocated only while it is not empty.
@@ -72,6 +100,7 @@ pub(super) struct Replays {
     pub(super) early_count: usize,
     /// Whether the session's queue has overflowed during the replay at the front of `queue`.
     pub(super) has_lost: bool,
+    pub(super) disk_reads: DiskReads,
 }
 
 impl Replays {
@@ -80,7 +109,19 @@ impl Replays {
     }
 
     pub(super) fn due(&self) -> Option<&Replay> {
-        self.queue.front().filter(|replay| replay.is_due)
+        self.queue.front().filter(|replay| replay.is_due && self.disk_reads != DiskReads::Pending)
+    }
+
+    /// Puts bytes that were read from disk in place of their handles. The front replay may have
+    /// changed meanwhile; bytes that it does not need are dropped.
+    pub(super) fn on_read(&mut self, read: Vec<(Arc<str>, Bytes, Payload)>) {
+        self.disk_reads = DiskReads::Background;
+        let Some(replay) = self.queue.front_mut() else { return };
+        for (topic, bytes, handle) in read {
+            if let Some(next) = replay.waiting.get_mut(&topic).filter(|it| it.message.is(&handle)) {
+                next.message = bytes.into();
+            }
+        }
     }
 
     /// Lets the replays of a SUBSCRIBE begin.

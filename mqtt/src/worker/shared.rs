@@ -21,7 +21,7 @@ use crate::config::BrokerConfig;
 use crate::log_limit::LogLimit;
 use crate::mailbox::{Mailbox, Recipient};
 use crate::metrics::Metrics;
-use crate::net::greeting::RemoteListeners;
+use crate::net::relay_handshake::RemoteListeners;
 use crate::ports::Ports;
 use crate::reconnects::Reconnects;
 use crate::routing::balancers::GroupBalancers;

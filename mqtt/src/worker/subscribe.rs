@@ -328,7 +328,9 @@ impl Worker {
         let is_lost = outcome == RouteOutcome::Failed && self.roll_back(&mut pending);
         match pending.requester {
             Requester::Operator(reply) => drop(reply.send(pending.codes)),
-            Requester::Client(_) if self.connection_number(key) != Some(pending.connection) => return,
+            Requester::Client(_) if self.connection_number(key) != Some(pending.connection) => {
+                return;
+            }
             // MQTT 3.1 treats any SUBACK as success, so disconnect to make the client retry.
             Requester::Client(_) if is_lost && self.speaks_3_1(key) => {
                 return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{Message, Origin, Properties, ProtocolVersion, Publisher, QoS};
-use spanmq_state::Opaque;
 use spanmq_topic::{TopicFilter, TopicName, matches};
 
 use crate::clock::expiry_clock_ms;
@@ -41,7 +40,7 @@ impl SysTopics {
         let retained = wanted.filter_map(|(topic, message)| {
             let mut bytes = Vec::new();
             encode_message(message, now, &mut bytes).ok()?;
-            let message = Opaque::new(bytes);
+            let message = bytes::Bytes::from(bytes).into();
             Some(Retained { topic: topic.clone(), message, expiry_at_ms: None })
         });
         retained.collect()

@@ -189,7 +189,8 @@ mod tests {
     fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
         let full = Outcome::Refused(0x97);
         let mut tickets = Tickets::new(Overflow::DropOldest);
-        for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)] {
+        for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)]
+        {
             let ticket = tickets.open(owner);
             assert_eq!(tickets.release(ticket, full).unwrap().1, expected);
         }

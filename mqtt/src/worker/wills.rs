@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use spanmq_session::Message;
 use spanmq_session::codec::decode_message;
-use spanmq_state::command::{SessionCommand, WillFate};
+use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 
 use super::Worker;
@@ -27,10 +27,10 @@ pub(crate) struct PendingWill {
 impl Worker {
     /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
     /// directory must keep or discard the will when it records the disconnect.
-    pub(super) fn publish_will(&mut self, key: SlotKey) -> WillFate {
-        let Some(slot) = self.slots.get_mut(key) else { return WillFate::Discard };
+    pub(super) fn publish_will(&mut self, key: SlotKey) -> WillAction {
+        let Some(slot) = self.slots.get_mut(key) else { return WillAction::Discard };
         slot.will_due = None;
-        let Some(will) = slot.will.take().map(|will| *will) else { return WillFate::Discard };
+        let Some(will) = slot.will.take().map(|will| *will) else { return WillAction::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
         let publisher = client.publisher();
         let id = self.ids.next();
@@ -59,7 +59,7 @@ impl Worker {
         }
     }
 
-    fn send_will(&mut self, client: &Client, epoch: Epoch, message: Message) -> WillFate {
+    fn send_will(&mut self, client: &Client, epoch: Epoch, message: Message) -> WillAction {
         let client_id = client.client_id.clone();
         let leaving = PendingWill { client_id: client_id.clone(), epoch, is_published: false };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
@@ -75,8 +75,8 @@ impl Worker {
             self.on_will_published(index, Outcome::NoSubscribers);
         }
         match self.wills.get(index as usize) {
-            Some(will) if will.is_published => WillFate::Discard,
-            _ => WillFate::Publish,
+            Some(will) if will.is_published => WillAction::Discard,
+            _ => WillAction::Publish,
         }
     }
 

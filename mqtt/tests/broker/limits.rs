@@ -1,4 +1,4 @@
-//! Tests of the limits L1, L2, L4–L7 and L9 (docs/limits.md) on one node.
+//! Tests of the limits L1, L2, L4–L7 and L9 (docs/dev/rules.md) on one node.
 
 use std::time::Duration;
 

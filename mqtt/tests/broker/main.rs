@@ -1,7 +1,6 @@
 //! Tests the broker in one process over real sockets, with test doubles for the rest of the node.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-mod alone;
 mod basics;
 mod bursts;
 mod durable;
@@ -13,9 +12,10 @@ mod links;
 mod maintenance;
 mod malformed;
 mod moving;
-mod older;
+mod mqtt31_and_bridges;
 mod routes;
 mod rules;
+mod single_node;
 mod streams;
 mod support;
 mod transports;

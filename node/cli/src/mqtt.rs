@@ -148,7 +148,8 @@ fn lost(place: &str, error: impl std::fmt::Display) -> Failure {
 fn dial(args: &BrokerArgs, place: &str, port: u16) -> Result<Stream, Failure> {
     let unreachable = |error: io::Error| lost(place, error);
     let addresses = (args.host.as_str(), port).to_socket_addrs().map_err(unreachable)?;
-    let mut last = io::Error::new(ErrorKind::NotFound, "the host name does not resolve to an address");
+    let mut last =
+        io::Error::new(ErrorKind::NotFound, "the host name does not resolve to an address");
     for address in addresses {
         match TcpStream::connect_timeout(&address, args.connect_timeout) {
             Ok(socket) => {
@@ -259,7 +260,10 @@ impl Connection {
                 ConnectReturnCode::ServerUnavailable => "; `spanmq cluster status` may show why",
                 _ => "",
             };
-            let what = format!("{}: the broker refused the connection: {:?}{why}{advice}", self.place, ack.code);
+            let what = format!(
+                "{}: the broker refused the connection: {:?}{why}{advice}",
+                self.place, ack.code
+            );
             return Err(Failure::new(Exit::Failed, what));
         }
         let receive_max = properties.and_then(|properties| properties.receive_max);
@@ -281,8 +285,7 @@ impl Connection {
                 format!("; no access rule allows it: `{}` shows why", command(&words))
             }
             "QuotaExceeded" => {
-                "; a broker limit was reached: see the alarms in `spanmq cluster status`"
-                    .into()
+                "; a broker limit was reached: see the alarms in `spanmq cluster status`".into()
             }
             _ => String::new(),
         }

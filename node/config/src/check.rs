@@ -128,8 +128,7 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
     }
     if cluster.join.token.is_some() && !joins && !cluster.init {
         let key = KeyPath::of("cluster.join.token");
-        let explanation =
-            "a join token needs --join, and a cluster secret needs --join or --init";
+        let explanation = "a join token needs --join, and a cluster secret needs --join or --init";
         findings.missing(origin(&key), seeds, explanation);
     }
     if let Some(advertise) = cluster.advertise.as_ref().filter(|address| address.port == 0) {
@@ -137,7 +136,9 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
         let problem = Problem::BadValue {
             key: key.clone(),
             found: advertise.to_string(),
-            expected: "an address that other members can connect to; port 0 is valid only for listening".into(),
+            expected:
+                "an address that other members can connect to; port 0 is valid only for listening"
+                    .into(),
         };
         findings.error(origin(&key), problem);
     }
@@ -162,7 +163,9 @@ fn access(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
         Some("") => findings.conflict(origin(&password), format!("`{password}` is empty")),
         Some("public") => findings.conflict(
             origin(&password),
-            format!("`{password}` is a well-known default password; leave it out to get a random one"),
+            format!(
+                "`{password}` is a well-known default password; leave it out to get a random one"
+            ),
         ),
         _ => {}
     }

@@ -95,7 +95,9 @@ pub fn load(
         &KeyPath::root(),
         &mut reader,
     );
-    reader.errors.retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
+    reader
+        .errors
+        .retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
     findings.errors.append(&mut reader.errors);
     findings.warnings.append(&mut reader.warnings);
     let mut effective = reader.effective;

@@ -211,7 +211,8 @@ impl<T: Scalar> Setting for T {
                 };
                 match result {
                     Ok(value) => {
-                        let likely_mistake = T::likely_mistake(&node.to_json()).filter(|_| !from_shell);
+                        let likely_mistake =
+                            T::likely_mistake(&node.to_json()).filter(|_| !from_shell);
                         let warning = |message| Warning::Advice {
                             key: at.clone(),
                             message,

@@ -37,7 +37,12 @@ mod tests {
         variables.add(KeyPath::of("a.b.c"));
         variables.add(KeyPath::of("a.b.d"));
         let is_referenced = |path| variables.is_referenced(&KeyPath::of(path));
-        assert!(is_referenced("a") && is_referenced("a.b") && is_referenced("a.b.c") && is_referenced("a.b.c.d"));
+        assert!(
+            is_referenced("a")
+                && is_referenced("a.b")
+                && is_referenced("a.b.c")
+                && is_referenced("a.b.c.d")
+        );
         assert!(!is_referenced("b") && !is_referenced("a.c") && !is_referenced("a.b.e"));
     }
 }

@@ -145,7 +145,11 @@ impl Clusters {
                 let learnt = rest.get(&routes_path())?["learnt"].take();
                 let filters = learnt.as_array().into_iter().flatten();
                 let filters: BTreeSet<_> = filters.map(|route| route["topic"].as_str()).collect();
-                anyhow::ensure!(filters.len() >= count, "it has {} of {count} routes", filters.len());
+                anyhow::ensure!(
+                    filters.len() >= count,
+                    "it has {} of {count} routes",
+                    filters.len()
+                );
                 Ok(())
             })?;
         }

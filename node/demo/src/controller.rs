@@ -38,8 +38,7 @@ impl Controller {
         let waiter = Waiter::default();
         let running = Running { rate, ledger, sender, waiter: waiter.clone() };
         let thread = std::thread::Builder::new().name("demo-stage".into());
-        let thread =
-            thread.spawn(move || running.run(&inbox)).context("cannot start a thread")?;
+        let thread = thread.spawn(move || running.run(&inbox)).context("cannot start a thread")?;
         Ok(Self { orders: Some(orders), waiter, thread: Some(thread) })
     }
 

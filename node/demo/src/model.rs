@@ -253,8 +253,13 @@ impl Model {
             }
             News::Thin(is_thin) => {
                 self.is_thin = is_thin;
-                let thin = format!("the link is limited to {THIN_KB_PER_S} kB/s; the backlog goes to disk");
-                self.log(now, if is_thin { thin } else { "the link is at full speed again".to_owned() });
+                let thin = format!(
+                    "the link is limited to {THIN_KB_PER_S} kB/s; the backlog goes to disk"
+                );
+                self.log(
+                    now,
+                    if is_thin { thin } else { "the link is at full speed again".to_owned() },
+                );
             }
             News::Finished => return Some(Command::End),
             News::Failed(why) => {

@@ -88,7 +88,12 @@ impl DemoNode {
         let addresses = waiter.until(&what, || {
             if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
                 self.child = None;
-                bail!("{} of {} exited ({status}): {}", self.name, self.cluster, self.last_log_line());
+                bail!(
+                    "{} of {} exited ({status}): {}",
+                    self.name,
+                    self.cluster,
+                    self.last_log_line()
+                );
             }
             Ok(serde_json::from_slice(&fs::read(&file).unwrap_or_default()).ok())
         })?;

@@ -163,7 +163,8 @@ impl Truck {
                 self.open.push(open);
                 connection.send(&packet)?;
                 // After a stall, skip the missed send times instead of catching up in a burst.
-                due = (due + self.pause).max(Instant::now().checked_sub(POLL_PERIOD).unwrap_or(due));
+                due =
+                    (due + self.pause).max(Instant::now().checked_sub(POLL_PERIOD).unwrap_or(due));
             }
             let next_poll = Instant::now() + POLL_PERIOD;
             let until = if self.open.len() < open_max { due.min(next_poll) } else { next_poll };

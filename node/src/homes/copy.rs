@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use spanmq_mqtt::HomeJournal;
-use spanmq_replica::{Append, History, Position, Resume, CopyStatus};
+use spanmq_replica::{Append, CopyStatus, History, Position, Resume};
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
 
 use super::feed::Feeds;
 use super::preparation::Preparation;
-use super::wire::{MirrorReply, Hello, json};
+use super::wire::{Hello, MirrorReply, json};
 
 /// File beside the segments that holds the [`History`].
 const HISTORY: &str = "epochs.json";
@@ -243,8 +243,7 @@ impl JournalCopy {
         files.complete_at = Some(hello.records.end);
         self.reached(&mut files, next);
         let mut status = self.status.lock();
-        (status.position, status.active_in) =
-            (files.history.position(next), files.history.epoch());
+        (status.position, status.active_in) = (files.history.position(next), files.history.epoch());
         Ok((files.stream, MirrorReply::Follows { run: status.copy.run, next }))
     }
 
@@ -307,7 +306,9 @@ impl JournalCopy {
         let _ = std::fs::remove_file(self.dir.join(HISTORY));
         match std::fs::remove_dir_all(&self.dir) {
             Ok(()) => tracing::info!(dir = %self.dir.display(), "a spare copy was deleted"),
-            Err(error) => tracing::warn!(%error, dir = %self.dir.display(), "cannot delete a spare copy"),
+            Err(error) => {
+                tracing::warn!(%error, dir = %self.dir.display(), "cannot delete a spare copy")
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use spanmq_segment::SegmentReader;
 use spanmq_state::{Home, NodeId, Replica};
 use tokio::sync::Notify;
 
-use super::wire::{MirrorReply, Hello, LAST, MORE, PIECE_BYTES, json};
+use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, json};
 use super::{Homes, blocking};
 use crate::wiring::home_router::Channel;
 
@@ -93,7 +93,8 @@ impl Feeds {
     ) -> anyhow::Result<Arc<Self>> {
         let reader = journal.reader().context("there is no journal")?;
         let primary = Primary::new(Instant::now(), home.clone(), reader.next());
-        let state = Mutex::new(State { primary, feeds: BTreeMap::new(), problems: BTreeMap::new() });
+        let state =
+            Mutex::new(State { primary, feeds: BTreeMap::new(), problems: BTreeMap::new() });
         let metrics = homes.broker.metrics();
         let feeds = Arc::new(Self {
             homes,
@@ -130,8 +131,10 @@ impl Feeds {
     pub(super) fn progress(&self, node: NodeId) -> (f64, Option<String>) {
         let (state, first) = (self.state.lock(), self.reader.first());
         let kept = |next: u64| next.saturating_sub(first) as f64 + 1.0;
-        let part =
-            state.primary.acked_by(node).map_or(0.0, |acked| kept(acked) / kept(state.primary.end()));
+        let part = state
+            .primary
+            .acked_by(node)
+            .map_or(0.0, |acked| kept(acked) / kept(state.primary.end()));
         let problem = if !self.homes.is_up(node) {
             Some("its node does not answer".to_owned())
         } else if state.primary.is_slow(Instant::now(), node) {

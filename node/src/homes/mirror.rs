@@ -10,7 +10,7 @@ use spanmq_replica::Append;
 use tokio::runtime::Handle;
 
 use super::copy::JournalCopy;
-use super::wire::{MirrorReply, Hello, LAST, json};
+use super::wire::{Hello, LAST, MirrorReply, json};
 use super::{Homes, TICK, blocking};
 
 /// Maximum number of frames that are combined into one disk write.

@@ -34,7 +34,7 @@ use spanmq_supervisor::Critical;
 
 use self::copy::JournalCopy;
 pub(crate) use self::launcher::Launcher;
-use crate::wiring::home_router::{HomeRouter, Channel};
+use crate::wiring::home_router::{Channel, HomeRouter};
 use role::HomeRole;
 
 /// Interval between checks of a home when no event occurs.
@@ -102,7 +102,9 @@ impl Homes {
         let mut served = homes.router.served.subscribe();
         let back = served.wait_for(|served| served.contains_key(&me));
         if tokio::time::timeout(RETURN_LIMIT, back).await.is_err() {
-            tracing::warn!("this node's home is not back yet; clients are relayed to its current primary");
+            tracing::warn!(
+                "this node's home is not back yet; clients are relayed to its current primary"
+            );
         }
         Ok(homes)
     }
@@ -249,9 +251,14 @@ impl WireHandler for Wires {
             Some((Channel::Journal, _)) => homes.spawn(mirror::follow(homes.clone(), wire)),
             Some((channel, number)) => {
                 let from = (from.node_id.0, from.node_name.as_str().into());
-                homes.launcher.runtime.spawn(homes.router.clone().accept(from, channel, number, wire));
+                homes
+                    .launcher
+                    .runtime
+                    .spawn(homes.router.clone().accept(from, channel, number, wire));
             }
-            None => tracing::warn!(lane = channel, node = %from.node_id, "a peer opened a wire on an unknown channel"),
+            None => {
+                tracing::warn!(lane = channel, node = %from.node_id, "a peer opened a wire on an unknown channel")
+            }
         }
     }
 }

@@ -215,4 +215,5 @@ impl Homes {
 }
 
 const TOO_FEW: &str = "Three copies need three nodes. Add nodes, or set `session.copies = 1`.";
-const UNEQUAL: &str = "If this persists, give all nodes the same `session.copies` and `durability`.";
+const UNEQUAL: &str =
+    "If this persists, give all nodes the same `session.copies` and `durability`.";

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_replica::{Position, CopyStatus, hand_over, take_over};
+use spanmq_replica::{CopyStatus, Position, hand_over, take_over};
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
 use spanmq_state::{Command, Home, NodeId, Replica};
 use tokio::sync::watch;
@@ -148,7 +148,9 @@ impl HomeRole {
         };
         let is_fit = homes.is_willing() && self.copy.is_fit();
         if quiet
-            < SUSPECT_AFTER + STAGGER * rank as u32 + if is_fit { Duration::ZERO } else { DEFER_TIMEOUT }
+            < SUSPECT_AFTER
+                + STAGGER * rank as u32
+                + if is_fit { Duration::ZERO } else { DEFER_TIMEOUT }
         {
             return;
         }

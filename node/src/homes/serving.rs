@@ -62,7 +62,9 @@ impl HomeRole {
             let copy = self.copy.clone();
             match blocking(move || copy.begin_first()).await {
                 Ok(history) => return self.serve_epoch(home, history, journal, Some(served)).await,
-                Err(error) => tracing::error!("cannot start replicating the session journal yet: {error:#}"),
+                Err(error) => {
+                    tracing::error!("cannot start replicating the session journal yet: {error:#}")
+                }
             }
             tokio::time::sleep(STUCK_AFTER).await;
         }
@@ -254,8 +256,9 @@ impl Serving {
     /// needed `at_once`.
     fn usable(&mut self, members: &[NodeId], now: Instant, at_once: bool) -> Vec<NodeId> {
         let unhealthy = members.iter().filter(|node| self.feeds.progress(**node).1.is_some());
-        self.unhealthy =
-            unhealthy.map(|node| (*node, self.unhealthy.get(node).copied().unwrap_or(now))).collect();
+        self.unhealthy = unhealthy
+            .map(|node| (*node, self.unhealthy.get(node).copied().unwrap_or(now)))
+            .collect();
         let is_usable = |node: &NodeId| {
             self.unhealthy.get(node).is_none_or(|since| !at_once && now - *since < REPLACE_AFTER)
         };
@@ -284,8 +287,9 @@ impl Serving {
         let leaves = (homes.is_stopping() || homes.broker.is_drained())
             && (id != home.server || homes.has_sessions(id));
         let mut successors: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
-        successors
-            .retain(|node| (leaves || *node == id) && self.feeds.primary(|it| it.is_in_sync(*node)));
+        successors.retain(|node| {
+            (leaves || *node == id) && self.feeds.primary(|it| it.is_in_sync(*node))
+        });
         successors.sort_by_key(|node| node.wrapping_sub(id));
         if successors.is_empty() || !self.searching.is_empty() || !homes.raft.lease_held() {
             return;

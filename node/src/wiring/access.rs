@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use spanmq_access::{Scratch, Who};
+use spanmq_access::{LoginIdentity, Scratch};
 use spanmq_api::ports::AuthServiceView;
 use spanmq_config::{Config, KeyPath};
 use spanmq_mqtt::mountpoint;
@@ -195,7 +195,7 @@ impl AccessPort {
         let address = credentials.peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
         let name = credentials.username.as_deref().unwrap_or(&credentials.client_id);
         let checking = self.access.passwords.check(Check {
-            who: Who::new(name, address),
+            who: LoginIdentity::new(name, address),
             user_id: user.as_ref().map(|user| user.user_id.clone()).unwrap_or_default(),
             password,
             hash,

@@ -137,6 +137,10 @@ impl RoutesReader for Reader {
 }
 
 impl RetainedSource for RaftPort {
+    fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
+        self.raft.payloads().read_in_background(job);
+    }
+
     fn page_for(
         &self,
         client_id: &str,

@@ -44,9 +44,12 @@ impl Channel {
     /// Splits a channel number into its kind and the home's number. The latter is `None` for the
     /// node's own home.
     pub(crate) fn parse(channel: u16) -> Option<(Self, Option<u16>)> {
-        let kind =
-            [Self::Messages, Self::Clients, Self::Journal].get(usize::from(channel % CHANNELS_PER_HOME))?;
-        Some((*kind, channel.checked_sub(FIRST_HOME_CHANNEL).map(|channel| channel / CHANNELS_PER_HOME)))
+        let kind = [Self::Messages, Self::Clients, Self::Journal]
+            .get(usize::from(channel % CHANNELS_PER_HOME))?;
+        Some((
+            *kind,
+            channel.checked_sub(FIRST_HOME_CHANNEL).map(|channel| channel / CHANNELS_PER_HOME),
+        ))
     }
 }
 

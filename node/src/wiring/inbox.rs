@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_forward::{
-    ANSWER_DELAY, Answer, Delayed, Frame, Item, Receiver, Urgency, Version, push_answer,
+    ANSWER_DELAY, Delayed, Frame, Item, RangeOutcome, Receiver, Urgency, Version, push_answer,
 };
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
@@ -100,7 +100,7 @@ impl Inbox {
 
     /// Records outcomes and sends them on every wire. The peer may have abandoned the wire that
     /// carried the items, and a duplicate of an item in flight gets no answer of its own.
-    fn done(&mut self, stream: u64, outcomes: Vec<Answer>, urgency: Urgency) {
+    fn done(&mut self, stream: u64, outcomes: Vec<RangeOutcome>, urgency: Urgency) {
         for answer in &outcomes {
             self.receiver.done(stream, answer.clone());
         }

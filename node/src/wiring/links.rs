@@ -364,7 +364,7 @@ impl Leader for LinkingPorts {
 
     fn stored_actors(&self) -> Vec<StoredActor> {
         let state = self.raft.state();
-        let actors = |(cluster, peer): (&Arc<str>, &Arc<spanmq_state::Peer>)| {
+        let actors = |(cluster, peer): (&Arc<str>, &Arc<spanmq_state::RemoteCluster>)| {
             let stored = peer.actors().map(|(name, actor)| StoredActor {
                 actor: ActorKey { cluster: cluster.to_string(), actor: name.to_string() },
                 incarnation: actor.incarnation,
@@ -383,7 +383,7 @@ impl Leader for LinkingPorts {
         actors.any(|(name, known)| **name == *actor.actor && known.incarnation == incarnation)
     }
 
-    fn standing_alarms(&self) -> BTreeMap<String, String> {
+    fn active_alarms(&self) -> BTreeMap<String, String> {
         let (state, me) = (self.raft.state(), self.raft.id());
         let ours = state
             .alarms()
@@ -406,7 +406,7 @@ impl Leader for LinkingPorts {
     }
 
     fn is_heard(&self, remote: &str) -> bool {
-        self.raft.state().remotes().peer(remote).is_some_and(|peer| peer.lives())
+        self.raft.state().remotes().peer(remote).is_some_and(|peer| peer.is_alive())
     }
 
     fn remote_nodes(&self, remote: &str) -> usize {

@@ -30,7 +30,7 @@ use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
 use self::batch::{Batch, Entry, Waiting};
-use super::home_router::{HomeRouter, Channel, Location};
+use super::home_router::{Channel, HomeRouter, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
@@ -101,13 +101,13 @@ impl PeerPort {
         }
         let left: Vec<NodeId> = opened.keys().copied().collect();
         let relays = Relays::new(router.clone(), supervisor.clone());
-        let patience = duration_at("peers::patience", Limits::default().patience);
+        let spool_delay = duration_at("peers::patience", Limits::default().spool_delay);
         let common = Common {
             raft,
             router,
             spools,
             fsync,
-            limits: Limits { bytes_max, overflow, patience, ..Limits::default() },
+            limits: Limits { bytes_max, overflow, spool_delay, ..Limits::default() },
             refused: Counter::default(),
             broker,
             full: Mutex::default(),

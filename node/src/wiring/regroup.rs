@@ -27,7 +27,11 @@ pub(super) async fn choose_again(
     items: Vec<Item>,
     chosen: mpsc::Sender<Vec<u64>>,
 ) {
-    tracing::info!(node = from, count = items.len(), "reassigning messages of departed group members");
+    tracing::info!(
+        node = from,
+        count = items.len(),
+        "reassigning messages of departed group members"
+    );
     let mut unreadable = Vec::new();
     let mut left = Vec::new();
     for item in items {
@@ -62,7 +66,8 @@ fn settle<F>(left: &mut Vec<Held<F>>, outcomes: &Outcomes) -> Vec<u64> {
     left.retain_mut(|held| {
         let outcome = outcomes.get(index);
         index += 1;
-        held.empty_rounds = if outcome == Outcome::NoSubscribers { held.empty_rounds + 1 } else { 0 };
+        held.empty_rounds =
+            if outcome == Outcome::NoSubscribers { held.empty_rounds + 1 } else { 0 };
         dropped += usize::from(held.empty_rounds == EMPTY_ROUNDS_MAX);
         let keep = outcome != Outcome::Held && held.empty_rounds < EMPTY_ROUNDS_MAX;
         settled.extend((!keep).then_some(held.sequence));

@@ -11,11 +11,11 @@ use spanmq_mqtt::ports;
 use spanmq_port::Pipes;
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
-use spanmq_state::command::CARRIED_LEVEL;
+use spanmq_state::command::RELAY_LEVEL;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
 
-use super::home_router::{HomeRouter, Channel, RelayedPipe};
+use super::home_router::{Channel, HomeRouter, RelayedPipe};
 
 /// Delay before reconnecting to a node that is not a cluster member.
 const MEMBER_PAUSE: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<N
             return None;
         }
         let member = state.cluster().member(session.owner.node)?;
-        (member.id != raft.id() && member.features >= CARRIED_LEVEL).then_some(member.id)?
+        (member.id != raft.id() && member.features >= RELAY_LEVEL).then_some(member.id)?
     };
     raft.peers().state(node)?.borrow().is_up().then_some(node)
 }

@@ -54,6 +54,8 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
     options.heartbeat = config.raft.heartbeat_interval;
     options.election = config.raft.election_timeout * 2;
     options.snapshot_after = config.raft.snapshot_after_entries;
+    options.retained_cache_bytes =
+        usize::try_from(config.retainer.backend.cache_size.0).unwrap_or(usize::MAX);
     options.voters_max = cluster.voters_max as usize;
     options.on_fatal = FatalHook::new(|_| {
         // Flush the log first, because its last lines explain the fatal error.
@@ -309,9 +311,9 @@ pub(crate) fn api(
     let http = &dashboard.listeners.http;
     Ok(ApiConfig {
         bind: http.enable.then_some(http.bind.0),
-        token_life: dashboard.token_expired_time,
+        token_lifetime: dashboard.token_expired_time,
         body_bytes_max: usize::try_from(dashboard.max_body_size.0).unwrap_or(usize::MAX),
-        links_are_of_the_file: config.cluster.links_source == LinksSource::File,
+        links_from_file: config.cluster.links_source == LinksSource::File,
         own_secrets: spanmq_config::own_secrets(config),
         https: https::config(config, certificate)?,
         oidc: dashboard.oidc.as_ref().map(oidc::config).transpose()?,

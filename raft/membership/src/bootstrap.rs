@@ -10,7 +10,7 @@ pub enum SeedStatus {
     Cluster,
     /// The seed cannot be in a cluster with this node: different cluster name or version, or no
     /// certificate.
-    Unlike,
+    Incompatible,
     /// The seed did not respond.
     Silence,
 }
@@ -19,7 +19,7 @@ pub enum SeedStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapRefusal {
     ClusterExists,
-    Unlike,
+    Incompatible,
     Silent,
 }
 
@@ -30,7 +30,7 @@ pub fn bootstrap_refusal(seed_status: SeedStatus, alone: bool) -> Option<Bootstr
     match seed_status {
         SeedStatus::NoCluster => None,
         SeedStatus::Cluster => Some(BootstrapRefusal::ClusterExists),
-        SeedStatus::Unlike => Some(BootstrapRefusal::Unlike),
+        SeedStatus::Incompatible => Some(BootstrapRefusal::Incompatible),
         SeedStatus::Silence => (!alone).then_some(BootstrapRefusal::Silent),
     }
 }

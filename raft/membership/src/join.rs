@@ -6,13 +6,13 @@ use crate::join_deadline::{JoinDeadline, NotJoined, SeedAnswer};
 
 /// Result of the handshake with a seed node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Greeting {
+pub enum HandshakeResult {
     /// The seed belongs to a cluster and accepted the connection.
     Welcome,
     /// The seed belongs to no cluster yet.
-    Waits,
+    NoCluster,
     /// One side refused the handshake permanently.
-    Never(String),
+    Refused(String),
     /// No response, or a transient failure.
     NotNow(String),
 }
@@ -20,7 +20,7 @@ pub enum Greeting {
 /// Result of a join request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinAnswer {
-    LetIn,
+    Admitted,
     /// The cluster's leader refused the join, with this reason.
     Refused(String),
     NotNow(String),
@@ -29,7 +29,7 @@ pub enum JoinAnswer {
 /// The next action of the join loop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Handshake with this seed. If [`JoinAttempt::greeted`] returns true, send it the join
+    /// Handshake with this seed. If [`JoinAttempt::on_handshake`] returns true, send it the join
     /// request.
     Ask(String),
     /// The round is over; pause before the next. `others_waiting` is true the first time that a round
@@ -66,19 +66,20 @@ impl JoinAttempt {
         }
         self.asked = 0;
         let answers = std::mem::take(&mut self.answers);
-        let seed_is_waiting = answers.contains(&SeedAnswer::Waits);
+        let seed_is_waiting = answers.contains(&SeedAnswer::NoCluster);
         self.deadline.round(now, answers)?;
-        let others_waiting = seed_is_waiting && !std::mem::replace(&mut self.waiting_reported, true);
+        let others_waiting =
+            seed_is_waiting && !std::mem::replace(&mut self.waiting_reported, true);
         Ok(Next::Pause { others_waiting })
     }
 
     /// Records the handshake result, and returns whether to send the join request to this seed.
-    pub fn greeted(&mut self, greeting: Greeting) -> bool {
+    pub fn on_handshake(&mut self, greeting: HandshakeResult) -> bool {
         self.answers.push(match greeting {
-            Greeting::Welcome => return true,
-            Greeting::Waits => SeedAnswer::Waits,
-            Greeting::Never(reason) => SeedAnswer::Refused(reason),
-            Greeting::NotNow(reason) => SeedAnswer::NotNow(reason),
+            HandshakeResult::Welcome => return true,
+            HandshakeResult::NoCluster => SeedAnswer::NoCluster,
+            HandshakeResult::Refused(reason) => SeedAnswer::Refused(reason),
+            HandshakeResult::NotNow(reason) => SeedAnswer::NotNow(reason),
         });
         false
     }
@@ -87,9 +88,9 @@ impl JoinAttempt {
     ///
     /// # Errors
     /// [`NotJoined::Refused`]: the leader refused this node, so trying other seeds is pointless.
-    pub fn judged(&mut self, verdict: JoinAnswer) -> Result<bool, NotJoined> {
+    pub fn on_join_answer(&mut self, verdict: JoinAnswer) -> Result<bool, NotJoined> {
         match verdict {
-            JoinAnswer::LetIn => Ok(true),
+            JoinAnswer::Admitted => Ok(true),
             JoinAnswer::Refused(reason) => Err(NotJoined::Refused { reason }),
             JoinAnswer::NotNow(reason) => {
                 self.answers.push(SeedAnswer::NotNow(reason));
@@ -114,13 +115,13 @@ mod tests {
         for _ in 0..2 {
             for seed in ["a", "b"] {
                 assert_eq!(attempt.next(t0), Ok(Next::Ask(seed.into())));
-                assert!(!attempt.greeted(Greeting::NotNow("silent".into())));
+                assert!(!attempt.on_handshake(HandshakeResult::NotNow("silent".into())));
             }
             assert_eq!(attempt.next(t0), Ok(Next::Pause { others_waiting: false }));
         }
         assert_eq!(attempt.next(t0), Ok(Next::Ask("a".into())));
-        assert!(attempt.greeted(Greeting::Welcome));
-        assert_eq!(attempt.judged(JoinAnswer::LetIn), Ok(true));
+        assert!(attempt.on_handshake(HandshakeResult::Welcome));
+        assert_eq!(attempt.on_join_answer(JoinAnswer::Admitted), Ok(true));
     }
 
     #[test]
@@ -129,7 +130,7 @@ mod tests {
         let mut attempt = JoinAttempt::new(t0, vec!["a".into()], None);
         for others_waiting in [true, false] {
             assert_eq!(attempt.next(t0), Ok(Next::Ask("a".into())));
-            assert!(!attempt.greeted(Greeting::Waits));
+            assert!(!attempt.on_handshake(HandshakeResult::NoCluster));
             assert_eq!(attempt.next(t0), Ok(Next::Pause { others_waiting }));
         }
     }
@@ -139,7 +140,7 @@ mod tests {
         let t0 = Instant::now();
         let mut attempt = attempt(t0);
         let reason = "the name is taken".to_owned();
-        let refused = attempt.judged(JoinAnswer::Refused(reason.clone()));
+        let refused = attempt.on_join_answer(JoinAnswer::Refused(reason.clone()));
         assert_eq!(refused, Err(NotJoined::Refused { reason }));
     }
 }

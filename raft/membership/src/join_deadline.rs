@@ -24,7 +24,7 @@ pub enum SeedAnswer {
     /// A permanent refusal; retrying is pointless.
     Refused(String),
     /// The seed belongs to no cluster yet.
-    Waits,
+    NoCluster,
     /// No response, or a transient failure.
     NotNow(String),
 }
@@ -49,7 +49,7 @@ impl JoinDeadline {
     /// # Errors
     /// [`NotJoined`]: the join was refused or has timed out.
     pub fn round(&mut self, now: Instant, answers: Vec<SeedAnswer>) -> Result<(), NotJoined> {
-        if answers.contains(&SeedAnswer::Waits) {
+        if answers.contains(&SeedAnswer::NoCluster) {
             *self = Self::new(now, self.limit);
             return Ok(());
         }
@@ -58,7 +58,7 @@ impl JoinDeadline {
             match answer {
                 SeedAnswer::Refused(reason) => refusal = refusal.or(Some(reason)),
                 SeedAnswer::NotNow(reason) => last = Some(reason),
-                SeedAnswer::Waits => {}
+                SeedAnswer::NoCluster => {}
             }
         }
         match refusal {
@@ -109,7 +109,7 @@ mod tests {
         let (t0, limit) = (Instant::now(), Duration::from_secs(60));
         let mut deadline = JoinDeadline::new(t0, Some(limit));
         assert!(deadline.round(t0 + limit / 2, vec![silent()]).is_ok());
-        assert!(deadline.round(t0 + limit * 2, vec![silent(), SeedAnswer::Waits]).is_ok());
+        assert!(deadline.round(t0 + limit * 2, vec![silent(), SeedAnswer::NoCluster]).is_ok());
         assert!(deadline.round(t0 + limit * 5 / 2, vec![silent()]).is_ok());
         let over = deadline.round(t0 + limit * 3, vec![silent()]);
         assert!(matches!(over, Err(NotJoined::Timeout { .. })));

@@ -21,7 +21,7 @@ pub use duplicate_cluster::{is_current, is_duplicate};
 pub use identity::{
     ClusterIdentity, Resume, Stage, UnusableData, adopt, bootstrap, check_start, is_member,
 };
-pub use join::{Greeting, JoinAnswer, JoinAttempt, Next};
+pub use join::{HandshakeResult, JoinAnswer, JoinAttempt, Next};
 pub use join_deadline::{JoinDeadline, NotJoined, SeedAnswer};
 pub use join_rules::{
     JoinDecision, JoinRequest, Learner, MembershipRefusal, NodeInfo, admit, failures_left,

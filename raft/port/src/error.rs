@@ -35,7 +35,9 @@ pub enum CaError {
     BadCertificate { what: &'static str, reason: String },
     #[error("the certificate request is refused: {reason}")]
     BadRequest { reason: String },
-    #[error("{name:?} is not a valid name for a certificate; use 1 to 64 letters, digits, '.', '_' or '-'")]
+    #[error(
+        "{name:?} is not a valid name for a certificate; use 1 to 64 letters, digits, '.', '_' or '-'"
+    )]
     BadName { name: String },
     #[error(
         "this node does not hold the cluster CA's key (own certificates were given); sign the new node's certificate with your own CA"
@@ -150,7 +152,9 @@ pub enum RequestError {
     UnknownKind { kind: u16 },
     #[error("the peer is not connected: {reason}")]
     NotConnected { reason: String },
-    #[error("the connection ended before the answer; it is unknown whether the request was executed")]
+    #[error(
+        "the connection ended before the answer; it is unknown whether the request was executed"
+    )]
     Disconnected,
     #[error("no answer in time; it is unknown whether the request was executed")]
     Deadline,

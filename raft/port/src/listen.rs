@@ -28,9 +28,9 @@ use crate::handler::{Acceptor, WireHandler};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Hello, Purpose, Refusal};
 use crate::identity::NodeId;
+use crate::incarnations::Runs;
 use crate::peer_info::PeerId;
 use crate::refused::Meaning;
-use crate::runs::Runs;
 use crate::task::AbortOnDrop;
 use crate::{serve, tls, wire};
 
@@ -370,9 +370,9 @@ impl Shared {
                 count(&self.counters.wrong_transport);
             }
             AdmitError::NotEnrolled(_) => count(&self.counters.enrol_refused),
-            AdmitError::Handshake(HandshakeError::Refused(_) | HandshakeError::RefusedByPeer(_)) => {
-                count(&self.counters.refused)
-            }
+            AdmitError::Handshake(
+                HandshakeError::Refused(_) | HandshakeError::RefusedByPeer(_),
+            ) => count(&self.counters.refused),
             AdmitError::Handshake(HandshakeError::Closed(CloseReason::Frame(_))) => {
                 count(&self.counters.bad_frames);
             }

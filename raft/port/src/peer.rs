@@ -21,7 +21,7 @@ use crate::error::{DialError, RequestError};
 use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer_info::PeerId;
-use crate::request::{ResponseSink, RequestClient};
+use crate::request::{RequestClient, ResponseSink};
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
 

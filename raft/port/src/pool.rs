@@ -14,7 +14,7 @@ use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer::Peer;
 use crate::peer_info::PeerId;
-use crate::request::{ResponseSink, RequestClient};
+use crate::request::{RequestClient, ResponseSink};
 use crate::task::AbortOnDrop;
 
 /// The peers that this node dials; a cheap handle.

@@ -134,7 +134,8 @@ impl Drop for Reply {
         }
         count(&self.responder.counters.handler_panics);
         tracing::error!("a handler of the cluster port panicked");
-        let (queue, frame, cost) = self.responder.route(self.id, Err(RequestError::HandlerPanicked));
+        let (queue, frame, cost) =
+            self.responder.route(self.id, Err(RequestError::HandlerPanicked));
         if queue.try_push(frame, cost).is_err() {
             count(&self.responder.counters.queue_full);
         }

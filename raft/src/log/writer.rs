@@ -207,13 +207,14 @@ impl Running {
         match job {
             Job::Append(append) => return self.append_group(append, jobs),
             Job::Vote { vote, done } => {
-                let result =
-                    self.retry_while_full("vote", |writer| marks::replace(&writer.files.vote, &vote));
+                let result = self
+                    .retry_while_full("vote", |writer| marks::replace(&writer.files.vote, &vote));
                 let _ = done.send(result);
             }
             Job::Committed => self.hint_commit(),
             Job::Truncate { from, last, done } => {
-                let result = self.retry_while_full("truncate", |writer| writer.truncate(from, last));
+                let result =
+                    self.retry_while_full("truncate", |writer| writer.truncate(from, last));
                 let _ = done.send(result);
             }
             Job::Stop => return Some(Job::Stop),
@@ -259,7 +260,10 @@ impl Running {
             match work(&mut self.writer) {
                 Ok(()) => {
                     if self.full.swap(false, Ordering::Relaxed) {
-                        tracing::info!(what, "the disk has free space again; raft log writes resume");
+                        tracing::info!(
+                            what,
+                            "the disk has free space again; raft log writes resume"
+                        );
                     }
                     return Ok(());
                 }

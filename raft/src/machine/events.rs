@@ -14,7 +14,7 @@ const ENTRIES_MAX: usize = 4_096;
 
 /// A notification delivered to an event listener.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum StateNotification {
     /// The matching events of one log entry.
     Events(Vec<Event>),
     /// Anything may have changed: a snapshot was installed, or the listener fell behind.
@@ -26,13 +26,13 @@ pub struct Events(Arc<Listener>);
 
 struct Listener {
     wants: Box<dyn Fn(&Event) -> bool + Send + Sync>,
-    waiting: Mutex<VecDeque<Heard>>,
+    waiting: Mutex<VecDeque<StateNotification>>,
     wakeup: Notify,
 }
 
 impl Events {
     /// Waits for the next notification. Cancel-safe.
-    pub async fn next(&mut self) -> Heard {
+    pub async fn next(&mut self) -> StateNotification {
         // Yield regularly, so that a long backlog does not starve other tasks on the listener's
         // thread.
         tokio::task::coop::consume_budget().await;
@@ -46,10 +46,10 @@ impl Events {
 }
 
 impl Listener {
-    fn notify(&self, received: Heard) {
+    fn notify(&self, received: StateNotification) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= ENTRIES_MAX {
-            *waiting = VecDeque::from([Heard::Missed]);
+            *waiting = VecDeque::from([StateNotification::Missed]);
         }
         waiting.push_back(received);
         drop(waiting);
@@ -80,13 +80,13 @@ impl Listeners {
             let wanted = events.iter().filter(|event| (listener.wants)(event));
             let wanted: Vec<Event> = wanted.cloned().collect();
             if !wanted.is_empty() {
-                listener.notify(Heard::Events(wanted));
+                listener.notify(StateNotification::Events(wanted));
             }
         }
     }
 
     pub(super) fn notify_missed(&self) {
-        self.present().iter().for_each(|listener| listener.notify(Heard::Missed));
+        self.present().iter().for_each(|listener| listener.notify(StateNotification::Missed));
     }
 
     fn present(&self) -> Vec<Arc<Listener>> {
@@ -104,7 +104,7 @@ mod tests {
         Event::Remote { peer: name.to_string().into() }
     }
 
-    fn received(events: &mut Events) -> Vec<Heard> {
+    fn received(events: &mut Events) -> Vec<StateNotification> {
         std::iter::from_fn(|| events.next().now_or_never()).collect()
     }
 
@@ -115,7 +115,10 @@ mod tests {
         listeners.notify(&[Event::Cluster]);
         listeners.notify(&[remote(1), Event::Cluster, remote(2)]);
         listeners.notify_missed();
-        assert_eq!(received(&mut events), [Heard::Events(vec![remote(1), remote(2)]), Heard::Missed]);
+        assert_eq!(
+            received(&mut events),
+            [StateNotification::Events(vec![remote(1), remote(2)]), StateNotification::Missed]
+        );
     }
 
     #[test]
@@ -124,9 +127,12 @@ mod tests {
         let [mut slow, mut quick] = [(); 2].map(|()| listeners.add(|_| true));
         for name in 0..=ENTRIES_MAX {
             listeners.notify(&[remote(name)]);
-            assert_eq!(received(&mut quick), [Heard::Events(vec![remote(name)])]);
+            assert_eq!(received(&mut quick), [StateNotification::Events(vec![remote(name)])]);
         }
-        assert_eq!(received(&mut slow), [Heard::Missed, Heard::Events(vec![remote(ENTRIES_MAX)])]);
+        assert_eq!(
+            received(&mut slow),
+            [StateNotification::Missed, StateNotification::Events(vec![remote(ENTRIES_MAX)])]
+        );
     }
 
     #[test]

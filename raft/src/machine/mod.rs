@@ -9,15 +9,17 @@ mod build;
 mod dir;
 mod events;
 mod file;
+mod payloads;
 mod replica;
 mod store;
 
 pub(crate) use dir::SnapshotDir;
-pub use events::{Events, Heard};
+pub use events::{Events, StateNotification};
 pub(crate) use file::{SnapshotError, create_private};
+pub use payloads::PayloadStore;
 pub(crate) use replica::Replica;
 pub use replica::StateRef;
-pub(crate) use store::{Loaded, SNAPSHOT_BYTES_MAX, StateMachine, load_newest, read_state};
+pub(crate) use store::{Loaded, SNAPSHOT_BYTES_MAX, StateMachine, load_newest, verify};
 
 #[cfg(test)]
 mod tests;

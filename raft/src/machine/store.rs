@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use openraft::{AnyError, EntryPayload, OptionalSend, StorageIOError, storage::RaftStateMachine};
 use parking_lot::Mutex;
 use spanmq_state::{
-    Applied, Batch, Changes, SnapshotDecoder, State,
+    Applied, Batch, Changes, MovablePayload, SnapshotDecoder, State, StoredPayload,
     view::{ViewReaderFactory, ViewWriter},
 };
 use tokio::sync::watch;
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::build::{Current, SnapshotBuilder};
 use super::dir::SnapshotDir;
 use super::file::{self, SnapshotError};
+use super::payloads::PayloadStore;
 use super::replica::{Inner, Replica};
 use crate::blocking;
 use crate::blocking::block_in_place;
@@ -32,6 +33,7 @@ const BUFFERED_CHANGES_MAX: usize = 4_096;
 /// The state and snapshot loaded from disk at startup.
 pub(crate) struct Loaded {
     pub(crate) dir: SnapshotDir,
+    pub(crate) payloads: Arc<PayloadStore>,
     state: State,
     snapshot: Option<Snapshot>,
 }
@@ -49,27 +51,45 @@ impl Loaded {
 }
 
 /// Loads the newest intact snapshot. The caller must check that it reaches the start of the log.
-pub(crate) fn load_newest(path: &Path) -> Result<Loaded, SnapshotError> {
+pub(crate) fn load_newest(
+    path: &Path,
+    payloads: Arc<PayloadStore>,
+) -> Result<Loaded, SnapshotError> {
     let dir = SnapshotDir::open(path)?;
     for file in dir.newest_first()? {
-        match read_state(&file) {
+        match read_state(&file, |new| payloads.add_and_wait(new)) {
             Ok((meta, state)) => {
                 let snapshot =
                     Some(Snapshot { meta, snapshot: Box::new(SnapshotFile::open(&file)?) });
-                return Ok(Loaded { dir, state, snapshot });
+                return Ok(Loaded { dir, payloads, state, snapshot });
             }
             Err(error) => {
                 tracing::error!(%error, "a snapshot cannot be used; looking for an older one")
             }
         }
     }
-    Ok(Loaded { dir, state: State::default(), snapshot: None })
+    Ok(Loaded { dir, payloads, state: State::default(), snapshot: None })
 }
 
-/// Reads a snapshot into a new state.
-pub(crate) fn read_state(path: &Path) -> Result<(SnapshotMeta, State), SnapshotError> {
+/// Checks that a snapshot is intact, without keeping its retained payloads.
+pub(crate) fn verify(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
+    let discarded: Arc<dyn StoredPayload> = Arc::new(bytes::Bytes::new);
+    let discard =
+        |new: Vec<MovablePayload>| new.iter().for_each(|it| it.move_to(discarded.clone()));
+    read_state(path, discard).map(|(meta, _)| meta)
+}
+
+/// Reads a snapshot into a new state, and passes the retained payloads of each chunk to `store`.
+fn read_state(
+    path: &Path,
+    store: impl Fn(Vec<MovablePayload>),
+) -> Result<(SnapshotMeta, State), SnapshotError> {
     let mut decoder = SnapshotDecoder::new(SNAPSHOT_BYTES_MAX);
-    let meta = file::read(path, |chunk| decoder.push(chunk).map_err(|error| error.to_string()))?;
+    let meta = file::read(path, |chunk| {
+        decoder.push(chunk).map_err(|error| error.to_string())?;
+        store(decoder.take_payloads());
+        Ok(())
+    })?;
     let state = decoder.finish().map_err(|error| SnapshotError::Damaged {
         file: path.to_owned(),
         offset: 0,
@@ -84,6 +104,7 @@ pub(crate) struct StateMachine {
     /// Only ever used through `get_mut`; openraft wants its state machine `Sync`.
     view: Mutex<ViewWriter>,
     dir: SnapshotDir,
+    payloads: Arc<PayloadStore>,
     current: Current,
     fatal: FatalHook,
     changes: Changes,
@@ -106,6 +127,7 @@ impl StateMachine {
             replica: replica.clone(),
             view: Mutex::new(view),
             dir: loaded.dir,
+            payloads: loaded.payloads,
             current: Arc::new(watch::Sender::new(loaded.snapshot)),
             fatal,
             changes: Changes::default(),
@@ -189,6 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(last) = replies.last() {
             self.publish_view(last.index);
         }
+        self.payloads.add(std::mem::take(&mut self.changes.payloads));
         self.replica.published(has_routes);
         Ok(replies)
     }
@@ -229,10 +252,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         tracing::info!(%meta, "installing a snapshot");
         blocking::fail_point("raft::install").await;
-        let (meta, dir) = (meta.clone(), self.dir.clone());
+        let (meta, dir, payloads) = (meta.clone(), self.dir.clone(), self.payloads.clone());
         let signature = meta.signature();
         let installed = tokio::task::spawn_blocking(move || {
-            let (meta_inside, state) = read_state(&snapshot.path)?;
+            let (meta_inside, state) =
+                read_state(&snapshot.path, |new| payloads.add_and_wait(new))?;
             let path = dir.path_of(&meta);
             let file = if snapshot.path == path {
                 *snapshot

@@ -30,8 +30,14 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
+/// Loads with a payload store that keeps nothing in memory.
+fn load(dir: &Path) -> Loaded {
+    let payloads = PayloadStore::start(dir.join("retained.redb"), 0, FatalHook::default());
+    load_newest(&dir.join("snapshots"), payloads.unwrap()).unwrap()
+}
+
 fn machine(dir: &Path) -> (StateMachine, Arc<Replica>) {
-    let loaded = load_newest(&dir.join("snapshots")).unwrap();
+    let loaded = load(dir);
     let (machine, replica, _) = StateMachine::new(loaded, FatalHook::default());
     (machine, replica)
 }
@@ -117,7 +123,7 @@ async fn an_installed_snapshot_replaces_state_view_and_position() {
     assert_eq!(replica.digest(), leader_replica.digest());
     assert_eq!(*replica.applied().borrow(), 8);
     assert_eq!(*replica.routed().borrow(), 8);
-    assert_eq!(events.next().await, super::Heard::Missed);
+    assert_eq!(events.next().await, super::StateNotification::Missed);
     drop(follower);
     let (mut again, _) = machine(dir.path());
     assert_eq!(again.applied_state().await.unwrap().0, Some(log_id(1, 1, 7)));
@@ -186,7 +192,7 @@ async fn entry_with_a_newer_version_stops_the_node_without_applying() {
         let stopped = stopped.clone();
         FatalHook::new(move |cause| *stopped.lock() = Some(cause.clone()))
     };
-    let loaded = load_newest(&dir.path().join("snapshots")).unwrap();
+    let loaded = load(dir.path());
     let (mut machine, replica, _) = StateMachine::new(loaded, hook);
     let batch = Batch { version: 99, ..Batch::new(vec![]) };
     let entry = Entry { log_id: log_id(1, 1, 1), payload: EntryPayload::Normal(batch) };

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::retained::MovablePayload;
 use crate::route_entry::RouteEntry;
 use crate::types::Holder;
 
@@ -15,6 +16,8 @@ pub struct Changes {
     pub view: Vec<ViewOp>,
     /// Events for the node's I/O layer, in order.
     pub events: Vec<Event>,
+    /// New retained payloads that the node may move to disk.
+    pub payloads: Vec<MovablePayload>,
 }
 
 /// A state change that a node may have to act on.
@@ -105,7 +108,5 @@ pub enum ViewOp {
         matched: bool,
     },
     /// Frees a link's slot number. Earlier operations have removed its filters.
-    LinkGone {
-        slot: u16,
-    },
+    LinkGone { slot: u16 },
 }

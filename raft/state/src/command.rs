@@ -19,7 +19,7 @@ pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply}
 pub use crate::retained::command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use crate::routes::command::{RouteChange, RouteCommand, RouteReply};
 pub use crate::sessions::command::{
-    Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will, WillFate,
+    Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will, WillAction,
 };
 pub use crate::types::Holder;
 
@@ -40,7 +40,7 @@ pub const NUMBERED_LEVEL: u32 = 2;
 pub const JOINT_LEVEL: u32 = 3;
 
 /// The feature level at which a node can serve clients that another node relays to it.
-pub const CARRIED_LEVEL: u32 = 4;
+pub const RELAY_LEVEL: u32 = 4;
 
 /// The feature level that replicates session journals to other nodes.
 pub const HOMES_LEVEL: u32 = 5;

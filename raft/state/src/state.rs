@@ -131,7 +131,7 @@ impl State {
             _ if self.cluster.homes.is_empty() => None,
             Command::Session(SessionCommand::Claim { client_id, node, clean_start, .. }) => {
                 let session = self.sessions.get(client_id);
-                let is_deposed = proposer.is_some_and(|by| by != self.cluster.server_of(*node));
+                let is_deposed = proposer.is_some_and(|by| by != self.cluster.primary_of(*node));
                 let resumed = session.filter(|session| session.persistent && !clean_start);
                 let home = resumed.and_then(|session| self.cluster.home(session.owner.node));
                 let leaves = home.is_some_and(|home| home.id != *node && home.is_replicated());
@@ -289,7 +289,9 @@ impl State {
             }
             Command::Retained(command) => {
                 let limits = *self.cluster.limits();
-                Reply::Retained(self.retained.apply(index, &limits, command))
+                let reply = self.retained.apply(index, &limits, command);
+                changes.payloads.extend(self.retained.written_by(index, command));
+                Reply::Retained(reply)
             }
             Command::Access(command) => {
                 changes.events.extend(command.ban().map(|name| Event::Ban { name: name.clone() }));

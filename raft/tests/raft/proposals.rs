@@ -11,7 +11,7 @@ use spanmq_state::{
 };
 
 use crate::common::{
-    TIMEOUT, Site, agree, eventually, holds, put, put_once, setting, three, value,
+    Site, TIMEOUT, agree, eventually, holds, put, put_once, setting, three, value,
 };
 
 fn leader_of(nodes: &[RaftNode]) -> Option<usize> {

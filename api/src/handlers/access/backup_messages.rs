@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
+use crate::handlers::retained::read_payloads;
 use crate::paging;
 use crate::shared::Shared;
 
@@ -62,9 +63,9 @@ pub(super) async fn export(
         |(topic, kept): &(spanmq_topic::TopicName, spanmq_state::RetainedMessage)| BackupMessage {
             topic: topic.as_str().to_owned(),
             expiry_at_ms: kept.expiry_at_ms,
-            secret_message: STANDARD.encode(&kept.message.0),
+            secret_message: STANDARD.encode(kept.message.read()),
         };
-    let retained = found.iter().map(row).collect();
+    let retained = read_payloads(move || found.iter().map(row).collect()).await?;
     let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
     let page = MessagesPage { retained, cursor };
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(page))

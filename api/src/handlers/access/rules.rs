@@ -57,7 +57,11 @@ async fn show(shared: web::Data<Shared>) -> HttpResponse {
     rules_response(&shared, rows, &unreachable)
 }
 
-fn rules_response(shared: &Shared, rows: Vec<(String, AccessRules)>, unreachable: &[String]) -> HttpResponse {
+fn rules_response(
+    shared: &Shared,
+    rows: Vec<(String, AccessRules)>,
+    unreachable: &[String],
+) -> HttpResponse {
     let mut response = HttpResponse::Ok();
     if !unreachable.is_empty() {
         response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
@@ -122,7 +126,8 @@ async fn wait_until_applied(
 ) -> (Vec<(String, AccessRules)>, Vec<String>) {
     let begun = Instant::now();
     loop {
-        let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+        let (rows, unreachable) =
+            gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
         let has_applied = |(_, rules): &(String, AccessRules)| match wanted {
             Some(wanted) => rules.cluster_revision.is_some_and(|revision| revision >= wanted),
             None => rules.cluster_revision.is_none(),

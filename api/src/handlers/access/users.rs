@@ -178,7 +178,11 @@ async fn change_password(
 ) -> ApiResult<HttpResponse> {
     let (mut user, revision) = get(&shared, &username)?;
     if user.username != caller.name {
-        return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", "Users can change only their own password"));
+        return Err(ApiError::new(
+            403,
+            "UNAUTHORIZED_ROLE",
+            "Users can change only their own password",
+        ));
     }
     let ChangePassword { old_pwd, new_pwd } = body.0;
     check_password("new_pwd", new_pwd.reveal())?;

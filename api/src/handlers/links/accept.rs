@@ -26,7 +26,7 @@ pub(super) async fn accept(
     shared.node.barrier().await?;
     let invitation = Invitation::parse(body.0.token.reveal())
         .map_err(|error| ApiError::bad_request(format!("token: {error}")))?;
-    if shared.config.links_are_of_the_file {
+    if shared.config.links_from_file {
         return Err(conflict("`cluster.links_source` is `file`; set SPANMQ_LINK_TOKEN instead"));
     }
     let Acceptance { link, replaces, is_change, is_superseded } = invitation

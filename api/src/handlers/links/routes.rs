@@ -7,7 +7,7 @@ use spanmq_api_model::{
     LearntRouteView, LinkRoutes, LinkRoutesMeta, LinkRoutesQuery, RemoteActor, SentRouteView,
 };
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_state::{LearntRoute, Peer};
+use spanmq_state::{LearntRoute, RemoteCluster};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
@@ -74,7 +74,7 @@ impl Window {
     }
 }
 
-fn actors(peer: &Arc<Peer>) -> Vec<RemoteActor> {
+fn actors(peer: &Arc<RemoteCluster>) -> Vec<RemoteActor> {
     let actor = |(name, actor): (&Arc<str>, &spanmq_state::Actor)| RemoteActor {
         actor: name.to_string(),
         incarnation: actor.incarnation,
@@ -85,7 +85,7 @@ fn actors(peer: &Arc<Peer>) -> Vec<RemoteActor> {
     peer.actors().map(actor).collect()
 }
 
-fn learnt(peer: &Peer, part: &str, window: Window) -> (Vec<LearntRouteView>, bool) {
+fn learnt(peer: &RemoteCluster, part: &str, window: Window) -> (Vec<LearntRouteView>, bool) {
     let mut after: Option<LearntRoute> = None;
     let mut ended = false;
     let steps = std::iter::from_fn(|| {
@@ -118,7 +118,9 @@ fn sent(
     let state = &table.state;
     let mut routes: Vec<_> = table
         .iter()
-        .map(|(filter, entry)| (filter, entry, link.prefixes.asked(&link.topics, filter)))
+        .map(|(filter, entry)| {
+            (filter, entry, link.prefixes.requested_filters(&link.topics, filter))
+        })
         .filter(|(_, _, common)| common.iter().any(|common| common.contains(part)))
         .collect();
     routes.sort_unstable_by_key(|(filter, ..)| *filter);

@@ -320,7 +320,7 @@ pub(super) async fn propose(
     operation: &str,
     command: LinkCommand,
 ) -> ApiResult<Revision> {
-    if shared.config.links_are_of_the_file {
+    if shared.config.links_from_file {
         let message = format!(
             "{operation} link failed: `cluster.links_source` is `file`. Change `cluster.links` in the \
              configuration file of all nodes and start them again."

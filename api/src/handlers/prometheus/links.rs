@@ -93,11 +93,7 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("forward_retried", "Messages sent again.", forwarding.retried);
     counter("forward_bytes", "Bytes sent to the remote.", forwarding.bytes);
     counter("received", "Messages received from the remote.", inbound.received);
-    counter(
-        "delivered",
-        "Messages from the remote that reached a subscriber.",
-        inbound.delivered,
-    );
+    counter("delivered", "Messages from the remote that reached a subscriber.", inbound.delivered);
     counter("filtered", "Messages from the remote that were not wanted here.", inbound.filtered);
     counter("rejected", "Messages from the remote that are not allowed.", inbound.rejected);
     counter("duplicates", "Messages from the remote that were seen before.", inbound.duplicates);

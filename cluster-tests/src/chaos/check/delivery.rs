@@ -189,7 +189,9 @@ fn circumstance(
         ", after a take-over from an owner out of reach"
     } else if overview.restarts.iter().any(died) {
         ", across the restart of a node"
-    } else if lost.any(|at| (begun..=again).contains(at)) && session.reconnected_between(begun, again) {
+    } else if lost.any(|at| (begun..=again).contains(at))
+        && session.reconnected_between(begun, again)
+    {
         ", repeated by its publisher to a session that had come back"
     } else if overview.moves.iter().any(was_open) {
         ", unanswered while a home moved"

@@ -14,7 +14,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     let mut first: BTreeMap<(&str, u64), &Event> = BTreeMap::new();
     let mut found = Vec::new();
     for event in history.iter().filter(|event| event.op == Op::Health) {
-        let mut report = |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
+        let mut report =
+            |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
         if let Some(line) = event.value["fatal"].as_str() {
             report(format!("{}: {line}", event.node));
         }

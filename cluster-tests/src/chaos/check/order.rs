@@ -30,7 +30,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
                 continue;
             }
             let (publisher, number) = receipt.id();
-            let scope = (receipt.epoch, publisher, message.connection, message.topic(), message.qos);
+            let scope =
+                (receipt.epoch, publisher, message.connection, message.topic(), message.qos);
             let (before, before_at, steps_back) = last.get(&scope).copied().unwrap_or_default();
             let is_late = before > number
                 && !may_have_been_overtaken(history, message, session.cluster, before_at);

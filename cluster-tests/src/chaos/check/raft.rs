@@ -65,7 +65,10 @@ fn progress(samples: &[&Event]) -> Vec<Violation> {
             report(format!("{} purged more than its snapshot has: {}", sample.node, sample.value));
         }
         if sample.number("snapshot") > sample.number("applied") {
-            report(format!("{} has a snapshot that it did not apply: {}", sample.node, sample.value));
+            report(format!(
+                "{} has a snapshot that it did not apply: {}",
+                sample.node, sample.value
+            ));
         }
         let Some(earlier) = earlier else { continue };
         let same_run = earlier.value["incarnation"] == sample.value["incarnation"];

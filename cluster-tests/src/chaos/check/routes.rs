@@ -81,7 +81,9 @@ fn expected_routes(history: &[Event]) -> (RequiredRoutes<'_>, BTreeSet<Route<'_>
     let (mut must, mut may) = (BTreeSet::new(), BTreeSet::new());
     for holder in holders.values() {
         for (filter, certain) in &holder.filters {
-            may.extend(holder.places.iter().chain(&holder.possible_node).map(|node| (*filter, *node)));
+            may.extend(
+                holder.places.iter().chain(&holder.possible_node).map(|node| (*filter, *node)),
+            );
             if *certain && holder.possible_node.is_none() {
                 must.insert((*filter, holder.places.clone()));
             }

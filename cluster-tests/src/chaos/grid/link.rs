@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::{Grid, Way};
+use super::{Grid, Hop};
 use crate::chaos::plan::{LINKED_FILTER, LinkKind};
-use crate::harness::{Answer, Rest, within};
+use crate::harness::{Rest, RestResponse, within};
 
 /// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
 /// feature level of all members.
@@ -47,7 +47,7 @@ impl Link {
     }
 
     /// Recreates the link after a deletion. A site accepts the same invitation token again.
-    pub(in crate::chaos) fn create(&self, rest: &Rest) -> anyhow::Result<Answer> {
+    pub(in crate::chaos) fn create(&self, rest: &Rest) -> anyhow::Result<RestResponse> {
         rest.post(self.creation.0, &self.creation.1)
     }
 }
@@ -63,7 +63,7 @@ fn creation(
     from: &str,
     to: &str,
 ) -> anyhow::Result<(&'static str, Value)> {
-    let proxies = grid.in_cluster(to).into_iter().filter_map(|to| grid.address(Way::Link { to }));
+    let proxies = grid.in_cluster(to).into_iter().filter_map(|to| grid.address(Hop::Link { to }));
     let server = proxies.map(|address| address.to_string()).collect::<Vec<_>>().join(",");
     let topics = [LINKED_FILTER];
     Ok(match kind {

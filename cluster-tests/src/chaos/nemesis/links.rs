@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{Act, BACK_LIMIT, PROCESSES, details, result_text};
-use crate::chaos::grid::Way;
+use crate::chaos::grid::Hop;
 use crate::chaos::history::{Kind, Op, Outcome, operations, phase};
 use crate::chaos::observer::links_run;
 use crate::chaos::plan::{LinkFault, LinkKind};
 use crate::chaos::run::crossed;
 use crate::chaos::workload::publish_bulk;
-use crate::harness::{Answer, Fault, Rest, within};
+use crate::harness::{Fault, Rest, RestResponse, within};
 
 /// Timeout for a link change. The response comes only after the link's status has settled.
 const REST_LIMIT: Duration = Duration::from_secs(12);
@@ -27,7 +27,7 @@ impl Act<'_> {
     /// step to transfer.
     pub(super) fn bandwidth(&self, bytes_per_s: u32) {
         let grid = &self.arena.grid;
-        let links = |hop: Way| matches!(hop, Way::Link { .. });
+        let links = |hop: Hop| matches!(hop, Hop::Link { .. });
         let before = grid.effect(links);
         self.begin(&[]);
         let begun = Instant::now();
@@ -55,7 +55,7 @@ impl Act<'_> {
         };
         // An MQTT link has one connection, which may lead to any node.
         let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
-        let to_remote = move |hop: Way| matches!(hop, Way::Link { to } if is_mqtt || to == remote);
+        let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if is_mqtt || to == remote);
         let path = &link.path;
         match what {
             LinkFault::Silent => self.through(&[], Fault::partition(), to_remote),
@@ -94,7 +94,7 @@ impl Act<'_> {
     /// Changes the link for the duration of the step, then reverts the change. If the change
     /// `drops` buffered messages, this first waits for all earlier messages to arrive, and ends the
     /// fault only when messages cross the link again.
-    fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<Answer>) {
+    fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<RestResponse>) {
         self.begin(&[]);
         let begun = Instant::now();
         let play = || -> anyhow::Result<()> {
@@ -160,7 +160,7 @@ impl Act<'_> {
     }
 
     /// Sends the change to each node in turn, until one has applied it or finds it already applied.
-    fn ask(&self, change: impl Fn(&Rest) -> anyhow::Result<Answer>) -> anyhow::Result<()> {
+    fn ask(&self, change: impl Fn(&Rest) -> anyhow::Result<RestResponse>) -> anyhow::Result<()> {
         let grid = &self.arena.grid;
         let (dialing, _) = self.arena.plan.link.halves()[0];
         let mut places = grid.in_cluster(dialing).into_iter().cycle();

@@ -1,9 +1,9 @@
 //! The fault injector: performs the faults of a plan and records the actual effect of each.
 
 mod links;
+mod machine;
 mod members;
 mod packets;
-mod surroundings;
 
 use std::sync::Mutex;
 use std::thread;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::arena::Arena;
 use super::damage;
-use super::grid::{Effect, Way};
+use super::grid::{Effect, Hop};
 use super::history::{Kind, Op};
 use super::plan::{Fault as Planned, Lost, Mode, Shape, Step, Target};
 use super::workload::storm;
@@ -94,16 +94,16 @@ struct Act<'a> {
 
 /// Selects all connections between `node` and its peers, plus its client connections if `clients`
 /// is set.
-fn around(node: usize, clients: bool) -> impl Fn(Way) -> bool {
+fn around(node: usize, clients: bool) -> impl Fn(Hop) -> bool {
     move |hop| match hop {
-        Way::Peer { from, to } => from == node || to == node,
-        Way::Mqtt { to } | Way::Rest { to } => clients && to == node,
-        Way::Link { .. } => false,
+        Hop::Peer { from, to } => from == node || to == node,
+        Hop::Mqtt { to } | Hop::Rest { to } => clients && to == node,
+        Hop::Link { .. } => false,
     }
 }
 
-fn between(nodes: [usize; 2]) -> impl Fn(Way) -> bool {
-    move |hop| matches!(hop, Way::Peer { from, to } if nodes.contains(&from) && nodes.contains(&to))
+fn between(nodes: [usize; 2]) -> impl Fn(Hop) -> bool {
+    move |hop| matches!(hop, Hop::Peer { from, to } if nodes.contains(&from) && nodes.contains(&to))
 }
 
 impl Act<'_> {
@@ -140,7 +140,7 @@ impl Act<'_> {
     }
 
     /// Applies a network fault to the proxies that `chosen` selects, for the duration of the step.
-    fn through(&self, affected: &[usize], fault: Fault, chosen: impl Fn(Way) -> bool + Copy) {
+    fn through(&self, affected: &[usize], fault: Fault, chosen: impl Fn(Hop) -> bool + Copy) {
         let before = self.arena.grid.effect(chosen);
         self.begin(affected);
         self.arena.grid.apply(self.number, fault, chosen);
@@ -175,7 +175,7 @@ impl Act<'_> {
             Shape::All => self.through(
                 &all,
                 fault,
-                |hop| matches!(hop, Way::Peer { from, .. } if all.contains(&from)),
+                |hop| matches!(hop, Hop::Peer { from, .. } if all.contains(&from)),
             ),
         }
     }
@@ -187,13 +187,13 @@ impl Act<'_> {
             hold_replies: lost == Lost::Replies,
             ..Fault::default()
         };
-        self.through(&[place], fault, |hop| matches!(hop, Way::Peer { from, .. } if from == place));
+        self.through(&[place], fault, |hop| matches!(hop, Hop::Peer { from, .. } if from == place));
     }
 
     fn unanswered(&self, target: Target) {
         let place = self.place(target);
         let fault = Fault { hold_replies: true, ..Fault::default() };
-        self.through(&[place], fault, |hop| matches!(hop, Way::Mqtt { to } if to == place));
+        self.through(&[place], fault, |hop| matches!(hop, Hop::Mqtt { to } if to == place));
     }
 
     fn net(&self, target: Target, fault: Fault, clients: bool) {

@@ -24,7 +24,8 @@ impl Act<'_> {
         let lost = lost(&table);
         let lifted = nft(&format!("delete table inet {table}"));
         let effective = set.is_ok() && lifted.is_ok() && lost.as_ref().is_ok_and(|n| *n > 0);
-        let text = |result: anyhow::Result<_>| result_text(result.map_err(|error| format!("{error:#}")));
+        let text =
+            |result: anyhow::Result<_>| result_text(result.map_err(|error| format!("{error:#}")));
         let packets = lost.unwrap_or(0);
         self.end(
             effective,

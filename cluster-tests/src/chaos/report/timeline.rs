@@ -97,7 +97,8 @@ fn table(history: &[Event]) -> String {
     for (from, until, event) in faults(history) {
         let healed = history.iter().find(|e| e.op == Op::Healed && e.key == event.key);
         let effective = healed.is_some_and(|event| event.flag("effective"));
-        let did = healed.map_or_else(|| "did not end".to_owned(), |e| format_details(&e.value["details"]));
+        let did = healed
+            .map_or_else(|| "did not end".to_owned(), |e| format_details(&e.value["details"]));
         let nodes = event.value["affected"].as_array().into_iter().flatten();
         let nodes: Vec<&str> = nodes.filter_map(|node| node.as_str()).collect();
         let ended = if until == u64::MAX { from } else { until };

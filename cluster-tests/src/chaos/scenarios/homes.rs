@@ -96,7 +96,10 @@ pub(super) fn cleaning_waits_for_the_mirrors(grid: &Grid) -> anyhow::Result<()> 
 
 pub(super) fn primary_loses_its_journal(grid: &Grid) -> anyhow::Result<()> {
     subscriber(grid, "h3")?.disconnect()?;
-    ensure!(Client::simple(grid.mqtt_port(PRIMARY), "")?.publish("h3", b"kept", 1)? == 0, "refused");
+    ensure!(
+        Client::simple(grid.mqtt_port(PRIMARY), "")?.publish("h3", b"kept", 1)? == 0,
+        "refused"
+    );
     (0..3).for_each(|place| grid.node(place).kill());
     std::fs::remove_dir_all(grid.data_dir(PRIMARY).join("sessions"))?;
     std::thread::scope(|scope| {

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::restarts::purge_behind;
 use super::views::all_equal;
 use super::{REST_LIMIT, SETTLE};
-use crate::chaos::grid::{Grid, Way};
+use crate::chaos::grid::{Grid, Hop};
 use crate::chaos::guest::Guest;
 use crate::harness::{Fault, within};
 
@@ -84,7 +84,7 @@ pub(super) fn leader_dies_during_voter_change(grid: &Grid) -> anyhow::Result<()>
 pub(super) fn partitioned_leader_returns(grid: &Grid) -> anyhow::Result<()> {
     let leader = within(SETTLE, || grid.leader().context("no leader"))?;
     let others: Vec<_> = (0..grid.places.len()).filter(|place| *place != leader).collect();
-    let cut = |hop| matches!(hop, Way::Peer { from, to } if from == leader || to == leader);
+    let cut = |hop| matches!(hop, Hop::Peer { from, to } if from == leader || to == leader);
     set_fail_point(grid, "join::asked", "pause")?;
     let guest = thread::scope(|scope| {
         let joining = scope.spawn(|| Guest::join_through(grid, others[0], 19));

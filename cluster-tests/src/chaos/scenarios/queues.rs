@@ -49,7 +49,10 @@ pub(super) fn a_queue_fills_up(grid: &Grid) -> anyhow::Result<()> {
     let (mut client, _) = Client::connect(grid.mqtt_port(2), &abandoned)?;
     for wanted in number - CAPACITY + 1..=number {
         let received = client.payload()?;
-        anyhow::ensure!(received == wanted.to_string().as_bytes(), "expected the newest messages in order");
+        anyhow::ensure!(
+            received == wanted.to_string().as_bytes(),
+            "expected the newest messages in order"
+        );
     }
     within(SETTLE, || {
         let now = alarms()?;

@@ -175,7 +175,10 @@ pub(super) fn first_node_loses_its_disk(grid: &Grid) -> anyhow::Result<()> {
     std::fs::remove_dir_all(node.data_dir())?;
     let seed = grid.node(1).addresses().cluster.to_string();
     let flags = &mut node.options.flags;
-    let init = flags.iter().position(|flag| flag == "--init").context("the first node has no --init flag")?;
+    let init = flags
+        .iter()
+        .position(|flag| flag == "--init")
+        .context("the first node has no --init flag")?;
     flags.splice(init..=init, ["--join".to_owned(), seed]);
     node.start()?;
     drop(node);

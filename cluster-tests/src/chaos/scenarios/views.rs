@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{REST_LIMIT, SETTLE};
-use crate::chaos::grid::{Grid, Way};
+use crate::chaos::grid::{Grid, Hop};
 use crate::client::{Client, Connect, Packet};
 use crate::harness::{Fault, within};
 
@@ -40,7 +40,7 @@ pub(super) fn one_client_id_on_both_sides(grid: &Grid) -> anyhow::Result<()> {
     let twin = Connect::new("twin").persistent();
     let (mut old, _) = Client::connect(grid.mqtt_port(alone), &twin)?;
     old.subscribe("twin", 1)?;
-    let cut = |hop| matches!(hop, Way::Peer { from, to } if from == alone || to == alone);
+    let cut = |hop| matches!(hop, Hop::Peer { from, to } if from == alone || to == alone);
     grid.apply(0, Fault::partition(), cut);
     // The majority side lets the client take over the session once it detects that the node is
     // gone.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
-use crate::harness::Answer;
+use crate::harness::RestResponse;
 
 const NAMES: u32 = 4;
 /// Number of concurrent REST clients.
@@ -43,7 +43,13 @@ pub(super) fn run(arena: &Arena, number: usize) {
     }
 }
 
-fn ask(arena: &Arena, place: usize, op: Op, name: &str, value: u64) -> anyhow::Result<Answer> {
+fn ask(
+    arena: &Arena,
+    place: usize,
+    op: Op,
+    name: &str,
+    value: u64,
+) -> anyhow::Result<RestResponse> {
     let rest = arena.grid.rest(place, LIMIT);
     let body = json!({
         "name": name, "server": "127.0.0.1:9", "enable": false, "topics": ["cfg/#"],
@@ -61,7 +67,7 @@ fn ask(arena: &Arena, place: usize, op: Op, name: &str, value: u64) -> anyhow::R
 /// Classifies a response. Its outcome is unknown unless it proves whether the operation took
 /// effect. For example, an error may follow a change that was applied and then undone by another
 /// client.
-fn outcome(op: Op, answer: anyhow::Result<Answer>) -> (Kind, Value, Option<u64>) {
+fn outcome(op: Op, answer: anyhow::Result<RestResponse>) -> (Kind, Value, Option<u64>) {
     let Ok(answer) = answer else { return (Kind::Info, Value::Null, None) };
     let unknown = (Kind::Info, json!({"status": answer.status}), None);
     if answer.stale {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use rand::Rng;
-use spanmq_forward::{Answer, Command, Event, Item, Limits, Outcome, Receiver, Sender};
+use spanmq_forward::{Command, Event, Item, Limits, Outcome, RangeOutcome, Receiver, Sender};
 
 use super::{Bug, Node, World};
 
@@ -33,7 +33,7 @@ pub(super) struct Publisher {
 struct Wire {
     epoch: u64,
     frames: VecDeque<Vec<Item>>,
-    answers: Vec<Answer>,
+    answers: Vec<RangeOutcome>,
 }
 
 /// The primary's receive state for all publishers. It is discarded when the epoch ends.

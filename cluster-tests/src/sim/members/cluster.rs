@@ -7,7 +7,7 @@ use spanmq_membership::{NodeId, Stage};
 
 use super::group::ClusterId;
 use super::node::address;
-use super::older::FIRST;
+use super::second_cluster::FIRST;
 use super::{World, empty_disk};
 
 impl World {

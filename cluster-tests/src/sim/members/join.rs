@@ -39,11 +39,11 @@ impl World {
         }
     }
 
-    pub(super) fn greeted(&mut self, place: usize, to: usize, answer: &HandshakeOutcome) {
+    pub(super) fn on_handshake(&mut self, place: usize, to: usize, answer: &HandshakeOutcome) {
         let Node { run, process: Some(process), .. } = &mut self.nodes[place] else { return };
         let (run, task) = (*run, Task::Join);
         let Some(asking) = &mut process.asking else { return };
-        if asking.greeted(answer.to_joiner()) {
+        if asking.on_handshake(answer.to_joiner()) {
             self.soon(Due::Ask { place, run, to });
         } else {
             process.busy = None;
@@ -67,10 +67,10 @@ impl World {
             None => JoinAnswer::NotNow("no leader".into()),
             Some(group) if self.planted == Planted::AdmitsAll => {
                 group.members.insert(request.node, request.info.clone());
-                JoinAnswer::LetIn
+                JoinAnswer::Admitted
             }
             Some(group) => match group.admit(&request) {
-                Ok(()) => JoinAnswer::LetIn,
+                Ok(()) => JoinAnswer::Admitted,
                 Err(no) => JoinAnswer::Refused(no.to_string()),
             },
         };
@@ -86,12 +86,17 @@ impl World {
         }
     }
 
-    pub(super) fn judged(&mut self, place: usize, verdict: JoinAnswer, cluster: Option<ClusterId>) {
+    pub(super) fn on_join_answer(
+        &mut self,
+        place: usize,
+        verdict: JoinAnswer,
+        cluster: Option<ClusterId>,
+    ) {
         let Node { run, process: Some(process), disk, .. } = &mut self.nodes[place] else { return };
         let (run, task) = (*run, Task::Join);
         process.busy = None;
         let Some(asking) = &mut process.asking else { return };
-        match (asking.judged(verdict), cluster) {
+        match (asking.on_join_answer(verdict), cluster) {
             (Ok(true), Some(cluster)) => {
                 spanmq_membership::adopt(&mut disk.cluster, cluster, NAME);
                 process.speaks_for = Some(cluster);

@@ -12,10 +12,10 @@
 mod bootstrap;
 mod cluster;
 mod group;
+mod invariants;
 mod join;
-mod judge;
 mod node;
-mod older;
+mod second_cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -224,10 +224,12 @@ impl World {
                 };
                 self.soon(Due::HandshakeOutcome { place, run, task, to, answer });
             }
-            Due::HandshakeOutcome { place, run, task, to, answer } if self.runs(place, run) => match task {
-                Task::Join => self.greeted(place, to, &answer),
-                Task::Found => self.on_seed_status(place, &answer),
-            },
+            Due::HandshakeOutcome { place, run, task, to, answer } if self.runs(place, run) => {
+                match task {
+                    Task::Join => self.on_handshake(place, to, &answer),
+                    Task::Found => self.on_seed_status(place, &answer),
+                }
+            }
             Due::Ask { place, run, to } if self.runs(place, run) => self.asked(place, to),
             Due::Repeat { cluster, request } => {
                 if self.leader(cluster).is_some()
@@ -238,7 +240,7 @@ impl World {
                 }
             }
             Due::Judged { place, run, verdict, cluster } if self.runs(place, run) => {
-                self.judged(place, verdict, cluster);
+                self.on_join_answer(place, verdict, cluster);
             }
             Due::Initialize { place, run } if self.runs(place, run) => self.initialize(place),
             Due::Log { place, run } if self.runs(place, run) => self.await_log(place),
@@ -267,7 +269,7 @@ impl World {
         let run = node.run;
         let mut process =
             Process { speaks_for: cluster.map(|known| known.id), ..Process::default() };
-        if cluster.is_none() && place == older::FIRST && self.first_inits {
+        if cluster.is_none() && place == second_cluster::FIRST && self.first_inits {
             node.process = Some(process);
             return self.found_unasked(place);
         }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spanmq_membership::{ClusterIdentity, Greeting, JoinAttempt, NodeId, NodeInfo, SeedStatus};
+use spanmq_membership::{
+    ClusterIdentity, HandshakeResult, JoinAttempt, NodeId, NodeInfo, SeedStatus,
+};
 use spanmq_port::{
     Hello, Identity, InstanceId, Known, Meaning, NodeId as PortNodeId, Purpose, Refusal,
 };
@@ -143,16 +145,16 @@ pub(super) fn handshake(dialler: &Node, acceptor: &Node) -> HandshakeOutcome {
 
 impl HandshakeOutcome {
     /// Converts the outcome for a joining node, as `raft/src/join.rs` does.
-    pub(super) fn to_joiner(&self) -> Greeting {
+    pub(super) fn to_joiner(&self) -> HandshakeResult {
         match self {
-            Self::Welcome => Greeting::Welcome,
-            Self::Refused(Refusal::NotReady) => Greeting::Waits,
-            Self::Refused(no @ Refusal::Itself) => Greeting::NotNow(no.to_string()),
+            Self::Welcome => HandshakeResult::Welcome,
+            Self::Refused(Refusal::NotReady) => HandshakeResult::NoCluster,
+            Self::Refused(no @ Refusal::Itself) => HandshakeResult::NotNow(no.to_string()),
             Self::Refused(no) | Self::RefusedByPeer(no) if no.meaning() == Meaning::Later => {
-                Greeting::NotNow(no.to_string())
+                HandshakeResult::NotNow(no.to_string())
             }
-            Self::Refused(no) | Self::RefusedByPeer(no) => Greeting::Never(no.to_string()),
-            Self::Silence => Greeting::NotNow("silence".into()),
+            Self::Refused(no) | Self::RefusedByPeer(no) => HandshakeResult::Refused(no.to_string()),
+            Self::Silence => HandshakeResult::NotNow("silence".into()),
         }
     }
 
@@ -161,7 +163,7 @@ impl HandshakeOutcome {
         match self {
             Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => SeedStatus::NoCluster,
             Self::Refused(Refusal::OtherCluster { .. }) | Self::Welcome => SeedStatus::Cluster,
-            Self::Refused(_) | Self::RefusedByPeer(_) => SeedStatus::Unlike,
+            Self::Refused(_) | Self::RefusedByPeer(_) => SeedStatus::Incompatible,
             Self::Silence => SeedStatus::Silence,
         }
     }

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, PATIENCE, Rest, eventually};
+use cluster_tests::harness::{Cluster, Rest, WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 /// Fetches the list at `path`, and returns `field` of every row, joined with spaces.
@@ -129,7 +129,7 @@ fn each_emqx_topic_prefix_is_logged_only_once() -> Result<()> {
         client.publish(&format!("$delayed/{seconds}/t"), b"", 1)?;
     }
     client.subscribe_with(&[("$exclusive/t", 0), ("$queue/name/t", 0)], &[])?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let log = node.log();
         let counts =
             ["$delayed/ is", "$exclusive/ is", "$queue/ is"].map(|it| log.matches(it).count());

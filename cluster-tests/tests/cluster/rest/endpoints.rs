@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use cluster_tests::client::Client;
-use cluster_tests::harness::{Answer, Cluster, Node, NodeOptions, Rest, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, Rest, RestResponse, eventually, on_node};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -219,7 +219,7 @@ impl Round {
     fn call(
         &self,
         (operation, query, body, _): &(&str, &str, &str, u16),
-    ) -> anyhow::Result<Answer> {
+    ) -> anyhow::Result<RestResponse> {
         let (method, template) = operation.split_once(' ').context("METHOD PATH")?;
         let body = if body.is_empty() { "null" } else { body };
         let body = serde_json::from_str(&body.replace("NAME", &self.name))?;
@@ -254,7 +254,7 @@ impl Round {
             let (operation, .., wanted) = call;
             let place = || format!("{operation} as {} through {}", self.name, self.member);
             if *operation == "GET /events" {
-                let piece = self.rest.first_piece("/events").with_context(place)?;
+                let piece = self.rest.read_first_chunk("/events").with_context(place)?;
                 anyhow::ensure!(piece.starts_with("event: "), "{}: {piece}", place());
                 continue;
             }
@@ -370,7 +370,7 @@ fn every_endpoint_responds_on_each_node_during_peer_failures() -> anyhow::Result
     })?;
     kept.check_without_majority()?;
     let (shown, warned) = on_node(&cluster.nodes[0], &["link", "ls"], 0)?;
-    anyhow::ensure!(shown.contains("kept") && warned.contains("sees no majority"), "{warned}");
+    anyhow::ensure!(shown.contains("kept") && warned.contains("reach a majority"), "{warned}");
     // After longer than an election takes, `/readyz` fails so that load balancers avoid this node.
     eventually(SETTLE, || kept.rest.get("/readyz")?.expect_text(503, "new clients are refused"))?;
     kept.rest.get("/livez")?.expect_text(200, "ok")?;

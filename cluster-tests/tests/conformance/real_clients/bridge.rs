@@ -131,8 +131,7 @@ fn messages_cross_a_mosquitto_bridge_once_at_every_qos() -> anyhow::Result<()> {
 }
 
 #[test]
-fn bridge_copies_retained_messages_and_publishes_its_connection_state() -> anyhow::Result<()>
-{
+fn bridge_copies_retained_messages_and_publishes_its_connection_state() -> anyhow::Result<()> {
     let node = node();
     for version in VERSIONS {
         let name = format!("keeping-{version}");

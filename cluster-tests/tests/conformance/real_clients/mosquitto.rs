@@ -152,8 +152,8 @@ fn two_mosquitto_clients_in_a_shared_group_split_the_messages() -> anyhow::Resul
         let mut first = subscriber(port, version, &format!("first-{name}"), 100, &args)?;
         let mut second = subscriber(port, version, &format!("second-{name}"), 100, &args)?;
         let (line_tx, line_rx) = mpsc::channel();
-        first.tell_lines(0, line_tx.clone())?;
-        second.tell_lines(1, line_tx)?;
+        first.stream_lines(0, line_tx.clone())?;
+        second.stream_lines(1, line_tx)?;
         let text: String = (0..20).map(|number| format!("{number}\n")).collect();
         publish_lines(port, version, &["-q", "1", "-t", &topic], &text)?;
         let mut shares = [Vec::new(), Vec::new()];
@@ -227,8 +227,7 @@ fn mosquitto_rr_receives_the_response_to_its_request() -> anyhow::Result<()> {
 }
 
 #[test]
-fn mosquitto_pub_with_unneeded_credentials_delivers_its_properties() -> anyhow::Result<()>
-{
+fn mosquitto_pub_with_unneeded_credentials_delivers_its_properties() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }

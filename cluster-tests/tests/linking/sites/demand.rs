@@ -16,15 +16,15 @@ fn linked(
     let line = FaultProxy::start(([127, 0, 0, 1], hub.nodes[0].mqtt_port()).into())?;
     let words = format!("link invite a --trust plaintext --server {} {terms}", line.address());
     let invite = || on_node(&hub.nodes[0], &Vec::from_iter(words.split(' ')), 0);
-    let (token, _) = eventually(PATIENCE, invite)?;
-    eventually(PATIENCE, || accept(&site, token.trim()))?;
+    let (token, _) = eventually(WAIT_TIMEOUT, invite)?;
+    eventually(WAIT_TIMEOUT, || accept(&site, token.trim()))?;
     Ok((hub, site, line))
 }
 
 /// Waits until `link explain` at the site says that `topic` is forwarded, or not, as `expected`.
 fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
     let verdict = if expected { "hub: forwarded" } else { "the hub has no subscriber" };
-    eventually(PATIENCE, || link(site, &format!("explain {topic}"), 0, verdict))?;
+    eventually(WAIT_TIMEOUT, || link(site, &format!("explain {topic}"), 0, verdict))?;
     // `explain` reads the replicated state. The link itself applies that state only every 100 ms.
     std::thread::sleep(Duration::from_millis(500));
     Ok(())
@@ -35,7 +35,9 @@ fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Res
     let (hub, mut site, line) = linked(3, 1, "--on-demand --prefix p/a/ --topic data/#")?;
     // The site's own subscription at the hub does not count as demand.
     let _device = subscriber(&site, "data/#")?;
-    eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#"))?;
+    eventually(WAIT_TIMEOUT, || {
+        hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#")
+    })?;
     is_sent(&site, "data/1", false)?;
     let mut service = Client::simple(hub.nodes[2].mqtt_port(), "")?;
     service.subscribe("$share/g/p/+/data/1", 1)?;
@@ -49,7 +51,7 @@ fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Res
     metrics_become(&site.nodes[0], "hub", |it| it["forwarding"]["matched"] == 2)?;
     line.heal();
     assert_eq!(service.payload()?, b"data/1");
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         hub.nodes[0].rest().get("/retainer/messages")?.expect_text(200, "p/a/data/state")
     })?;
     service.disconnect()?;
@@ -60,12 +62,12 @@ fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Res
 fn hub_clients_and_hub_links_count_as_demand_but_the_site_itself_does_not() -> Result<()> {
     let (hub, site, _line) = linked(1, 1, "--on-demand --topic data/#")?;
     let _device = subscriber(&site, "data/1")?;
-    eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;
+    eventually(WAIT_TIMEOUT, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;
     is_sent(&site, "data/1", false)?;
     let _same_filter = subscriber(&hub, "data/1")?;
     is_sent(&site, "data/1", true)?;
     is_sent(&site, "data/cloud/1", false)?;
-    let cloud = FaultProxy::unaimed()?;
+    let cloud = FaultProxy::without_target()?;
     let server = cloud.address().to_string();
     let body = json!({ "name": "cloud", "protocol": "mqtt", "server": server, "topics": [], "send": ["data/cloud/#"] });
     create_link(&hub, &body)?;
@@ -73,18 +75,17 @@ fn hub_clients_and_hub_links_count_as_demand_but_the_site_itself_does_not() -> R
 }
 
 #[test]
-fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline()
--> Result<()> {
+fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() -> Result<()> {
     let (hub, site, line) = linked(2, 3, "--from-site data/#")?;
     let backlog_is = |count: u64| {
-        eventually(2 * PATIENCE, || {
+        eventually(2 * WAIT_TIMEOUT, || {
             let sites = hub.nodes[1].rest().get("/sites")?.expect(200)?;
             anyhow::ensure!(sites["data"][0]["backlog"]["messages"] == count, "{sites}");
             Ok(())
         })
     };
     let has_alarm = |expected: bool| {
-        eventually(PATIENCE, || {
+        eventually(WAIT_TIMEOUT, || {
             let alarms =
                 hub.nodes[1].rest().get("/alarms?activated=true")?.expect(200)?.to_string();
             anyhow::ensure!(alarms.contains("cluster_link_site_absent:a") == expected, "{alarms}");
@@ -112,7 +113,7 @@ fn site_status_report_from_another_client_is_rejected() -> Result<()> {
     // The test ACL allows this client ID to use `$LINK/#`, so only the site check can refuse it.
     let mut stranger = Client::simple(hub.nodes[0].mqtt_port(), "clink-stranger")?;
     stranger.send_publish("$LINK/cluster/site/a", br#"{"messages":777}"#, 0, false, &[])?;
-    stranger.expect_close(PATIENCE)?;
+    stranger.expect_close(WAIT_TIMEOUT)?;
     let sites = hub.nodes[0].rest().get("/sites")?.expect(200)?;
     assert_ne!(sites["data"][0]["backlog"]["messages"], 777);
     Ok(())

@@ -44,7 +44,7 @@ fn narrower_invitation_revokes_the_site_subscriptions_at_the_hub() -> Result<()>
     let mut stubborn = stubborn()?;
     listed(&hub, "connected")?;
     let (rest, path) = (hub.cluster.nodes[0].rest(), "/clients/spanmq-site:a/subscriptions");
-    eventually(PATIENCE, || rest.get(path)?.expect_text(200, "kept"))?;
+    eventually(WAIT_TIMEOUT, || rest.get(path)?.expect_text(200, "kept"))?;
     publish(&hub.cluster, "dropped")?;
     publish(&hub.cluster, "kept")?;
     assert_eq!(device.payload()?, b"kept");
@@ -76,7 +76,7 @@ fn sites_with_the_same_cluster_name_exchange_live_and_retained_messages() -> Res
     subscriber(&hub.cluster, "all/state")?.payload()?;
     accept(&other, &hub.invite("b --topic all/# --sync-retained")?)?;
     let rest = other.nodes[0].rest();
-    eventually(PATIENCE, || rest.get("/retainer/messages")?.expect_text(200, "all/state"))?;
+    eventually(WAIT_TIMEOUT, || rest.get("/retainer/messages")?.expect_text(200, "all/state"))?;
     let mut device = subscriber(&other, "all/news")?;
     routed(&hub, "all/#")?;
     publish(&one, "all/news")?;

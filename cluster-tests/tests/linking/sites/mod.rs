@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::link_becomes;
-use cluster_tests::harness::{Cluster, NodeOptions, PATIENCE, Rest, eventually, on_node};
+use cluster_tests::harness::{Cluster, NodeOptions, Rest, WAIT_TIMEOUT, eventually, on_node};
 use cluster_tests::sites::Hub;
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ fn site() -> Result<Cluster> {
 
 /// Logs in as admin. Retries, because a busy node may refuse the password check at first.
 fn admin(at: &Cluster) -> Result<Rest> {
-    eventually(PATIENCE, || at.nodes[0].rest().login("admin", "correct horse"))
+    eventually(WAIT_TIMEOUT, || at.nodes[0].rest().login("admin", "correct horse"))
 }
 
 fn backup(of: &Cluster) -> Result<Value> {
@@ -58,11 +58,15 @@ fn has_reason(site: &Cluster, code: &str) -> Result<()> {
 }
 
 fn listed(hub: &Hub, status: &str) -> Result<Value> {
-    eventually(PATIENCE, || hub.sites(status)?.pop().with_context(|| format!("none is {status}")))
+    eventually(WAIT_TIMEOUT, || {
+        hub.sites(status)?.pop().with_context(|| format!("none is {status}"))
+    })
 }
 
 fn routed(hub: &Hub, filter: &str) -> Result<()> {
-    eventually(PATIENCE, || hub.cluster.nodes[0].rest().get("/routes")?.expect_text(200, filter))
+    eventually(WAIT_TIMEOUT, || {
+        hub.cluster.nodes[0].rest().get("/routes")?.expect_text(200, filter)
+    })
 }
 
 fn subscriber(at: &Cluster, filter: &str) -> Result<Client> {

@@ -63,7 +63,7 @@ fn only_one_racing_site_claims_a_token_and_keeps_it_until_revoked() -> Result<()
     link(&hub.cluster, "revoke a --yes", 0, "")?;
     has_reason(winner, "invitation_revoked")?;
     let rest = hub.cluster.nodes[1].rest();
-    eventually(PATIENCE, || rest.get("/clients/spanmq-site:a")?.expect(404))?;
+    eventually(WAIT_TIMEOUT, || rest.get("/clients/spanmq-site:a")?.expect(404))?;
 
     // Messages that the site buffers while revoked are forwarded once it accepts a new invitation.
     publish(winner, "t")?;
@@ -101,5 +101,5 @@ fn site_is_confined_to_its_topics_and_ids_and_its_secret_never_leaks() -> Result
         }
     }
     link(&hub.cluster, "revoke a --yes", 0, "")?;
-    client.expect_close(PATIENCE).map(drop)
+    client.expect_close(WAIT_TIMEOUT).map(drop)
 }

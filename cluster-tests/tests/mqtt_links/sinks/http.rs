@@ -169,8 +169,7 @@ fn closed_connections_and_truncated_response_bodies_cause_no_failure() -> Result
 }
 
 #[test]
-fn refused_message_in_a_batch_is_dead_lettered_and_the_rest_arrive_in_order() -> Result<()>
-{
+fn refused_message_in_a_batch_is_dead_lettered_and_the_rest_arrive_in_order() -> Result<()> {
     let (site, receiver) = hook("/", json!({ "http": { "batch_size": 200 } }))?;
     let mut reader = listener(port(&site), "up/dead")?;
     receiver.answer(|request| match request.json().as_array().map(Vec::as_slice) {

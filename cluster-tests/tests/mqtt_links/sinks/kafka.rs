@@ -116,8 +116,7 @@ fn kafka_link_follows_partition_leader_changes_and_keeps_the_order() -> Result<(
 }
 
 #[test]
-fn kafka_topic_errors_buffer_messages_and_oversized_records_are_dead_lettered() -> Result<()>
-{
+fn kafka_topic_errors_buffer_messages_and_oversized_records_are_dead_lettered() -> Result<()> {
     let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
     // Kafka error 3 is UNKNOWN_TOPIC_OR_PARTITION; 29, used below, is TOPIC_AUTHORIZATION_FAILED.
     ["topic out 1", "topic-error out 3"].iter().try_for_each(|line| kafka.command(line))?;

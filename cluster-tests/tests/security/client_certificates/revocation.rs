@@ -127,8 +127,7 @@ impl Fixture {
 }
 
 #[test]
-fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm()
--> Result<()> {
+fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm() -> Result<()> {
     let fixture = Fixture::start("crlfile = LIST")?;
     fixture.revokes()?;
     let listeners = on_node(&fixture.cluster.nodes[0], &["listeners"], 0)?.0;
@@ -146,8 +145,7 @@ fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm()
 }
 
 #[test]
-fn crl_from_a_distribution_point_applies_only_if_signed_by_the_ca()
--> Result<()> {
+fn crl_from_a_distribution_point_applies_only_if_signed_by_the_ca() -> Result<()> {
     let mut fixture = Fixture::start("enable_crl_check = true")?;
     fixture.revokes()?;
     std::fs::write(&fixture.list, list(&Authority::new()?, &[], 2200)?)?;

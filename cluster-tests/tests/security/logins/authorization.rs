@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Packet, Property};
-use cluster_tests::harness::{Cluster, PATIENCE};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT};
 use serde_json::json;
 
 use super::server::{Server, respond};
@@ -92,7 +92,7 @@ fn ping_is_answered_while_a_publish_awaits_http_authorization() -> Result<()> {
     let id = ann.send_publish("t", b"", 1, false, &[])?;
     for _ in 0..2 {
         ann.send(&[0xc0, 0])?;
-        assert_eq!(ann.receive(PATIENCE)?, Some(Packet::PingResp));
+        assert_eq!(ann.receive(WAIT_TIMEOUT)?, Some(Packet::PingResp));
     }
     gate.wait();
     assert!(ann.finish_publish(id, 1)? < 0x80);
@@ -128,7 +128,7 @@ fn http_authorizer_outage_refuses_requests_without_trying_later_rules() -> Resul
     assert_eq!(connack(node, &user("bob", "").will("x", b"", 0, false))?, 0x88);
     let mut old = connect(node, &user("old", "").v311())?;
     old.send_publish("x", b"", 1, false, &[])?;
-    assert_eq!(old.expect_close(PATIENCE)?, []);
+    assert_eq!(old.expect_close(WAIT_TIMEOUT)?, []);
     watch.publish("x", b"undisturbed", 1)?;
     assert_eq!(watch.payload()?, b"undisturbed");
     Ok(())

@@ -6,7 +6,7 @@ use std::sync::{Arc, RwLock};
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Version};
-use cluster_tests::harness::{PATIENCE, eventually};
+use cluster_tests::harness::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use super::server::{Server, respond};
@@ -122,7 +122,7 @@ fn failing_auth_service_refuses_logins_and_logs_the_cause_without_secrets() -> R
     assert_eq!((connack(node, &user("last", "2"))?, connack(node, &user("last", "x"))?), (0, 0x86));
     reports(node, "/alarms", "auth_service_failing")?;
     server.set_down(false);
-    eventually(PATIENCE, || connect(node, &user("ann", PASSWORD)))?;
+    eventually(WAIT_TIMEOUT, || connect(node, &user("ann", PASSWORD)))?;
     for (setting, cause) in [
         ("request_timeout = 50ms", "(request_timeout)"),
         ("ssl.server_name_indication = other", "TLS: "),

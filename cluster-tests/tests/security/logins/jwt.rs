@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use cluster_tests::client::{Connect, Packet};
-use cluster_tests::harness::{PATIENCE, eventually};
+use cluster_tests::harness::{WAIT_TIMEOUT, eventually};
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
@@ -85,7 +85,7 @@ fn jwks_keys_rotate_and_survive_an_outage_and_bad_tokens_log_their_cause() -> Re
     connect(node, &signed_by(2, &good))?;
     *current.lock().unwrap() = 3;
     server.set_down(false);
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         ensure!(connack(node, &signed_by(2, &good))? == 0x86, "the removed key still works");
         Ok(())
     })?;
@@ -94,8 +94,7 @@ fn jwks_keys_rotate_and_survive_an_outage_and_bad_tokens_log_their_cause() -> Re
 }
 
 #[test]
-fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart()
--> Result<()> {
+fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (rules, secret) = (dir.path().join("acl.conf"), dir.path().join("secret"));
     std::fs::write(&rules, "{deny, all}.")?;
@@ -116,8 +115,9 @@ fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart()
     cluster.nodes[0].start()?;
     let (home, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     reload(home)?;
-    let mut root =
-        eventually(PATIENCE, || connect(other, &login("root", json!({ "is_superuser": true }))))?;
+    let mut root = eventually(WAIT_TIMEOUT, || {
+        connect(other, &login("root", json!({ "is_superuser": true })))
+    })?;
     root.subscribe("will", 1)?;
     assert_eq!(connack(other, &login("ann", json!({ "sub": "eve" })))?, 0x87);
     let mut client = connect(other, &ann(&["a"], 1 << 33))?;
@@ -127,12 +127,12 @@ fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart()
     root.publish("b", b"revoked", 1)?;
     root.publish("a", b"kept", 1)?;
     assert_eq!(client.payload()?, b"kept");
-    let mut client = eventually(PATIENCE, || {
+    let mut client = eventually(WAIT_TIMEOUT, || {
         let soon = std::time::UNIX_EPOCH.elapsed()?.as_secs() + 2;
         connect(other, &ann(&["will"], soon).will("will", b"gone", 1, false))
     })?;
     assert!(matches!(
-        client.expect_close(PATIENCE)?.pop(),
+        client.expect_close(WAIT_TIMEOUT)?.pop(),
         Some(Packet::Disconnect { code: 0x87, .. })
     ));
     assert_eq!(root.payload()?, b"gone");
@@ -176,13 +176,13 @@ fn deny_after_expire_keeps_the_client_connected_without_permissions() -> Result<
            disconnect_after_expire = false, deny_after_expire = true }}]"
     );
     let cluster = start(1, &config)?;
-    let mut client = eventually(PATIENCE, || {
+    let mut client = eventually(WAIT_TIMEOUT, || {
         let claims = json!({ "exp": std::time::UNIX_EPOCH.elapsed()?.as_secs() + 3 });
         let mut client = connect(&cluster.nodes[0], &user("ann", &hs256(&claims)))?;
         ensure!(client.publish("t", b"", 1)? < 0x80, "expired already");
         Ok(client)
     })?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         ensure!(client.publish("t", b"", 1)? == 0x87, "it may still publish");
         Ok(())
     })?;

@@ -14,7 +14,7 @@ mod server;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 use nix::sys::signal::Signal;
 
 fn start(size: usize, config: &str) -> Result<Cluster> {
@@ -43,7 +43,7 @@ fn connack(node: &Node, connect: &Connect) -> Result<u8> {
 /// Checks that the login is refused with `code` and that `cause` is logged. The log is
 /// rate-limited, so this retries until the line appears.
 fn refused(node: &Node, connect: &Connect, code: u8, cause: &str) -> Result<()> {
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         assert_eq!(connack(node, connect)?, code, "{cause}\n{}", node.log());
         ensure!(node.log().contains(cause), "{cause:?} is not in\n{}", node.log());
         Ok(())
@@ -51,14 +51,14 @@ fn refused(node: &Node, connect: &Connect, code: u8, cause: &str) -> Result<()> 
 }
 
 fn reports(node: &Node, path: &str, part: &str) -> Result<()> {
-    eventually(PATIENCE, || node.rest().get(path)?.expect_text(200, part))
+    eventually(WAIT_TIMEOUT, || node.rest().get(path)?.expect_text(200, part))
 }
 
 fn reload(node: &Node) -> Result<()> {
     let reloads = || node.log().matches("rules and users reloaded").count();
     let before = reloads();
     node.signal(Signal::SIGHUP)?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         ensure!(reloads() > before, "{}", node.log());
         Ok(())
     })

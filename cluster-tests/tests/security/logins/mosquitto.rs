@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{PATIENCE, eventually, free_port};
+use cluster_tests::harness::{WAIT_TIMEOUT, eventually, free_port};
 
 use super::import::Etc;
 use super::{connect, reload, user};
@@ -33,7 +33,7 @@ pub(crate) fn configure(users: &[String], acl: &str) -> Result<Option<(Etc, u16)
 pub(crate) fn run(etc: &Etc, file: &str, port: u16) -> Result<Running> {
     let running =
         Running::start(Command::new("mosquitto").args(["-c", file]).current_dir(etc.path("")))?;
-    eventually(PATIENCE, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
+    eventually(WAIT_TIMEOUT, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
     Ok(running)
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{API_KEY, API_SECRET, Node, PATIENCE, binary, eventually};
+use cluster_tests::harness::{API_KEY, API_SECRET, Node, WAIT_TIMEOUT, binary, eventually};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::import::Etc;
@@ -56,7 +56,7 @@ impl Device {
             let before = self.received.len();
             self.client.send_packet(0xC0, &[])?;
             while let Packet::Publish { id, payload, .. } =
-                self.client.receive(PATIENCE)?.context("closed")?
+                self.client.receive(WAIT_TIMEOUT)?.context("closed")?
             {
                 self.client.ack(4, id)?;
                 self.received.push(payload);
@@ -68,7 +68,7 @@ impl Device {
     }
 
     fn wait_for(&mut self, count: usize) -> Result<()> {
-        eventually(PATIENCE, || {
+        eventually(WAIT_TIMEOUT, || {
             self.catch_up()?;
             let got = self.received.iter().collect::<BTreeSet<_>>().len();
             ensure!(got == count, "{} has {got} of {count}", self.login.client_id);

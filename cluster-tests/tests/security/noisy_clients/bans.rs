@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::links::Setup;
-use cluster_tests::harness::{Cluster, PATIENCE, eventually, on_node};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, on_node};
 use serde_json::{Value, json};
 
 use super::{connack, metric_reaches};
@@ -32,7 +32,7 @@ fn each_ban_type_closes_and_refuses_connections_on_all_nodes() -> Result<()> {
         let (mut client, has_session) = Client::connect(second.mqtt_port(), &truck().persistent())?;
         assert!(has_session, "a ban keeps the session");
         on_node(first, &["bans", "add", kind, who], 0)?;
-        let last = client.expect_close(PATIENCE)?;
+        let last = client.expect_close(WAIT_TIMEOUT)?;
         assert!(matches!(last[..], [Packet::Disconnect { code: 0x98, .. }]), "{kind}: {last:?}");
         for node in &cluster.nodes {
             assert_eq!(
@@ -75,7 +75,7 @@ fn ban_api_matches_emqx_and_bans_survive_a_crash_until_they_expire() -> Result<(
     node.kill();
     node.start()?;
     assert_eq!(connack(node, &truck())?, BANNED);
-    eventually(PATIENCE, || Client::simple(node.mqtt_port(), "brief"))?;
+    eventually(WAIT_TIMEOUT, || Client::simple(node.mqtt_port(), "brief"))?;
     assert!(!on_node(node, &["bans", "ls"], 0)?.0.contains("brief"));
     node.rest().delete("/banned/clientid/truck%2F7")?.expect(204)?;
     node.rest().delete("/banned/clientid/truck%2F7")?.expect(404)?;
@@ -104,8 +104,7 @@ fn ban_file_is_loaded_once_and_bans_are_checked_before_passwords() -> Result<()>
 }
 
 #[test]
-fn flapping_client_is_banned_on_all_nodes_but_failed_logins_do_not_count()
--> Result<()> {
+fn flapping_client_is_banned_on_all_nodes_but_failed_logins_do_not_count() -> Result<()> {
     let setup = Setup::default().file("users.csv", "user_id,password\nann,secret\n").config(
         "flapping_detect { enable = true, max_count = 4, window_time = 1h }
          authentication = [{ bootstrap_file = \"DIR/users.csv\" }]",

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Version, publish, subscribe, unsubscribe};
-use cluster_tests::harness::{Cluster, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually};
 
 /// Sends all packets from one client, then a retained QoS 1 message whose PUBACK marks their
 /// completion. Checks that another client is served meanwhile.
@@ -47,7 +47,7 @@ fn a_flood_of_subscription_changes_is_slowed_down() -> Result<()> {
         [added, unsubscribe(Version::V5, number + 10_000, &[filter.as_bytes()])].concat()
     };
     flood(&cluster, (100..3_000).map(change))?;
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         cluster.nodes[0].rest().get("/routes")?.expect_text(200, r#""data":[]"#)
     })
 }

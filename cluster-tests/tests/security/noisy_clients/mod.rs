@@ -6,7 +6,7 @@ mod rates;
 
 use anyhow::{Result, bail, ensure};
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{Node, PATIENCE, eventually};
+use cluster_tests::harness::{Node, WAIT_TIMEOUT, eventually};
 
 fn connack(node: &Node, connect: &Connect) -> Result<u8> {
     match Client::try_connect(node.mqtt_port(), connect)?.1 {
@@ -16,7 +16,7 @@ fn connack(node: &Node, connect: &Connect) -> Result<u8> {
 }
 
 fn metric_reaches(node: &Node, name: &str, least: f64) -> Result<()> {
-    eventually(PATIENCE, || {
+    eventually(WAIT_TIMEOUT, || {
         let value = node.metric(name)?;
         ensure!(value >= least, "{name} is {value}");
         Ok(())

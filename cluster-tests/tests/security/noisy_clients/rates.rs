@@ -35,8 +35,7 @@ fn reader(cluster: &Cluster) -> Result<Client> {
 }
 
 #[test]
-fn throttled_client_loses_no_message_and_does_not_time_out_even_if_relayed()
--> Result<()> {
+fn throttled_client_loses_no_message_and_does_not_time_out_even_if_relayed() -> Result<()> {
     let cluster = limited(2, r#"messages_rate = "20/s", messages_burst = "20/1h""#)?;
     let (home, mut reader) = (&cluster.nodes[0], reader(&cluster)?);
     let connect = Connect { keep_alive_s: 2, ..Connect::new("fast").persistent() };

@@ -167,8 +167,9 @@ fn client_certificates_can_be_pinned_too() {
         |authorities| ClientTrust::new(authorities, true, &Arc::new(default_provider())).unwrap();
     let own = identity(VERSION_1, VERSION_1_KEY);
     for version in BOTH {
-        let asked =
-            |key, trust| handshake(trusting(server.der()), &server.own, Some((key, trust)), version);
+        let asked = |key, trust| {
+            handshake(trusting(server.der()), &server.own, Some((key, trust)), version)
+        };
         assert_eq!(asked(&client.own, trust(client.der())).1, Ok(()));
         assert!(asked(&client.own, trust(server.der())).1.is_err());
         let pinned = certificates(Source::Text(VERSION_1)).unwrap();

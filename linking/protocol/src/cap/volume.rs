@@ -64,7 +64,11 @@ impl Volume {
             own.filter(|it| it.counter.run == counter.run).map_or(0, |it| it.counter.bytes);
         let unstored_bytes = counter.bytes.saturating_sub(counted);
         let part = limit.saturating_sub(stored).div_ceil(senders.max(1));
-        let record = VolumeRecord { since_s, bytes: own.as_ref().map_or(0, bytes) + unstored_bytes, counter };
+        let record = VolumeRecord {
+            since_s,
+            bytes: own.as_ref().map_or(0, bytes) + unstored_bytes,
+            counter,
+        };
         Self {
             limit,
             used: stored + unstored_bytes,

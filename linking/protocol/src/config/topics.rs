@@ -51,7 +51,9 @@ impl TopicList {
         if !causes.is_empty() {
             let is_shared = causes.values().any(|cause| cause == "share_not_allowed");
             let mut error = refusal("invalid_topics", causes.into(), texts);
-            error.body.extend(is_shared.then(|| ("advice".to_owned(), SHARED_FILTER_ADVICE.into())));
+            error
+                .body
+                .extend(is_shared.then(|| ("advice".to_owned(), SHARED_FILTER_ADVICE.into())));
             return Err(error);
         }
         let redundant = union(&filters).redundant;

@@ -39,7 +39,7 @@ impl Pace {
     }
 
     /// Whether a backlog message may be sent now; if so, takes a token.
-    pub fn lets_out(&mut self, now: Instant, rate: ReplayRate) -> bool {
+    pub fn try_take_token(&mut self, now: Instant, rate: ReplayRate) -> bool {
         let per_second = match rate {
             ReplayRate::Infinity => return true,
             ReplayRate::Measured => MEASURED,
@@ -72,7 +72,7 @@ mod tests {
             .map(|step| {
                 let now = start + step * Duration::from_millis(10);
                 pace.came(now, live / 100, rate);
-                (0..10_000).take_while(|_| pace.lets_out(now, rate)).count()
+                (0..10_000).take_while(|_| pace.try_take_token(now, rate)).count()
             })
             .sum()
     }
@@ -100,12 +100,12 @@ mod tests {
     fn replay_keeps_up_with_a_fast_publisher_when_polled_rarely() {
         let (start, rate) = (Instant::now(), ReplayRate::Measured);
         let mut pace = Pace::default();
-        assert!(pace.lets_out(start, rate), "there is a backlog");
+        assert!(pace.try_take_token(start, rate), "there is a backlog");
         // Simulate 200,000 new messages per second.
         for step in 1..=100 {
             let now = start + step * Duration::from_millis(5);
             (0..100).for_each(|_| pace.came(now, 10, rate));
-            assert!((0..1_500).all(|_| pace.lets_out(now, rate)), "{step}");
+            assert!((0..1_500).all(|_| pace.try_take_token(now, rate)), "{step}");
         }
     }
 
@@ -115,7 +115,8 @@ mod tests {
         let mut pace = Pace::default();
         let later = start + Duration::from_secs(3_600);
         pace.came(later, 1_000_000, ReplayRate::Measured);
-        let count = (0..10_000).take_while(|_| pace.lets_out(later, ReplayRate::Measured)).count();
+        let count =
+            (0..10_000).take_while(|_| pace.try_take_token(later, ReplayRate::Measured)).count();
         assert_eq!(count, 500);
     }
 }

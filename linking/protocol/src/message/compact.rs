@@ -265,7 +265,8 @@ mod tests {
         }
         // Replace the number of client attributes with a huge eight-byte value.
         let at = whole.len() - plain().payload.len() - 2;
-        let forged = [&whole[..at], &[253, 255, 255, 255, 255, 255, 255, 255, 127], b"abc"].concat();
+        let forged =
+            [&whole[..at], &[253, 255, 255, 255, 255, 255, 255, 255, 127], b"abc"].concat();
         assert!(MessageRecord::decode(forged.into(), DecodeLimits::default()).is_err());
     }
 

@@ -100,7 +100,11 @@ mod tests {
     fn minimum_intake_rate_includes_the_rate_before_the_outage() {
         let (start, mut intake) = (Instant::now(), Intake::new(Instant::now()));
         intake.connected(start, false);
-        assert_eq!(intake.delivered(start + QUIET_PERIOD, 95_000), None, "live traffic is not paced");
+        assert_eq!(
+            intake.delivered(start + QUIET_PERIOD, 95_000),
+            None,
+            "live traffic is not paced"
+        );
         assert_eq!(slowest(&mut intake, start + QUIET_PERIOD * 2, 51_200).as_secs(), 5);
     }
 

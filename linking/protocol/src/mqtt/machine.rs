@@ -143,7 +143,9 @@ impl Session {
             (Event::Tick, State::Up(_)) => return self.watch(now, out),
             (Event::Connected(remote), State::Connecting) => return self.connected(remote, out),
             (Event::Lost(reason), State::Connecting | State::Up(_)) => return Some(reason),
-            (Event::Line { send_capacity, departed }, State::Up(_)) => self.outbox.line(send_capacity, departed),
+            (Event::Line { send_capacity, departed }, State::Up(_)) => {
+                self.outbox.line(send_capacity, departed)
+            }
             (Event::Progress(progress), State::Up(_)) => {
                 self.subscriptions.progress(now, progress);
                 self.outbox.progress(now, progress);

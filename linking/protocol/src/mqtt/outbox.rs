@@ -11,7 +11,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::streams::{Offered, MessageRef, SendResult, Streams, estimated_bytes};
+use super::streams::{MessageRef, Offered, SendResult, Streams, estimated_bytes};
 use super::subscriptions::FIRST_ID;
 use super::{Command, Remote};
 use crate::forward::window::Window;

@@ -44,8 +44,7 @@ impl KafkaRecord {
             || !KafkaOptions::is_topic(&topic)
             || (topic.starts_with("__") && !kafka.topic.is_fixed())
         {
-            let detail =
-                "the name of its Kafka topic would have an empty placeholder, or be reserved or too long";
+            let detail = "the name of its Kafka topic would have an empty placeholder, or be reserved or too long";
             return Err(Refusal::new(ReasonWord::MessageUnsendable, detail));
         }
         let message = event.record;

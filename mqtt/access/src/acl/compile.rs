@@ -8,7 +8,7 @@ use regex::RegexBuilder;
 use super::Permission;
 use super::error::AclError;
 use super::pattern::{BadPattern, TopicPattern};
-use super::rule::{Rule, Text, Topics, ActionMatcher, ClientMatcher};
+use super::rule::{ActionMatcher, ClientMatcher, Rule, Text, Topics};
 use super::term::{Kind, Term};
 
 /// Maximum memory of one compiled regular expression.

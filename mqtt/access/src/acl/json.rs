@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::pattern::TopicPattern;
-use super::rule::{Rule, Topics, ActionMatcher, ClientMatcher};
+use super::rule::{ActionMatcher, ClientMatcher, Rule, Topics};
 use super::{Acl, Permission};
 use crate::json_value::{boolean, plain};
 
@@ -75,7 +75,14 @@ fn rule(file: &Arc<str>, number: u32, json: &Value) -> Result<Rule, BadClientAcl
         actions.retain = Some(boolean(&json["retain"]).ok_or(bad("retain"))?);
     }
     let topics = json.get("topic").or(json.get("topics")).and_then(topics).ok_or(bad("topic"))?;
-    Ok(Rule { file: file.clone(), line: number, permission, who: ClientMatcher::All, actions, topics })
+    Ok(Rule {
+        file: file.clone(),
+        line: number,
+        permission,
+        who: ClientMatcher::All,
+        actions,
+        topics,
+    })
 }
 
 fn actions(action: &str) -> Option<ActionMatcher> {

@@ -141,7 +141,13 @@ impl Rule {
             && self.who.is(client)
     }
 
-    fn matches_topic(&self, client: &ClientInfo, action: Action, topic: &str, reserved: bool) -> bool {
+    fn matches_topic(
+        &self,
+        client: &ClientInfo,
+        action: Action,
+        topic: &str,
+        reserved: bool,
+    ) -> bool {
         match (&self.topics, self.permission) {
             // only a rule that names a reserved topic explicitly can allow it.
             (Topics::All, Permission::Allow) => !reserved,

@@ -1,4 +1,4 @@
-//! Tests of ACL parsing and matching. Suffixes such as `_a5` cite requirements in docs/security.md.
+//! Tests of ACL parsing and matching. Suffixes such as `_a5` cite requirements in docs/dev/rules.md.
 
 use std::collections::BTreeMap;
 
@@ -269,7 +269,9 @@ fn percent_u_and_c_expand_to_username_and_client_id() {
     }
     for id in ["+", "#", "a/b", ""] {
         let attacker = ClientInfo { client_id: id.into(), ..client() };
-        assert!(!allows(text, &attacker, SUBSCRIBE, id) && !allows(text, &attacker, SUBSCRIBE, "dev-1"));
+        assert!(
+            !allows(text, &attacker, SUBSCRIBE, id) && !allows(text, &attacker, SUBSCRIBE, "dev-1")
+        );
     }
 }
 

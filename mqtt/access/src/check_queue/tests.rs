@@ -8,18 +8,18 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn who(name: &str, last: u8) -> Who {
-    Who::new(name, [10, 0, 0, last].into())
+fn who(name: &str, last: u8) -> LoginIdentity {
+    LoginIdentity::new(name, [10, 0, 0, last].into())
 }
 
 fn wait(
     queue: &mut CheckQueue<&'static str>,
     now: Instant,
-    asker: Asker,
+    requester: Requester,
     name: &'static str,
 ) -> Ticket {
-    match queue.join(now, asker, who(name, 1), name) {
-        Joined::Waits(place) => place,
+    match queue.join(now, requester, who(name, 1), name) {
+        EnqueueResult::Queued(place) => place,
         other => panic!("{name}: {other:?}"),
     }
 }
@@ -31,16 +31,16 @@ fn order(queue: &mut CheckQueue<&'static str>, now: Instant) -> Vec<&'static str
 #[test]
 fn reconnecting_client_keeps_its_queue_position() {
     let (mut queue, now) = (CheckQueue::new(10), Instant::now());
-    let early = wait(&mut queue, now, Asker::Client, "early");
-    wait(&mut queue, now + SECOND, Asker::Client, "late");
+    let early = wait(&mut queue, now, Requester::Client, "early");
+    wait(&mut queue, now + SECOND, Requester::Client, "late");
     assert_eq!(queue.leave(early), Some("early"));
     assert_eq!(queue.leave(early), None);
     assert_eq!(queue.waiting(), 1, "a removed request must not stay in the queue");
-    wait(&mut queue, now + 2 * SECOND, Asker::Client, "early");
+    wait(&mut queue, now + 2 * SECOND, Requester::Client, "early");
     assert_eq!(order(&mut queue, now), ["early", "late"]);
     // After a completed check, the client's old position is forgotten.
-    wait(&mut queue, now + 3 * SECOND, Asker::Client, "late");
-    wait(&mut queue, now + 4 * SECOND, Asker::Client, "early");
+    wait(&mut queue, now + 3 * SECOND, Requester::Client, "late");
+    wait(&mut queue, now + 4 * SECOND, Requester::Client, "early");
     assert_eq!(order(&mut queue, now), ["late", "early"]);
 }
 
@@ -48,10 +48,10 @@ fn reconnecting_client_keeps_its_queue_position() {
 fn operator_and_client_checks_alternate() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
     for _ in 0..8 {
-        wait(&mut queue, now, Asker::Client, "client");
+        wait(&mut queue, now, Requester::Client, "client");
     }
     for _ in 0..8 {
-        wait(&mut queue, now, Asker::Operator, "operator");
+        wait(&mut queue, now, Requester::Operator, "operator");
     }
     let first: Vec<_> = order(&mut queue, now).into_iter().take(4).collect();
     assert_eq!(first, ["client", "operator", "client", "operator"]);
@@ -61,10 +61,10 @@ fn operator_and_client_checks_alternate() {
 fn client_with_wrong_passwords_is_delayed_but_not_starved() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
     // The guesser is queued before its wrong passwords are recorded.
-    wait(&mut queue, now, Asker::Client, "guesser");
+    wait(&mut queue, now, Requester::Client, "guesser");
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     for _ in 0..8 {
-        wait(&mut queue, now, Asker::Client, "client");
+        wait(&mut queue, now, Requester::Client, "client");
     }
     let order = order(&mut queue, now);
     assert_eq!(order.iter().position(|name| *name == "guesser"), Some(7));
@@ -74,16 +74,19 @@ fn client_with_wrong_passwords_is_delayed_but_not_starved() {
 fn full_queue_evicts_suspects_then_the_newest_request() {
     let (mut queue, now) = (CheckQueue::new(2), Instant::now());
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
-    wait(&mut queue, now, Asker::Client, "guesser");
-    wait(&mut queue, now, Asker::Client, "first");
-    let mut join = |at, name| queue.join(at, Asker::Client, who(name, 1), name);
-    assert!(matches!(join(now, "second"), Joined::InPlaceOf(_, "guesser")));
-    assert!(matches!(join(now + SECOND, "third"), Joined::Full("third")));
-    assert!(matches!(join(now + SECOND, "guesser"), Joined::Full("guesser")));
+    wait(&mut queue, now, Requester::Client, "guesser");
+    wait(&mut queue, now, Requester::Client, "first");
+    let mut join = |at, name| queue.join(at, Requester::Client, who(name, 1), name);
+    assert!(matches!(join(now, "second"), EnqueueResult::QueuedWithEviction(_, "guesser")));
+    assert!(matches!(join(now + SECOND, "third"), EnqueueResult::Full("third")));
+    assert!(matches!(join(now + SECOND, "guesser"), EnqueueResult::Full("guesser")));
     assert!(matches!(queue.next(now), Some((_, "first"))));
-    wait(&mut queue, now + 9 * SECOND, Asker::Client, "fourth");
-    let third = queue.join(now + 9 * SECOND, Asker::Client, who("third", 1), "third");
-    assert!(matches!(third, Joined::InPlaceOf(_, "fourth")), "the returning client has waited longer");
+    wait(&mut queue, now + 9 * SECOND, Requester::Client, "fourth");
+    let third = queue.join(now + 9 * SECOND, Requester::Client, who("third", 1), "third");
+    assert!(
+        matches!(third, EnqueueResult::QueuedWithEviction(_, "fourth")),
+        "the returning client has waited longer"
+    );
 }
 
 /// A simulation event: a client connects or times out, or a password check finishes.
@@ -108,7 +111,7 @@ struct Storm {
 }
 
 impl Storm {
-    fn who(&self, client: usize) -> Who {
+    fn who(&self, client: usize) -> LoginIdentity {
         who(&client.to_string(), u8::from(client < self.wrong))
     }
 
@@ -122,10 +125,10 @@ impl Storm {
             return;
         }
         let who = self.who(client);
-        let (ticket, refused) = match self.queue.join(now, Asker::Client, who, client) {
-            Joined::Waits(ticket) => (Some(ticket), None),
-            Joined::InPlaceOf(ticket, refused) => (Some(ticket), Some(refused)),
-            Joined::Full(refused) => (None, Some(refused)),
+        let (ticket, refused) = match self.queue.join(now, Requester::Client, who, client) {
+            EnqueueResult::Queued(ticket) => (Some(ticket), None),
+            EnqueueResult::QueuedWithEviction(ticket, refused) => (Some(ticket), Some(refused)),
+            EnqueueResult::Full(refused) => (None, Some(refused)),
         };
         if let Some(refused) = refused {
             self.tries[refused] = None;

@@ -29,9 +29,7 @@ pub enum ImportError {
         "the file has no header line with the column {column:?}; add it, or check bootstrap_type"
     )]
     MissingColumn { column: &'static str },
-    #[error(
-        "line {line}: the number of fields differs from the header, or a quote is not closed"
-    )]
+    #[error("line {line}: the number of fields differs from the header, or a quote is not closed")]
     BadLine { line: u64 },
     #[error(
         "line {line}, column {column}: the file is not a JSON array of objects with text values"
@@ -148,7 +146,7 @@ pub fn import_csv(
 }
 
 /// Returns a warning if an ignored column or key looks like a misspelling of `is_superuser`.
-pub fn user_file_doubt(text: &str) -> Option<String> {
+pub fn user_file_warning(text: &str) -> Option<String> {
     let resembles_superuser = |name: &str| {
         let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
         ["superuser", "issuperuser", "admin", "isadmin"].contains(&&*letters.to_lowercase())
@@ -157,9 +155,9 @@ pub fn user_file_doubt(text: &str) -> Option<String> {
     let advice = "is ignored and grants no superuser rights; call it is_superuser";
     if let Ok(rows) = serde_json::from_str::<Vec<serde_json::Map<String, serde_json::Value>>>(text)
     {
-        let (number, name) = (1..)
-            .zip(&rows)
-            .find_map(|(number, row)| Some((number, row.keys().find(|it| resembles_superuser(it))?)))?;
+        let (number, name) = (1..).zip(&rows).find_map(|(number, row)| {
+            Some((number, row.keys().find(|it| resembles_superuser(it))?))
+        })?;
         return Some(format!("{}: the key {name:?} {advice}", ImportedUser::Element(number)));
     }
     let Table { text, delimiter } = Table::of(text, &["user_id"]);

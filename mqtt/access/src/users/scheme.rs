@@ -205,7 +205,8 @@ fn argon2id(password: &[u8], salt: &[u8; 16], scratch: &mut Scratch) -> Result<S
     let limit = BadHash::Parameters { limit: "the password must be shorter than 4 GiB" };
     let params = Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, 1, None)
         .expect("the constants are in argon2's range");
-    let encoded_params = ParamsString::try_from(&params).expect("the constant parameters can be encoded");
+    let encoded_params =
+        ParamsString::try_from(&params).expect("the constant parameters can be encoded");
     let blocks = scratch.blocks(params.block_count());
     let mut hash = [0; Params::DEFAULT_OUTPUT_LEN];
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)

@@ -1,5 +1,5 @@
 //! Tests of the user database, hashes and imports. Suffixes such as `_a8` cite requirements in
-//! docs/security.md.
+//! docs/dev/rules.md.
 
 use super::*;
 

@@ -84,7 +84,8 @@ impl<T: Token> Sender<T> {
         if !self.up {
             // Refuse unsent items that another node can take, instead of keeping them for this
             // peer.
-            let can_reroute = |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
+            let can_reroute =
+                |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
             for sequence in self.select(first.max(self.sent_below()), can_reroute) {
                 self.remove(sequence, Outcome::Refused(UNREACHABLE), out);
             }

@@ -288,7 +288,9 @@ fn decode_transfer(bytes: &[u8]) -> Option<Transfer> {
 }
 
 fn ok_or_log<T, E: std::fmt::Display>(result: Result<T, E>) -> Option<T> {
-    result.inspect_err(|error| tracing::error!(%error, "cannot encode or decode a session hand-over")).ok()
+    result
+        .inspect_err(|error| tracing::error!(%error, "cannot encode or decode a session hand-over"))
+        .ok()
 }
 
 #[cfg(test)]

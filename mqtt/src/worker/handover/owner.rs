@@ -27,8 +27,11 @@ pub(crate) async fn forget(
 ) {
     let Some(place) = shared.clients.place(client_id) else { return };
     let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
-    let forwarding_state = ask(mailbox, move |worker| worker.forwarding_state(&name, epoch)).await.flatten();
-    let Some(ForwardingState { subscriptions, mut pending_sources, whole: needs_all }) = forwarding_state else {
+    let forwarding_state =
+        ask(mailbox, move |worker| worker.forwarding_state(&name, epoch)).await.flatten();
+    let Some(ForwardingState { subscriptions, mut pending_sources, whole: needs_all }) =
+        forwarding_state
+    else {
         return;
     };
     let mut backlog = Vec::new();

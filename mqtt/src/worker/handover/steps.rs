@@ -152,7 +152,11 @@ impl Worker {
 
     /// Describes the messages that the session's new owner may still lack, if the local copy is
     /// older than `epoch`.
-    pub(crate) fn forwarding_state(&self, client_id: &str, epoch: Epoch) -> Option<ForwardingState> {
+    pub(crate) fn forwarding_state(
+        &self,
+        client_id: &str,
+        epoch: Epoch,
+    ) -> Option<ForwardingState> {
         let slot = self.slots.get(self.older_than(client_id, epoch)?)?;
         let subscriptions = slot.session.subscriptions();
         Some(ForwardingState {
@@ -181,7 +185,8 @@ impl Worker {
         let slot = self.slots.get_mut(key)?;
         let (journaled, sent_copy) = (slot.journaled, slot.sent_copy.take());
         let export = self.give_up(client_id, keep);
-        let unread = export.zip(sent_copy).and_then(|(export, sent_copy)| self.follow(*export, *sent_copy));
+        let unread =
+            export.zip(sent_copy).and_then(|(export, sent_copy)| self.follow(*export, *sent_copy));
         if keep && journaled && unread.is_none() {
             self.forget_in_store(client_id);
         }
@@ -280,7 +285,8 @@ impl UnloadedMessages {
         // after the copy. Shared-group messages are the exception: they were sent only here.
         let only_here =
             |options: &MatchedOptions| !pending_sources.is_empty() || options.shared.is_some();
-        arrived.retain(|(message, options)| is_acknowledged(message, options) && only_here(options));
+        arrived
+            .retain(|(message, options)| is_acknowledged(message, options) && only_here(options));
         if !pending_sources.is_empty() || !arrived.is_empty() {
             keep_for(
                 shared,

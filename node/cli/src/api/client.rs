@@ -97,7 +97,8 @@ impl Client {
         };
         let base = format!("{base}/api/v5");
         let authorization = String::new();
-        let mut client = Self { agent, base, authorization, timeout, warned_stale: Cell::new(false) };
+        let mut client =
+            Self { agent, base, authorization, timeout, warned_stale: Cell::new(false) };
         client.authorization = client.authenticate(target)?;
         Ok(client)
     }
@@ -201,7 +202,8 @@ impl Client {
     fn warn_if_stale(&self, response: &ureq::http::Response<ureq::Body>) {
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let (revision, age) = (header("x-spanmq-stale"), header("x-spanmq-stale-seconds"));
-        if let (Some(revision), Some(age), false) = (revision, age, self.warned_stale.replace(true)) {
+        if let (Some(revision), Some(age), false) = (revision, age, self.warned_stale.replace(true))
+        {
             out::warning(
                 None,
                 format!(
@@ -214,7 +216,10 @@ impl Client {
         }
     }
 
-    fn read_response(&self, got: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> ApiResult {
+    fn read_response(
+        &self,
+        got: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+    ) -> ApiResult {
         let mut response = got.map_err(|error| self.unreachable(&error))?;
         self.warn_if_stale(&response);
         let status = response.status().as_u16();
@@ -312,7 +317,9 @@ fn waiting(seen: &ApiResult, until: Instant) -> String {
     let left = until.saturating_duration_since(Instant::now()).as_secs();
     let seen = match seen {
         Ok(seen) => match (seen["status"].as_str(), seen["nodes"].as_array()) {
-            (Some(_), _) => format!("the link is {}", spanmq_api_model::LinkSummary::of(seen).status),
+            (Some(_), _) => {
+                format!("the link is {}", spanmq_api_model::LinkSummary::of(seen).status)
+            }
             (None, Some(nodes)) => {
                 let runs = nodes.iter().filter(|node| node["node_status"] == "running").count();
                 format!("{runs} of {} nodes are running", nodes.len())
@@ -338,7 +345,11 @@ mod tests {
             assert_eq!(endpoint(here), Endpoint { encrypted: false, on_loopback: true }, "{here}");
         }
         for there in ["http://10.0.0.1:18083", "http://localhost.example", "http://[2001:db8::1]"] {
-            assert_eq!(endpoint(there), Endpoint { encrypted: false, on_loopback: false }, "{there}");
+            assert_eq!(
+                endpoint(there),
+                Endpoint { encrypted: false, on_loopback: false },
+                "{there}"
+            );
         }
         assert_eq!(endpoint("https://h"), Endpoint { encrypted: true, on_loopback: false });
         assert_eq!(endpoint("https://localhost"), Endpoint { encrypted: true, on_loopback: true });

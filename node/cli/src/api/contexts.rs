@@ -86,9 +86,10 @@ impl Contexts {
         let mode = std::fs::metadata(path).map_err(|error| bad(error.to_string()))?;
         let mode = mode.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
-            let what =
-                format!("other users can access this file, which holds secrets (mode {mode:03o}); \
-                     run `chmod 600` on it");
+            let what = format!(
+                "other users can access this file, which holds secrets (mode {mode:03o}); \
+                     run `chmod 600` on it"
+            );
             return Err(bad(what));
         }
         Self::parse(&text).map_err(bad)
@@ -100,7 +101,10 @@ impl Contexts {
         // The parser's whole message quotes the line, which may hold a secret.
         let stored: Stored = toml::from_str(text).map_err(|error| error.message().to_owned())?;
         if stored.version != VERSION {
-            return Err(format!("unsupported file version {}; this build reads version {VERSION}", stored.version));
+            return Err(format!(
+                "unsupported file version {}; this build reads version {VERSION}",
+                stored.version
+            ));
         }
         let by_name = stored.context.into_iter();
         Ok(Self {
@@ -145,8 +149,7 @@ impl Contexts {
         self.by_name.get(name).cloned().ok_or_else(|| {
             let known: Vec<_> = self.by_name.keys().map(String::as_str).collect();
             let known = match known.as_slice() {
-                [] => "create one with `spanmq context add NAME --api URL --user admin`"
-                    .to_owned(),
+                [] => "create one with `spanmq context add NAME --api URL --user admin`".to_owned(),
                 known => format!("available contexts: {}", known.join(", ")),
             };
             Failure::new(Exit::NotFound, format!("context {name:?} does not exist; {known}"))

@@ -45,7 +45,8 @@ impl<In: Transport> Connector<In> for Https {
 fn explain_tls_error(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(inner @ rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            let text = format!("{}; pass the CA certificate with --cacert", spanmq_tls::explain(inner));
+            let text =
+                format!("{}; pass the CA certificate with --cacert", spanmq_tls::explain(inner));
             io::Error::new(error.kind(), text)
         }
         Some(inner) => io::Error::new(error.kind(), spanmq_tls::explain(inner)),

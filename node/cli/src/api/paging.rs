@@ -77,8 +77,10 @@ pub(crate) fn list(
     }
     let printed = table(header, items(&page["data"]).iter().map(row));
     if page["meta"]["hasnext"] == true {
-        out::notice("there are more rows; use --limit N or --all to see them, or narrow the list with a \
-             filter");
+        out::notice(
+            "there are more rows; use --limit N or --all to see them, or narrow the list with a \
+             filter",
+        );
     }
     Ok(printed)
 }

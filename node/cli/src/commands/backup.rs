@@ -143,8 +143,7 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Failed, what));
     }
     let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
-    let question =
-        format!("Replace existing items ({replaced} of {})?", steps.len());
+    let question = format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
     restore_links(&client, document, &present, &mut progress)?;
@@ -222,7 +221,8 @@ fn restore_description(client: &Client, document: &Value, present: &Value) -> Re
 /// The action for each link and record of the backup, in file order.
 fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
     let links = items(&wanted["links"]).iter().map(|link| {
-        let found = items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
+        let found =
+            items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
         (action(link, found), format!("link {}", cell(&link["name"])))
     });
     let records = items(&wanted["records"]).iter().map(|record| {
@@ -235,7 +235,9 @@ fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
 }
 
 fn same_record<'a>(record: &Value, present: &'a Value) -> Option<&'a Value> {
-    let same = |existing: &&Value| existing["kind"] == record["kind"] && existing["name"] == record["name"];
+    let same = |existing: &&Value| {
+        existing["kind"] == record["kind"] && existing["name"] == record["name"]
+    };
     items(&present["records"]).iter().find(same)
 }
 
@@ -262,7 +264,8 @@ fn restore_links(
 ) -> Result<(), Failure> {
     for link in items(&document["links"]) {
         let name = link["name"].as_str().unwrap_or_default();
-        let found = items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
+        let found =
+            items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
         if action(link, found) == "unchanged" {
             continue;
         }

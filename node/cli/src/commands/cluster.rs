@@ -185,6 +185,8 @@ fn run_transfer(args: &TransferLeaderArgs, remote: &RemoteArgs) -> Result<Exit, 
     let body = args.node.as_ref().map_or_else(|| json!({}), |node| json!({ "node": node }));
     Client::new(remote)?.post("/cluster/transfer_leader", &body)?;
     let status = remote.command(&["cluster", "status"]);
-    out::notice(format!("the leadership transfer takes a few seconds; `{status}` shows the leader"));
+    out::notice(format!(
+        "the leadership transfer takes a few seconds; `{status}` shows the leader"
+    ));
     Ok(Exit::Ok)
 }

@@ -116,7 +116,8 @@ fn check(args: &CheckArgs, read: CheckConfig) -> Exit {
     let printed = match (&result, args.output) {
         (Ok(loaded), Format::Table) => {
             report_warnings(&loaded.warnings);
-            let (file, also) = (named(args.source.file.as_deref()), warning_count(&loaded.warnings));
+            let (file, also) =
+                (named(args.source.file.as_deref()), warning_count(&loaded.warnings));
             out::print(format!("{file}: ok, {also}\n"))
         }
         (Err(errors), Format::Table) => {

@@ -128,17 +128,16 @@ fn subscribe(args: &SubArgs, connection: &mut Connection) -> Result<Vec<Publish>
                     Some((filter, code)) => {
                         let code = format!("{code:?}");
                         let advice = connection.advice(&code, "subscribe", filter);
-                        let what = format!("{filter:?}: the broker refused the subscription: {code}{advice}");
+                        let what = format!(
+                            "{filter:?}: the broker refused the subscription: {code}{advice}"
+                        );
                         Err(Failure::new(Exit::Failed, what))
                     }
                     None => Ok(early),
                 };
             }
             Some(Packet::Publish(_)) if early.len() >= EARLY_MAX => {
-                return Err(Failure::new(
-                    Exit::Failed,
-                    "the broker sends messages, but no SUBACK",
-                ));
+                return Err(Failure::new(Exit::Failed, "the broker sends messages, but no SUBACK"));
             }
             Some(Packet::Publish(publish)) => early.push(publish),
             Some(_) => {}

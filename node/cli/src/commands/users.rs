@@ -203,7 +203,10 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let new = new_secret("New password", args.password_file.as_ref())?;
     let body = json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() });
     client.post(&format!("{}/change_pwd", user_path(&args.name, true)), &body)?;
-    out::notice(format!("user {:?} has a new password; all of the user's logins have ended", args.name));
+    out::notice(format!(
+        "user {:?} has a new password; all of the user's logins have ended",
+        args.name
+    ));
     Ok(Exit::Ok)
 }
 

@@ -29,7 +29,10 @@ impl Failure {
 
     /// The response does not match the management API of this version.
     pub(crate) fn unexpected(path: &str) -> Self {
-        Self::new(Exit::Failed, format!("{path}: unexpected response; is this the API of a SpanMQ node?"))
+        Self::new(
+            Exit::Failed,
+            format!("{path}: unexpected response; is this the API of a SpanMQ node?"),
+        )
     }
 
     pub(crate) fn no_credentials(api: &str) -> Self {

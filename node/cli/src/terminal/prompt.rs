@@ -47,7 +47,9 @@ pub(crate) fn new_secret(what: &str, file: Option<&PathBuf>) -> Result<Secret, F
     let second = typed(&format!("{what} again"))?;
     match first.reveal() == second.reveal() {
         true => Ok(first),
-        false => Err(Failure::new(Exit::Usage, "the two entries are not the same; nothing was changed")),
+        false => {
+            Err(Failure::new(Exit::Usage, "the two entries are not the same; nothing was changed"))
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //! needs no quotes.
 
 use super::cursor::Place;
-use super::parse::{DEPTH_MAX, Entry, Part, Section, Value, PartKind};
+use super::parse::{DEPTH_MAX, Entry, Part, PartKind, Section, Value};
 
 /// Key prefixes that identify an EMQX 4.x file. Every such file has at least one of them.
 const EMQX4_PREFIXES: [&str; 9] = [

@@ -11,7 +11,8 @@ pub(super) const DEPTH_MAX: usize = 48;
 /// Parsing stops after this many recoverable errors.
 const RECOVERED_ERRORS_MAX: usize = 1_000;
 
-const ELLIPSIS_ERROR: &str = "`...` is a placeholder from an example; remove it or replace it with real content";
+const ELLIPSIS_ERROR: &str =
+    "`...` is a placeholder from an example; remove it or replace it with real content";
 const NO_VALUE: &str = "this key has no value";
 
 /// The entries of an object, in source order.
@@ -117,7 +118,9 @@ impl<'a> Parser<'a> {
     fn unmatched(&self, found: char, opened: char, open: Option<Place>) -> SyntaxError {
         self.cursor.error(match open {
             None => format!("this `{found}` has no opening bracket"),
-            Some(open) => format!("this `{found}` does not match the `{opened}` on line {}", open.line),
+            Some(open) => {
+                format!("this `{found}` does not match the `{opened}` on line {}", open.line)
+            }
         })
     }
 
@@ -286,7 +289,9 @@ impl<'a> Parser<'a> {
             }
             let kind = match c {
                 '"' => PartKind::Quoted(quoted(&mut self.cursor, &mut self.recovered)?),
-                '$' if self.cursor.rest().starts_with("${") => PartKind::Reference(self.reference()?),
+                '$' if self.cursor.rest().starts_with("${") => {
+                    PartKind::Reference(self.reference()?)
+                }
                 '[' => PartKind::List(self.list()?),
                 '{' => {
                     let open = self.cursor.place();
@@ -315,7 +320,12 @@ impl<'a> Parser<'a> {
     /// Parses a piece of unquoted text, and appends it to the preceding unquoted part, if any.
     /// `errors_before` is the error count before this value, used to report at most one error per
     /// value.
-    fn text(&mut self, gap: &str, parts: &mut Vec<Part>, errors_before: usize) -> Result<(), SyntaxError> {
+    fn text(
+        &mut self,
+        gap: &str,
+        parts: &mut Vec<Part>,
+        errors_before: usize,
+    ) -> Result<(), SyntaxError> {
         let place = self.cursor.place();
         if self.cursor.rest().starts_with("...") {
             return Err(place.error(ELLIPSIS_ERROR));
@@ -327,7 +337,8 @@ impl<'a> Parser<'a> {
         if piece.is_empty() {
             piece = self.cursor.advance(self.cursor.peek().map_or(0, char::len_utf8)).to_owned();
             if self.recovered.len() == errors_before {
-                self.recovered.push(place.error(format!("text with `{piece}` must be in double quotes")));
+                self.recovered
+                    .push(place.error(format!("text with `{piece}` must be in double quotes")));
             }
         }
         let ends_in_comment = self.cursor.at_comment();
@@ -354,7 +365,9 @@ impl<'a> Parser<'a> {
                 Some(']') => break,
                 Some('}') => return Err(self.unmatched('}', '[', Some(open))),
                 Some(',') => return Err(self.cursor.error("a comma with nothing before it")),
-                Some(':') => return Err(self.cursor.error("text with `:` must be in double quotes")),
+                Some(':') => {
+                    return Err(self.cursor.error("text with `:` must be in double quotes"));
+                }
                 Some('=') => return Err(self.cursor.error("`=` in a list, which has no keys")),
                 Some(_) => items.push(self.value()?),
             }

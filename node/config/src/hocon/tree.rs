@@ -8,7 +8,7 @@ use indexmap::IndexMap;
 
 use super::cursor::{Place, SyntaxError};
 use super::flat;
-use super::parse::{self, Entry, Parsed, Part, Reference, Section, Value, PartKind};
+use super::parse::{self, Entry, Parsed, Part, PartKind, Reference, Section, Value};
 use crate::error::{ConfigError, Problem, Warning};
 use crate::origin::{KeyPath, Origin};
 use crate::variables::Variables;
@@ -145,7 +145,10 @@ impl<'a> Builder<'a> {
         self.files += 1;
         if self.bytes > BYTES_MAX || self.files > FILES_MAX {
             let most = format!("more than {FILES_MAX} files or {} MB", BYTES_MAX >> 20);
-            return Err(syntax(&file, Place::START.error(format!("the configuration and its includes have {most}"))));
+            return Err(syntax(
+                &file,
+                Place::START.error(format!("the configuration and its includes have {most}")),
+            ));
         }
         let parsed = match flat::parse(text) {
             Some(section) => Parsed { section, recovered: vec![] },

@@ -36,7 +36,10 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("cluster.k8s", Ignored(DISCOVERY)),
     ("cluster.autoclean", Ignored("remove members with `spanmq cluster remove NODE`")),
     ("cluster.autoheal", Ignored("Raft recovers from partitions automatically")),
-    ("cluster.prevent_overlapping_partitions", Ignored("Raft recovers from partitions automatically")),
+    (
+        "cluster.prevent_overlapping_partitions",
+        Ignored("Raft recovers from partitions automatically"),
+    ),
     ("cluster.heartbeat_interval", Ignored("see `raft`")),
     ("cluster.missed_heartbeats", Ignored("see `raft`")),
     ("cluster.durable_timers", Ignored(SESSIONS)),
@@ -80,9 +83,15 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
         Ignored("use `proxy_protocol` to pass client addresses"),
     ),
     ("listeners.*.*.websocket.*", Ignored("this is not configurable")),
-    ("listeners.*.*.ssl_options.ocsp.enable_ocsp_stapling", Absent("OCSP responses are not stapled")),
+    (
+        "listeners.*.*.ssl_options.ocsp.enable_ocsp_stapling",
+        Absent("OCSP responses are not stapled"),
+    ),
     ("listeners.*.*.ssl_options.ocsp", Ignored("OCSP responses are not stapled")),
-    ("listeners.*.*.ssl_options.partial_chain", Absent("client certificates need a complete chain")),
+    (
+        "listeners.*.*.ssl_options.partial_chain",
+        Absent("client certificates need a complete chain"),
+    ),
     (
         "listeners.*.*.ssl_options.verify_peer_ext_key_usage",
         Absent("extended key usage cannot be configured"),
@@ -105,10 +114,7 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("dashboard.*", Ignored("the web UI needs no such setting")),
     // MQTT.
     ("mqtt.strict_mode", Ignored("packets are always checked strictly")),
-    (
-        "mqtt.retry_interval",
-        Ignored("messages are resent only on reconnect, as MQTT requires"),
-    ),
+    ("mqtt.retry_interval", Ignored("messages are resent only on reconnect, as MQTT requires")),
     ("mqtt.keepalive_backoff", Absent("write `mqtt.keepalive_multiplier`, with twice this value")),
     ("mqtt.keepalive_check_interval", Ignored("this is not configurable")),
     ("mqtt.shared_subscription_initial_sticky_pick", Ignored("this is not configurable")),
@@ -133,7 +139,9 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("retainer.*", Ignored("this is not configurable")),
     (
         "sys_topics.*",
-        Ignored("`$SYS/brokers/NODE/` has only statistics and the connected and disconnected events"),
+        Ignored(
+            "`$SYS/brokers/NODE/` has only statistics and the connected and disconnected events",
+        ),
     ),
     ("broker.shared_subscription_strategy", Moved("mqtt.shared_subscription_strategy")),
     ("broker.shared_subscription_group", Absent("see `mqtt.shared_subscription_strategy`")),

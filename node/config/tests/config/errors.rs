@@ -47,7 +47,8 @@ fn brackets_in_comments_and_strings_are_ignored() {
 
 #[test]
 fn ellipsis_copied_from_an_example_gets_a_specific_error() {
-    let expected = "`...` is a placeholder from an example; remove it or replace it with real content";
+    let expected =
+        "`...` is a placeholder from an example; remove it or replace it with real content";
     one_error("cluster {\n  ...\n}", &format!("2:3: {expected}"));
     one_error("a = [1, ...]", &format!("1:9: {expected}"));
 }

@@ -12,7 +12,7 @@ use spanmq_api::bans as stored;
 use spanmq_config::FlappingDetect;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::Client;
-use spanmq_raft::{Heard, RaftNode};
+use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::{Event, State};
 use tokio::sync::Notify;
 
@@ -92,12 +92,12 @@ impl Bans {
     /// Applies ban changes from the replicated state until the node stops.
     pub(crate) async fn follow(self: Arc<Self>, raft: RaftNode) {
         let mut events = raft.events(|event| matches!(event, Event::Ban { .. }));
-        let mut heard = Heard::Missed;
+        let mut heard = StateNotification::Missed;
         loop {
             let (bans, raft) = (self.clone(), raft.clone());
             let updating = tokio::task::spawn_blocking(move || match heard {
-                Heard::Missed => bans.update(&raft, None),
-                Heard::Events(events) => events.iter().for_each(|event| {
+                StateNotification::Missed => bans.update(&raft, None),
+                StateNotification::Events(events) => events.iter().for_each(|event| {
                     if let Event::Ban { name } = event {
                         bans.update(&raft, Some(name));
                     }
@@ -157,7 +157,7 @@ impl Bans {
         if flap == Flap::Detected {
             tokio::spawn(self.clone().ban_flapping(raft.clone(), client_id));
         }
-        flap != Flap::Beyond
+        flap != Flap::AboveLimit
     }
 
     async fn ban_flapping(self: Arc<Self>, raft: RaftNode, client_id: Arc<str>) {

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use spanmq_access::{Asker, CheckQueue, Joined, PasswordHash, Scratch, Ticket, Verified, Who};
+use spanmq_access::{
+    CheckQueue, EnqueueResult, LoginIdentity, PasswordHash, Requester, Scratch, Ticket, Verified,
+};
 use spanmq_api::ports::{HashWork, PasswordsView};
 use spanmq_mqtt::ports::BoxFuture;
 use tokio::sync::oneshot;
@@ -27,7 +29,7 @@ type Work = Box<dyn FnOnce(&mut Scratch) -> Option<bool> + Send>;
 
 /// A request to verify a client's password against a hash.
 pub(crate) struct Check {
-    pub(crate) who: Who,
+    pub(crate) who: LoginIdentity,
     pub(crate) user_id: String,
     pub(crate) password: Bytes,
     pub(crate) hash: PasswordHash,
@@ -104,7 +106,7 @@ impl Passwords {
             let _ = sender.send(right);
             Some(right)
         };
-        let waiting = self.join(Asker::Client, who, Box::new(work));
+        let waiting = self.join(Requester::Client, who, Box::new(work));
         Box::pin(async move {
             let _waiting = waiting;
             receiver.await.map_err(|_| Busy)
@@ -120,8 +122,8 @@ impl Passwords {
             let _ = sender.send(());
             None
         };
-        let nobody = Who::new("", std::net::Ipv4Addr::UNSPECIFIED.into());
-        let waiting = self.join(Asker::Operator, nobody, Box::new(work));
+        let nobody = LoginIdentity::new("", std::net::Ipv4Addr::UNSPECIFIED.into());
+        let waiting = self.join(Requester::Operator, nobody, Box::new(work));
         Box::pin(async move {
             let _waiting = waiting;
             let _ = receiver.await;
@@ -142,12 +144,12 @@ impl Passwords {
 
     /// Queues a job, and starts a thread if needed. If the queue is full, a job is dropped, which
     /// closes its result channel.
-    fn join(&self, asker: Asker, who: Who, work: Work) -> Option<QueuedCheck> {
+    fn join(&self, requester: Requester, who: LoginIdentity, work: Work) -> Option<QueuedCheck> {
         let mut pool = self.0.pool.lock();
-        let (ticket, refused) = match pool.queue.join(Instant::now(), asker, who, work) {
-            Joined::Waits(ticket) => (Some(ticket), None),
-            Joined::InPlaceOf(ticket, refused) => (Some(ticket), Some(refused)),
-            Joined::Full(refused) => (None, Some(refused)),
+        let (ticket, refused) = match pool.queue.join(Instant::now(), requester, who, work) {
+            EnqueueResult::Queued(ticket) => (Some(ticket), None),
+            EnqueueResult::QueuedWithEviction(ticket, refused) => (Some(ticket), Some(refused)),
+            EnqueueResult::Full(refused) => (None, Some(refused)),
         };
         if refused.is_some() {
             self.0.counts.refused.fetch_add(1, Ordering::Relaxed);
@@ -226,7 +228,7 @@ mod tests {
 
     fn check(name: &str, password: &'static str, hash: Option<&PasswordHash>) -> Check {
         Check {
-            who: Who::new(name, [127, 0, 0, 1].into()),
+            who: LoginIdentity::new(name, [127, 0, 0, 1].into()),
             user_id: name.to_owned(),
             password: Bytes::from_static(password.as_bytes()),
             hash: hash.cloned().unwrap_or_else(|| HashScheme::Bcrypt { salt_rounds: 4 }.decoy()),

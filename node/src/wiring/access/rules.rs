@@ -137,7 +137,10 @@ impl Rules {
             // here.
             let acl = Acl::parse(ClusterRules::FILE, &rules.text).unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
-                tracing::error!(error, "the cluster's rules cannot be read here; everything is denied");
+                tracing::error!(
+                    error,
+                    "the cluster's rules cannot be read here; everything is denied"
+                );
                 deny_all()
             });
             (rules, acl)

@@ -51,7 +51,9 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
     if let LoginDecision::Admit(site) = decide()? {
         return granted(&site);
     }
-    let Ok(_turn) = PENDING_LOGINS.try_acquire() else { return Some(Authenticated::Denied(SERVER_BUSY)) };
+    let Ok(_turn) = PENDING_LOGINS.try_acquire() else {
+        return Some(Authenticated::Denied(SERVER_BUSY));
+    };
     // Another member may have issued the invitation a moment ago.
     raft.read_barrier().await.ok()?;
     if let LoginDecision::Bind(site) = decide()? {
@@ -63,7 +65,9 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
             tracing::info!(site = name, "a site has accepted its invitation");
             granted(&site)
         }
-        LoginDecision::Refuse(refusal) => Some(Authenticated::DeniedOpenly(refusal.word())),
+        LoginDecision::Refuse(refusal) => {
+            Some(Authenticated::DeniedWithReasonString(refusal.word()))
+        }
         LoginDecision::Bind(_) => None,
     }
 }

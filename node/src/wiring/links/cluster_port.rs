@@ -57,7 +57,7 @@ impl Cluster for ClusterPort {
 
     fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)> {
         let message =
-            decode_message(&retained.message.0, spanmq_clock::Instant::now(), Duration::ZERO)
+            decode_message(&retained.message.read(), spanmq_clock::Instant::now(), Duration::ZERO)
                 .ok()?;
         Some((super::records::to_record(&message), message.origin.link().cloned()))
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use spanmq_linking::ports::InterestStream;
 use spanmq_linking::ports::{DurableEvent, DurableSubscription};
-use spanmq_raft::{Heard, RaftNode};
+use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::Notify;
@@ -53,8 +53,8 @@ impl DurableHub {
         self.resync();
         loop {
             match events.next().await {
-                Heard::Events(events) => self.broadcast(&events),
-                Heard::Missed => self.resync(),
+                StateNotification::Events(events) => self.broadcast(&events),
+                StateNotification::Missed => self.resync(),
             }
         }
     }

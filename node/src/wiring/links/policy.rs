@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use spanmq_clock::{Instant, wall_ms};
 use spanmq_link_protocol::crossing::Crossings;
 use spanmq_link_protocol::crossing::{self, Trail};
@@ -15,7 +16,7 @@ use spanmq_raft::RaftNode;
 use spanmq_session::codec::{decode_message, encode_message};
 use spanmq_session::{Message, Properties};
 use spanmq_state::command::{CROSSING_LEVEL, RetainedCommand};
-use spanmq_state::{Command, NodeId, Opaque, Stamp, State};
+use spanmq_state::{Command, NodeId, Stamp, State};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::list::LinkList;
@@ -142,36 +143,33 @@ pub(crate) fn dated_page(
     cursor: usize,
     is_full: impl Fn(usize) -> bool,
 ) -> RetainedPage {
-    let now = Instant::now();
-    let dated = |mut message: Message, stamp: Stamp, expiry_at_ms| {
-        let written_ms = Some(if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms });
-        Trail { written_ms, clusters: Vec::new() }.write(
-            &mut message.properties.user,
-            &message.topic,
-            &message.payload,
-        );
-        let mut bytes = Vec::new();
-        encode_message(&message, now, &mut bytes).ok()?;
-        Some(Retained { topic: message.topic.into(), message: Opaque::new(bytes), expiry_at_ms })
-    };
     let (page, next) = state.retained().page_until(filter, cursor, is_full);
-    let written = page.into_iter().filter_map(|(_, stored)| {
-        dated(
-            decode_message(&stored.message.0, now, Duration::ZERO).ok()?,
-            stored.stamp,
-            stored.expiry_at_ms,
-        )
+    let written = page.into_iter().map(|(topic, stored)| {
+        let message = stored.message.map(move |bytes| {
+            let message = decode_message(&bytes, Instant::now(), Duration::ZERO).ok();
+            // The worker reports and skips a message that it cannot decode.
+            message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
+        });
+        Retained { topic: topic.into(), message, expiry_at_ms: stored.expiry_at_ms }
     });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = state.retained().deleted(prefix).take_while(|_| cursor == 0);
     let deleted =
         deleted.filter(|(topic, _)| filter.matches(topic)).filter_map(|(topic, stamp)| {
             let empty = records::answer(topic, Default::default(), Default::default(), "")?;
-            dated(
-                Message { retain: true, properties: Properties::default().into(), ..empty },
-                stamp,
-                None,
-            )
+            let empty = Message { retain: true, properties: Properties::default().into(), ..empty };
+            let message = dated(empty, stamp)?.into();
+            Some(Retained { topic: topic.clone(), message, expiry_at_ms: None })
         });
     (deleted.chain(written).collect(), next)
+}
+
+/// Encodes a message with its write time as a user property.
+fn dated(mut message: Message, stamp: Stamp) -> Option<Bytes> {
+    let written_ms = Some(if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms });
+    let trail = Trail { written_ms, clusters: Vec::new() };
+    trail.write(&mut message.properties.user, &message.topic, &message.payload);
+    let mut bytes = Vec::new();
+    encode_message(&message, message.received, &mut bytes).ok()?;
+    Some(bytes.into())
 }

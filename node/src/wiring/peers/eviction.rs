@@ -130,7 +130,12 @@ impl PeerQueue {
     pub(super) async fn evict(&mut self, choice: Option<Choice>) {
         self.choosing = None;
         let sequences = choice.map_or_else(Vec::new, |Choice { sequences, losers }| {
-            tracing::debug!(node = self.node, count = sequences.len(), ?losers, "evicting from a full peer queue");
+            tracing::debug!(
+                node = self.node,
+                count = sequences.len(),
+                ?losers,
+                "evicting from a full peer queue"
+            );
             self.common.full.lock().insert(self.node, losers);
             sequences
         });

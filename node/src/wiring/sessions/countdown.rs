@@ -78,7 +78,7 @@ pub(crate) async fn running(
 ) -> HashSet<Key> {
     let mut by_node: BTreeMap<NodeId, Vec<Key>> = BTreeMap::new();
     for (node, key) in clients {
-        by_node.entry(raft.state().cluster().server_of(node)).or_default().push(key);
+        by_node.entry(raft.state().cluster().primary_of(node)).or_default().push(key);
     }
     let mut running = HashSet::new();
     for (node, clients) in by_node {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_mqtt::BrokerHandle;
-use spanmq_raft::{Events, Heard, RaftNode};
+use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId};
 use spanmq_supervisor::Supervisor;
@@ -63,7 +63,9 @@ impl DirectoryFollower {
         self.supervise(supervisor, "sessions that left", |it| {
             handover::settle(it.raft, it.home, it.broker)
         });
-        self.supervise(supervisor, "late messages", |it| handover::forward_late(it.raft, it.broker));
+        self.supervise(supervisor, "late messages", |it| {
+            handover::forward_late(it.raft, it.broker)
+        });
         self.supervise(supervisor, "presence sync", move |it| {
             presence::follow(it.raft, it.home, it.broker, lost_after)
         });
@@ -114,12 +116,12 @@ impl DirectoryFollower {
         };
         loop {
             match events.next().await {
-                Heard::Events(events) => {
+                StateNotification::Events(events) => {
                     #[cfg(feature = "testing")]
                     fail::fail_point!("sessions::event");
                     events.iter().for_each(|event| self.on_event(event));
                 }
-                Heard::Missed => {
+                StateNotification::Missed => {
                     self.compare().await;
                     self.forget_ended_later();
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{Holder, SessionCommand, WillFate};
+use spanmq_state::command::{Holder, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, NodeId, Sessions};
 
 /// Interval between checks for a lapse of this node's lease.
@@ -52,7 +52,9 @@ pub(crate) async fn follow(
             let now = lease.lapses();
             if now != known {
                 known = now;
-                tracing::info!("the lease is back: announcing this node's routes and clients again");
+                tracing::info!(
+                    "the lease is back: announcing this node's routes and clients again"
+                );
                 broker.announce_routes();
                 break;
             }
@@ -92,7 +94,7 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
     for (client_id, epoch, expiry_s) in sessions.attached_to(me) {
         let is_here = here.get(&client_id) == Some(&epoch);
         if !is_here && !broker.is_connected(&client_id, epoch).await {
-            let (at_ms, will) = (expiry_clock_ms(), WillFate::Publish);
+            let (at_ms, will) = (expiry_clock_ms(), WillAction::Publish);
             let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
             ended.push(Command::Session(detached));
         }

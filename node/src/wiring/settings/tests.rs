@@ -122,6 +122,6 @@ fn link_and_dashboard_settings_reach_linking_and_the_api() {
     assert_eq!(expiry.route_hold, Duration::from_secs(14));
     let api = api(&config, None).unwrap();
     assert_eq!((api.bind, api.body_bytes_max), (None, 15 << 10));
-    assert!(api.links_are_of_the_file);
-    assert_eq!(api.token_life, Duration::from_secs(16 * 60));
+    assert!(api.links_from_file);
+    assert_eq!(api.token_lifetime, Duration::from_secs(16 * 60));
 }

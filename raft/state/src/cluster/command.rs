@@ -77,9 +77,7 @@ pub enum ClusterCommand {
     /// Adds a member or updates its record.
     PutMember(Member),
     /// Removes a member. Other commands in the same batch deal with its routes and sessions.
-    RemoveMember {
-        id: NodeId,
-    },
+    RemoveMember { id: NodeId },
     /// Sets a run-time setting, or removes it when `value` is none.
     PutSetting {
         /// Dotted path, such as `cluster.subscribe_visibility`.
@@ -105,9 +103,7 @@ pub enum ClusterCommand {
     /// Requires feature level 5.
     PutHome(Home),
     /// Removes the home of a former member. Requires feature level 5.
-    RemoveHome {
-        id: NodeId,
-    },
+    RemoveHome { id: NodeId },
 }
 
 /// The result of a [`ClusterCommand`].

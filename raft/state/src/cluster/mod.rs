@@ -218,7 +218,7 @@ impl Cluster {
     /// The primary of `home`: resolves an ID in a route or in the session directory to the node
     /// that serves it.
     #[must_use]
-    pub fn server_of(&self, home: NodeId) -> NodeId {
+    pub fn primary_of(&self, home: NodeId) -> NodeId {
         self.home(home).map_or(home, |home| home.server)
     }
 

@@ -52,15 +52,9 @@ pub enum LinkCommand {
         expected: Option<Revision>,
     },
     /// Enables or disables a link (docs/linking.md).
-    SetEnabled {
-        name: Arc<str>,
-        enabled: bool,
-    },
+    SetEnabled { name: Arc<str>, enabled: bool },
     /// Pauses or resumes a link. A paused link buffers messages but does not send them.
-    SetPaused {
-        name: Arc<str>,
-        paused: bool,
-    },
+    SetPaused { name: Arc<str>, paused: bool },
 }
 
 /// The result of a [`LinkCommand`].
@@ -79,13 +73,9 @@ pub enum LinkReply {
         revision: Revision,
     },
     /// A link of that name exists.
-    AlreadyExists {
-        name: Arc<str>,
-    },
+    AlreadyExists { name: Arc<str> },
     /// No link of that name.
-    NotFound {
-        name: Arc<str>,
-    },
+    NotFound { name: Arc<str> },
     /// The revision is not the expected one.
     Conflict {
         /// The current revision.
@@ -97,13 +87,9 @@ pub enum LinkReply {
         other: Arc<str>,
     },
     /// The same name occurs twice in a `ReplaceAll` (C-1).
-    Duplicate {
-        name: Arc<str>,
-    },
+    Duplicate { name: Arc<str> },
     /// The link has the name of the local cluster (C-3).
     LinkToSelf,
     /// The number of links would exceed `links_max`.
-    TooMany {
-        limit: u32,
-    },
+    TooMany { limit: u32 },
 }

@@ -135,13 +135,9 @@ pub enum RemoteReply {
         stored: Option<Incarnation>,
     },
     /// The remote already has the maximum number of actors (K6).
-    TooManyActors {
-        limit: u32,
-    },
+    TooManyActors { limit: u32 },
     /// The batch would exceed the route limit; none of it was applied (K6).
-    TooManyRoutes {
-        limit: u64,
-    },
+    TooManyRoutes { limit: u64 },
     /// The command was applied.
     Done {
         /// Number of (filter, ID) routes that were created.

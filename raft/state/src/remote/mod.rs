@@ -19,12 +19,12 @@ use crate::links::Links;
 use crate::slots::lowest_free;
 use crate::types::{Incarnation, Millis};
 use command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
-use peer::{Actor, FilterChange, Edit, Peer};
+use peer::{Actor, Edit, FilterChange, RemoteCluster};
 
 /// All remotes, by name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Remotes {
-    pub(crate) peers: BTreeMap<Arc<str>, Arc<Peer>>,
+    pub(crate) peers: BTreeMap<Arc<str>, Arc<RemoteCluster>>,
     /// The digest of each remote, refreshed after every command for that remote.
     digests: BTreeMap<Arc<str>, u64>,
 }
@@ -39,12 +39,12 @@ pub(crate) struct RemoteContext<'a> {
 impl Remotes {
     /// Looks up a remote by name.
     #[must_use]
-    pub fn peer(&self, name: &str) -> Option<&Arc<Peer>> {
+    pub fn peer(&self, name: &str) -> Option<&Arc<RemoteCluster>> {
         self.peers.get(name)
     }
 
     /// All remotes, by name.
-    pub fn peers(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &Arc<Peer>)> {
+    pub fn peers(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &Arc<RemoteCluster>)> {
         self.peers.iter()
     }
 
@@ -158,7 +158,7 @@ impl Remotes {
         }
         if known.is_none() {
             let view_slot = lowest_free(self.peers.values().map(|peer| peer.view_slot));
-            self.peers.insert(peer.clone(), Arc::new(Peer::new(view_slot)));
+            self.peers.insert(peer.clone(), Arc::new(RemoteCluster::new(view_slot)));
             changes.view.push(ViewOp::Link { slot: view_slot, name: peer.clone(), matched: true });
         }
         changes.events.push(Event::Remote { peer: peer.clone() });
@@ -358,7 +358,7 @@ impl Remotes {
 const ACTORS_MAX: u32 = 256;
 
 /// Switches an actor to a higher incarnation and marks its existing routes as stale (W-13).
-fn start_incarnation(peer: &mut Peer, name: &Arc<str>, incarnation: Incarnation) {
+fn start_incarnation(peer: &mut RemoteCluster, name: &Arc<str>, incarnation: Incarnation) {
     let fresh = peer.free_slot();
     let Some(actor) = peer.actors.get_mut(name) else { return };
     actor.incarnation = incarnation;

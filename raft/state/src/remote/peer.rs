@@ -39,7 +39,7 @@ pub(crate) struct RemoteShard {
 
 /// One remote cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Peer {
+pub struct RemoteCluster {
     pub(crate) view_slot: u16,
     pub(crate) actors: BTreeMap<Arc<str>, Actor>,
     pub(crate) held_since_ms: Option<Millis>,
@@ -66,7 +66,7 @@ pub struct LearntRoute {
 /// A filter that appeared (true) for this remote or disappeared (false).
 pub(crate) type FilterChange = (Arc<str>, bool);
 
-impl Peer {
+impl RemoteCluster {
     pub(crate) fn new(view_slot: u16) -> Self {
         Self {
             view_slot,
@@ -99,12 +99,12 @@ impl Peer {
     /// The principal that currently acts as this remote; `None` if no actor is alive.
     #[must_use]
     pub fn holder(&self) -> Option<&Arc<str>> {
-        self.principal.as_ref().filter(|_| self.lives())
+        self.principal.as_ref().filter(|_| self.is_alive())
     }
 
     /// Whether the remote has a live actor.
     #[must_use]
-    pub fn lives(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         self.held_since_ms.is_none() && !self.actors.is_empty()
     }
 

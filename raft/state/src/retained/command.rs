@@ -28,9 +28,7 @@ pub enum RetainedCommand {
         expiry_at_ms: Option<Millis>,
     },
     /// Deletes the topic's retained message (a retained PUBLISH with an empty payload).
-    Clear {
-        topic: Arc<str>,
-    },
+    Clear { topic: Arc<str> },
     /// Removes messages that the leader found to be expired; `apply` itself has no clock.
     Expire {
         /// The expired messages.

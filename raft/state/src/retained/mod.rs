@@ -1,6 +1,7 @@
 //! Retained messages: one per topic, with limits on their count and total size (L8).
 
 pub(crate) mod command;
+mod payload;
 mod stamps;
 #[cfg(test)]
 mod tests;
@@ -8,7 +9,6 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use spanmq_topic::{NameTable, TopicName, check_name};
 
 use crate::cluster::command::Limits;
@@ -16,22 +16,41 @@ use crate::digest::EntryHash;
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
+pub use payload::{MovablePayload, Payload, StoredPayload};
 pub use stamps::Stamp;
 use stamps::Tombstones;
 
 /// The retained message of one topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedMessage {
     /// The encoded message.
-    pub message: Opaque,
+    pub message: Payload,
     /// When the message expires, if it does.
     pub expiry_at_ms: Option<Millis>,
     /// Raft index of the write.
     pub revision: Revision,
-    /// The time and origin of the write. Snapshots store it in a separate record, so that the
-    /// encoding of this struct stays compatible.
-    #[serde(skip)]
+    /// The time and origin of the write.
     pub stamp: Stamp,
+    /// The hash of everything but the stamp, so that the digest never has to read the payload.
+    content_hash: u64,
+}
+
+impl RetainedMessage {
+    pub(crate) fn new(
+        topic: &str,
+        message: Opaque,
+        expiry_at_ms: Option<Millis>,
+        revision: Revision,
+    ) -> Self {
+        let content_hash = EntryHash::new(60)
+            .text(topic)
+            .bytes(&message.0)
+            .u64(revision)
+            .u64(expiry_at_ms.unwrap_or(u64::MAX))
+            .finish();
+        let (message, stamp) = (Payload::movable(message), Stamp::default());
+        Self { message, expiry_at_ms, revision, stamp, content_hash }
+    }
 }
 
 #[derive(Clone, Default)]
@@ -207,12 +226,7 @@ impl Retained {
     ) -> RetainedReply {
         match command {
             RetainedCommand::Set { topic, message, expiry_at_ms } => {
-                let message = RetainedMessage {
-                    message: message.clone(),
-                    expiry_at_ms: *expiry_at_ms,
-                    revision: index,
-                    stamp: Stamp::default(),
-                };
+                let message = RetainedMessage::new(topic, message.clone(), *expiry_at_ms, index);
                 self.set(limits, topic, message)
             }
             RetainedCommand::Clear { topic } => self.clear(index, topic),
@@ -224,9 +238,8 @@ impl Retained {
             RetainedCommand::Write {
                 topic, message: Some(message), expiry_at_ms, stamp, ..
             } => {
-                let (message, expiry_at_ms, stamp) = (message.clone(), *expiry_at_ms, *stamp);
-                let message = RetainedMessage { message, expiry_at_ms, revision: index, stamp };
-                self.set(limits, topic, message)
+                let message = RetainedMessage::new(topic, message.clone(), *expiry_at_ms, index);
+                self.set(limits, topic, RetainedMessage { stamp: *stamp, ..message })
             }
             RetainedCommand::Write { topic, message: None, stamp, .. } => {
                 let reply = self.clear(index, topic);
@@ -247,6 +260,21 @@ impl Retained {
                 RetainedReply::Done { revision: index, replaced }
             }
         }
+    }
+
+    /// The payload that `command` has just stored at `index`, if it may be moved to disk.
+    pub(crate) fn written_by(
+        &self,
+        index: u64,
+        command: &RetainedCommand,
+    ) -> Option<MovablePayload> {
+        let (RetainedCommand::Set { topic, message, .. }
+        | RetainedCommand::Write { topic, message: Some(message), .. }) = command
+        else {
+            return None;
+        };
+        let stored = Payload::is_movable(message).then(|| self.get(topic))??;
+        stored.message.downgrade().filter(|_| stored.revision == index)
     }
 
     fn clear(&mut self, index: u64, topic: &Arc<str>) -> RetainedReply {
@@ -299,13 +327,7 @@ fn size(topic: &str, message: &RetainedMessage) -> u64 {
 }
 
 fn hash(topic: &str, message: &RetainedMessage) -> u64 {
-    EntryHash::new(60)
-        .text(topic)
-        .bytes(&message.message.0)
-        .u64(message.revision)
-        .u64(message.expiry_at_ms.unwrap_or(u64::MAX))
-        .finish()
-        ^ message.stamp.hash(topic)
+    message.content_hash ^ message.stamp.hash(topic)
 }
 
 /// Compares shards by content, because the trie has no defined order.

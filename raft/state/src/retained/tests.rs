@@ -93,7 +93,7 @@ fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
     for (payload, client, at_ms) in writes {
         apply(&mut r, 1, write("t", payload, client, at_ms));
     }
-    r.get("t").map(|value| value.message.0.to_vec())
+    r.get("t").map(|value| value.message.read().to_vec())
 }
 
 #[test]

@@ -139,7 +139,11 @@ fn replacement_parts_must_be_in_order_and_part_0_restarts() {
     let order = |expected| RouteReply::PartOutOfOrder { expected };
     assert_eq!(rig.replace(1, 10, 2, true, vec![]), order(1));
     assert_eq!(rig.replace(1, 10, 0, false, vec![add("b")]), done(1, 0, 0));
-    assert_eq!(rig.replace(1, 10, 1, true, vec![]), done(0, 1, 0), "only the first attempt listed `a`");
+    assert_eq!(
+        rig.replace(1, 10, 1, true, vec![]),
+        done(0, 1, 0),
+        "only the first attempt listed `a`"
+    );
     assert_eq!(rig.replace(1, 10, 1, true, vec![]), order(0));
 }
 

@@ -19,7 +19,7 @@ pub struct Will {
 
 /// Whether the will is published or discarded when a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WillFate {
+pub enum WillAction {
     /// Discard the will, as after a DISCONNECT with reason 0x00.
     Discard,
     /// Publish the will after its delay or when the session ends, whichever is first. It stays in
@@ -116,7 +116,7 @@ pub enum SessionCommand {
         /// The final session expiry interval (DISCONNECT may have changed it); 0 ends the session.
         expiry_s: u32,
         /// Whether to publish or discard the will.
-        will: WillFate,
+        will: WillAction,
     },
     /// Ends the session, on behalf of its owner or an operator.
     End {
@@ -124,7 +124,7 @@ pub enum SessionCommand {
         /// The owner's epoch.
         epoch: Epoch,
         /// Whether to publish or discard the will.
-        will: WillFate,
+        will: WillAction,
         /// The time at which the session ended, by the proposer's clock.
         at_ms: Millis,
     },

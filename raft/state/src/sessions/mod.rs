@@ -21,7 +21,7 @@ use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::shards::{Shards, page};
 use crate::types::{Epoch, Millis, NodeId};
-use command::{SessionCommand, SessionReply, SubscriptionChange, WillFate};
+use command::{SessionCommand, SessionReply, SubscriptionChange, WillAction};
 use session::{PendingWill, Session};
 use shard::SessionShard;
 
@@ -220,7 +220,7 @@ impl Sessions {
                 SessionReply::Stale { current: epoch }
             }
             Ok(_) => {
-                self.end(client_id, WillFate::Publish, at_ms, changes);
+                self.end(client_id, WillAction::Publish, at_ms, changes);
                 SessionReply::Done
             }
         }
@@ -239,7 +239,13 @@ impl Sessions {
 
     /// Removes the session. Its pending wills become due immediately (MQTT 5.0 §3.1.2.5: at the end
     /// of the session or after the delay, whichever is first).
-    fn end(&mut self, client_id: &Arc<str>, action: WillFate, at_ms: Millis, changes: &mut Changes) {
+    fn end(
+        &mut self,
+        client_id: &Arc<str>,
+        action: WillAction,
+        at_ms: Millis,
+        changes: &mut Changes,
+    ) {
         let end = Ending { at_ms, expiry_s: 0, will: action };
         self.retire_will(client_id, &end);
         let shard = self.shards.of_mut(client_id);
@@ -272,7 +278,7 @@ impl Sessions {
                 session.will.take().map(|will| (*will, session.owner, session.principal.clone()));
         });
         let Some((will, owner, principal)) = taken else { return };
-        if end.will == WillFate::Discard {
+        if end.will == WillAction::Discard {
             return;
         }
         let due_at_ms = match u64::from(will.delay_s.min(end.expiry_s)) {
@@ -291,5 +297,5 @@ const DUE_NOW: Millis = 0;
 struct Ending {
     at_ms: Millis,
     expiry_s: u32,
-    will: WillFate,
+    will: WillAction,
 }

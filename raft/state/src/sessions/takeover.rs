@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
-use crate::sessions::command::{Handover, SessionCommand, SessionReply, WillFate};
+use crate::sessions::command::{Handover, SessionCommand, SessionReply, WillAction};
 use crate::sessions::session::{ORPHANS_MAX, PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
@@ -57,7 +57,7 @@ impl Sessions {
             }
         } else {
             if previous.is_some() {
-                self.end(client_id, WillFate::Publish, *at_ms, changes);
+                self.end(client_id, WillAction::Publish, *at_ms, changes);
             }
             self.insert_new(client_id, fresh(principal, &claim));
         }
@@ -131,7 +131,7 @@ impl Sessions {
         let Some(session) = self.get(client_id) else { return };
         let Some(claim) = session.claim.clone() else { return };
         let delayed = session.will.as_ref().is_some_and(|will| will.delay_s > 0);
-        let will = if delayed { WillFate::Discard } else { WillFate::Publish };
+        let will = if delayed { WillAction::Discard } else { WillAction::Publish };
         self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will });
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {

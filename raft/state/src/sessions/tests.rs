@@ -74,7 +74,7 @@ impl Rig {
         epoch: Epoch,
         at_ms: Millis,
         expiry_s: u32,
-        will: WillFate,
+        will: WillAction,
     ) -> SessionReply {
         let client_id = "c".into();
         self.apply(&SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will })
@@ -203,7 +203,7 @@ fn non_persistent_session_ends_with_its_connection_mqtt5_4_1() {
     assert!(matches!(reply, SessionReply::Claimed { session_present: false, .. }));
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { expiry_s: 0, ..Connect::to(1) });
-    assert_eq!(rig.detach(e1, 5, 0, WillFate::Discard), SessionReply::Done);
+    assert_eq!(rig.detach(e1, 5, 0, WillAction::Discard), SessionReply::Done);
     assert_eq!((rig.sessions.get("c"), rig.sessions.count()), (None, 0));
 }
 
@@ -211,7 +211,7 @@ fn non_persistent_session_ends_with_its_connection_mqtt5_4_1() {
 fn epoch_is_not_reused_after_the_session_ends() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { expiry_s: 0, ..Connect::to(1) });
-    rig.detach(e1, 5, 0, WillFate::Discard);
+    rig.detach(e1, 5, 0, WillAction::Discard);
     assert!(rig.epoch(Connect::to(1)) > e1);
 }
 
@@ -235,7 +235,7 @@ fn session_expiry_starts_at_disconnect_and_a_reconnect_cancels_it() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     assert_eq!(rig.sessions.due(u64::MAX, 9), [], "connected");
-    rig.detach(e1, 10_000, 60, WillFate::Discard);
+    rig.detach(e1, 10_000, 60, WillAction::Discard);
     assert_eq!(rig.sessions.due(69_999, 9), []);
     assert_eq!(rig.sessions.due(70_000, 9), [("c".into(), e1)]);
     let e2 = rig.epoch(Connect::to(1));
@@ -243,7 +243,7 @@ fn session_expiry_starts_at_disconnect_and_a_reconnect_cancels_it() {
     assert_eq!(rig.apply(&expire(e1)), SessionReply::Stale { current: e2 });
     assert_eq!(rig.apply(&expire(e2)), SessionReply::Stale { current: e2 });
     assert_eq!(rig.sessions.due(u64::MAX, 9), []);
-    rig.detach(e2, 80_000, NEVER, WillFate::Discard);
+    rig.detach(e2, 80_000, NEVER, WillAction::Discard);
     assert_eq!(rig.sessions.due(u64::MAX, 9), [], "this one never expires");
     assert_eq!(rig.apply(&expire(e2)), SessionReply::Done);
     assert_eq!(rig.sessions.count(), 0);
@@ -255,13 +255,13 @@ const NEVER: u32 = session::NEVER_EXPIRES;
 fn will_is_due_after_its_delay_or_at_session_end() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(30), ..Connect::to(1) });
-    rig.detach(e1, 10_000, 60, WillFate::Publish);
+    rig.detach(e1, 10_000, 60, WillAction::Publish);
     assert_eq!(rig.due_wills(39_999), []);
     assert_eq!(rig.due_wills(40_000), [e1]);
     let end = SessionCommand::End {
         client_id: "c".into(),
         epoch: e1,
-        will: WillFate::Publish,
+        will: WillAction::Publish,
         at_ms: 20_000,
     };
     rig.apply(&end);
@@ -275,7 +275,7 @@ fn will_is_due_after_its_delay_or_at_session_end() {
 fn a_delayed_will_is_cancelled_when_the_session_resumes_in_time() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(30), ..Connect::to(1) });
-    rig.detach(e1, 10_000, 60, WillFate::Publish);
+    rig.detach(e1, 10_000, 60, WillAction::Publish);
     let e2 = rig.epoch(Connect { at_ms: 20_000, ..Connect::to(2) });
     assert_eq!(rig.due_wills(u64::MAX), [e1], "not before step 2");
     rig.installed(e2, Handover::Complete);
@@ -286,7 +286,7 @@ fn a_delayed_will_is_cancelled_when_the_session_resumes_in_time() {
 fn undelayed_will_is_published_at_takeover_despite_clock_skew() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), at_ms: 9_000_000, ..Connect::to(1) });
-    rig.detach(e1, 9_000_000, 60, WillFate::Publish);
+    rig.detach(e1, 9_000_000, 60, WillAction::Publish);
     let e2 = rig.epoch(Connect { will: will(0), at_ms: 5, ..Connect::to(1) });
     assert_eq!(rig.due_wills(0), [e1]);
     rig.epoch(Connect { at_ms: 6, ..Connect::to(1) });
@@ -297,10 +297,10 @@ fn undelayed_will_is_published_at_takeover_despite_clock_skew() {
 fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), ..Connect::to(1) });
-    rig.detach(e1, 10, 60, WillFate::Discard);
+    rig.detach(e1, 10, 60, WillAction::Discard);
     assert_eq!(rig.due_wills(u64::MAX), []);
     let e2 = rig.epoch(Connect { will: will(0), expiry_s: 0, ..Connect::to(1) });
-    rig.detach(e2, 20, 0, WillFate::Publish);
+    rig.detach(e2, 20, 0, WillAction::Publish);
     let due = rig.sessions.due_wills(20, 9);
     assert_eq!((due[0].1, due[0].2.node, &*due[0].2.principal), (e2, 1, "p"));
 }
@@ -310,10 +310,10 @@ fn disconnect_with_expiry_0_ends_the_session_unless_claimed() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
-    assert_eq!(rig.detach(e1, 10, 0, WillFate::Discard), SessionReply::Done);
+    assert_eq!(rig.detach(e1, 10, 0, WillAction::Discard), SessionReply::Done);
     assert_eq!(rig.installed(e2, Handover::Complete), SessionReply::Done);
     assert_eq!(rig.get().detached_at_ms, None);
-    assert_eq!(rig.detach(e2, 20, 0, WillFate::Discard), SessionReply::Done);
+    assert_eq!(rig.detach(e2, 20, 0, WillAction::Discard), SessionReply::Done);
     assert_eq!(rig.sessions.get("c"), None);
 }
 

@@ -116,6 +116,11 @@ impl SnapshotDecoder {
         }
     }
 
+    /// Takes the retained payloads that were decoded since the last call and may be moved to disk.
+    pub fn take_payloads(&mut self) -> Vec<crate::MovablePayload> {
+        std::mem::take(&mut self.restore.payloads)
+    }
+
     /// Feeds the next bytes. Memory grows with the bytes received, not with the length that a chunk
     /// declares.
     ///

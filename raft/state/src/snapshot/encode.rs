@@ -166,7 +166,7 @@ fn links(state: &State) -> impl Iterator<Item = Record> + '_ {
 
 fn remotes(state: &State) -> impl Iterator<Item = Record> + '_ {
     state.remotes().peers().flat_map(|(name, peer)| {
-        let head = Record::Peer {
+        let head = Record::RemoteCluster {
             name: name.clone(),
             view_slot: peer.view_slot,
             held_since_ms: peer.held_since_ms,
@@ -189,7 +189,9 @@ fn others(state: &State) -> impl Iterator<Item = Record> + '_ {
     let retained = state.retained().shards.iter().flat_map(|shard| shard.names.iter());
     let retained = retained.map(|(topic, message)| Record::Retained {
         topic: topic.as_str().into(),
-        message: message.clone(),
+        message: crate::Opaque(message.message.read()),
+        expiry_at_ms: message.expiry_at_ms,
+        revision: message.revision,
     });
     let access = state.access().iter().map(|((kind, name), record)| Record::Access {
         kind: *kind,

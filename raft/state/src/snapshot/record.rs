@@ -10,10 +10,9 @@ use crate::cluster::{Identity, Setting};
 use crate::command::{Limits, Member, Reply};
 use crate::links::Link;
 use crate::remote::peer::Actor;
-use crate::retained::RetainedMessage;
 use crate::sessions::command::{Subscription, Will};
 use crate::sessions::session::{PendingClaim, PendingWill};
-use crate::types::{AccessKind, Epoch, Holder, Incarnation, Millis, NodeId, Revision};
+use crate::types::{AccessKind, Epoch, Holder, Incarnation, Millis, NodeId, Opaque, Revision};
 
 /// A shared group's name and its member count per node.
 pub(crate) type GroupMembers = (Arc<str>, Vec<(NodeId, u32)>);
@@ -78,17 +77,17 @@ pub(crate) enum Record {
         counter: u64,
     },
     Link(Link),
-    Peer {
+    RemoteCluster {
         name: Arc<str>,
         view_slot: u16,
         held_since_ms: Option<Millis>,
     },
-    /// An actor of the preceding `Peer`. It comes before that remote's routes.
+    /// An actor of the preceding `RemoteCluster`. It comes before that remote's routes.
     Actor {
         name: Arc<str>,
         actor: Actor,
     },
-    /// A learnt route of the preceding `Peer`.
+    /// A learnt route of the preceding `RemoteCluster`.
     Learnt {
         filter: Arc<str>,
         /// The route ID; `None` means that it equals the filter.
@@ -97,7 +96,9 @@ pub(crate) enum Record {
     },
     Retained {
         topic: Arc<str>,
-        message: RetainedMessage,
+        message: Opaque,
+        expiry_at_ms: Option<Millis>,
+        revision: Revision,
     },
     Access {
         kind: AccessKind,
@@ -106,7 +107,7 @@ pub(crate) enum Record {
     },
     /// An active or past alarm. Past alarms appear in history order.
     Alarm(Alarm),
-    /// The principal that acts as the preceding `Peer`. It comes before that remote's routes.
+    /// The principal that acts as the preceding `RemoteCluster`. It comes before that remote's routes.
     Speaker {
         principal: Arc<str>,
     },

@@ -47,7 +47,7 @@ fn concurrent_failover_and_duplicate_home_number_are_conflicts() {
     let mut state = State::default();
     let lost = [put(1, 1, 1), put(1, 2, 2), put(1, 2, 3), put(2, 1, 2)]
         .map(|command| apply(&mut state, 1, command) == Reply::Cluster(ClusterReply::Conflict));
-    assert_eq!((lost, state.cluster().server_of(1)), ([false, false, true, true], 2));
+    assert_eq!((lost, state.cluster().primary_of(1)), ([false, false, true, true], 2));
 }
 
 #[test]

@@ -58,7 +58,9 @@ impl Provider {
             .chain(&found.userinfo_endpoint)
             .find(|url| !OidcConfig::is_protected(url));
         match exposed {
-            Some(url) => Err(wrong(format!("names {}; the provider must use HTTPS", sanitized(url)))),
+            Some(url) => {
+                Err(wrong(format!("names {}; the provider must use HTTPS", sanitized(url))))
+            }
             None => Ok(found),
         }
     }

@@ -68,7 +68,8 @@ fn finish_request() -> OidcFinish {
 }
 
 fn log_in(role_claim: &str, token: Value, info: Value) -> Result<(String, Role), Failure> {
-    relying_party(role_claim, MockProvider { token, info, ..MockProvider::default() }).identify(&finish_request(), NOW_S)
+    relying_party(role_claim, MockProvider { token, info, ..MockProvider::default() })
+        .identify(&finish_request(), NOW_S)
 }
 
 #[test]
@@ -123,7 +124,9 @@ fn id_token_needs_matching_issuer_audience_nonce_and_lifetime() {
 
 #[test]
 fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
-    let read = |discovery| relying_party("", MockProvider { discovery, ..MockProvider::default() }).provider();
+    let read = |discovery| {
+        relying_party("", MockProvider { discovery, ..MockProvider::default() }).provider()
+    };
     assert!(read(json!({ "issuer": format!("{ISSUER}/") })).is_ok());
     assert!(read(json!({ "issuer": "https://inner.example" })).is_err());
     for url in ["http://id.example/token", "http://localhost.example/", "javascript:void(0)"] {

@@ -74,7 +74,10 @@ fn valid_but_suspicious_settings_produce_warnings() {
         created(json!({ "ssl": { "enable": true, "ciphers": ["X"], "reuse_sessions": false } }));
     assert_eq!(codes(&odd), ["ssl_fields_ignored"]);
     assert!(warnings(&odd)[0].message.contains("ciphers"));
-    assert!(!warnings(&odd)[0].message.contains("reuse_sessions"), "default values are not reported");
+    assert!(
+        !warnings(&odd)[0].message.contains("reuse_sessions"),
+        "default values are not reported"
+    );
     let idle = created(json!({ "tcp_opts": { "active_n": 10, "delay_send": true } }));
     assert_eq!(codes(&idle), ["tcp_opts_ignored"]);
     assert_eq!(codes(&created(json!({ "topics": ["a/b, c/d"] }))), ["topic_has_comma"]);

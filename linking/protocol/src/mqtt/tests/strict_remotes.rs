@@ -89,7 +89,10 @@ fn a_refused_filter_falls_back_to_the_configured_one() {
     rig.want(["t/valve"]);
     assert_eq!(rig.subscribed, Filters::from(["t/#".to_owned()]));
     let asks = |it: &Command| matches!(it, Command::Subscribe { .. });
-    assert!(!(0..100).any(|_| rig.wait(1).iter().any(asks)), "retrying the refused filter would duplicate messages");
+    assert!(
+        !(0..100).any(|_| rig.wait(1).iter().any(asks)),
+        "retrying the refused filter would duplicate messages"
+    );
     rig.want([""; 0]);
     assert_eq!(rig.subscribed, Filters::new());
 }

@@ -112,7 +112,9 @@ pub(crate) fn run_init(args: &InitArgs, remote: &RemoteArgs) -> Result<Exit, Fai
     let name = answer["cluster"].as_str().unwrap_or_default();
     if answer["founded"] == true {
         wait_until_ready(&client, remote.timeout)?;
-        out::notice(format!("created cluster {name}; nodes that were started with --join will join it"));
+        out::notice(format!(
+            "created cluster {name}; nodes that were started with --join will join it"
+        ));
     } else {
         out::notice(format!("the node already belongs to cluster {name}; nothing was changed"));
     }
@@ -161,7 +163,7 @@ pub(crate) fn run_recover(args: &RecoverArgs, format: Format) -> Result<Exit, Fa
         return Ok(exit);
     }
     let name = stopped.name().to_owned();
-    runtime.block_on(stopped.go_on_alone()).map_err(|error| failed(&error.into()))?;
+    runtime.block_on(stopped.recover_as_single_node()).map_err(|error| failed(&error.into()))?;
     out::notice(format!(
         "{name} is the only member now; start it, and let the others join with empty data folders"
     ));

@@ -146,7 +146,9 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
     let connections = &state["connections"];
     ensure_copies_elsewhere(&node, &state)?;
     if !drained {
-        let what = format!("{node} still has {connections} clients or is still the leader; draining continues");
+        let what = format!(
+            "{node} still has {connections} clients or is still the leader; draining continues"
+        );
         return Err(Failure::new(Exit::ConditionNotMet, what));
     }
     out::notice(format!("{node} has no clients{}", sessions_left(&state, "that remain on it")));

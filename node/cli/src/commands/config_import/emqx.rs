@@ -67,8 +67,12 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
 pub(super) fn same_behaviour(draft: &mut Draft) {
     draft.set("authorization.denied_will", "drop");
     draft.set("mqtt.cert_subject_format", "emqx");
-    draft.note(Level::Differs, "$delayed/SECONDS/TOPIC", "is an ordinary topic, so such messages never arrive at TOPIC; clients that use it are \
-         logged");
+    draft.note(
+        Level::Differs,
+        "$delayed/SECONDS/TOPIC",
+        "is an ordinary topic, so such messages never arrive at TOPIC; clients that use it are \
+         logged",
+    );
     draft.note(
         Level::Differs,
         "$exclusive/FILTER",

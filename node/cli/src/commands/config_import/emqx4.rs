@@ -40,8 +40,12 @@ pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyho
     }
     draft.set("authorization.sources", sources);
     same_behaviour(&mut draft);
-    draft.note(Level::Action, "plugins/*.conf", "not imported; set up HTTP or JWT as described in docs/authentication.md. An HTTP \
-         service must answer in the format of EMQX 5");
+    draft.note(
+        Level::Action,
+        "plugins/*.conf",
+        "not imported; set up HTTP or JWT as described in docs/authentication.md. An HTTP \
+         service must answer in the format of EMQX 5",
+    );
     Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
 }
 

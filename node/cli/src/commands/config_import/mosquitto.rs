@@ -134,8 +134,12 @@ fn defaults(draft: &mut Draft, all: &Options) {
             "packets are limited to 1 MB; raise mqtt.max_packet_size if clients send more",
         );
     }
-    draft.note(Level::Differs, "$SYS/broker/#", "statistics are below $SYS/brokers/NODE/ and need an explicit rule for $SYS; more are \
-         available through Prometheus");
+    draft.note(
+        Level::Differs,
+        "$SYS/broker/#",
+        "statistics are below $SYS/brokers/NODE/ and need an explicit rule for $SYS; more are \
+         available through Prometheus",
+    );
 }
 
 /// Applies the global options, and returns the listeners with their own options.
@@ -300,9 +304,13 @@ fn close_if_restricted(draft: &mut Draft, at: &str, listener: &Listener, securit
     };
     let differs = terms(&listener.security) != terms(security);
     if differs {
-        draft.note(Level::Action, at, "has its own users, rules or anonymous access. In SpanMQ all listeners share these, \
+        draft.note(
+            Level::Action,
+            at,
+            "has its own users, rules or anonymous access. In SpanMQ all listeners share these, \
              so those of the strictest listener were imported; a rule can match one listener with \
-             {listener, \"tcp:NAME\"}");
+             {listener, \"tcp:NAME\"}",
+        );
     }
     if differs || listener.is_guarded() {
         draft.set(&format!("{at}.enable"), false);

@@ -19,7 +19,11 @@ pub(super) const OF_BRIDGE: &str = "address* bridge_* cleansession local_* remot
 /// list above.
 pub(super) const ADVICE: &[(&str, Level, &str)] = &[
     ("clientid_prefixes", Level::Action, "write rules for {clientid, {re, \"^PREFIX\"}}"),
-    ("psk_*", Level::Action, "TLS-PSK is not supported; use certificates, or terminate TLS at a proxy"),
+    (
+        "psk_*",
+        Level::Action,
+        "TLS-PSK is not supported; use certificates, or terminate TLS at a proxy",
+    ),
     (
         "capath",
         Level::Action,

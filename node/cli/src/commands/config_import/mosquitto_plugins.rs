@@ -32,8 +32,12 @@ impl Plugins {
             if is_store {
                 draft.note(Level::Differs, file, "sessions and retained messages are stored in node.data_dir; the old ones are not imported");
             } else if converted.is_none() {
-                draft.note(Level::Action, file, "plugins are not supported; use HTTP or JWT authentication, `spanmq users` \
-                     and rule files");
+                draft.note(
+                    Level::Action,
+                    file,
+                    "plugins are not supported; use HTTP or JWT authentication, `spanmq users` \
+                     and rule files",
+                );
             }
             all.insert(
                 place,

@@ -33,12 +33,17 @@ const CLOCK_FAR_OFF: Duration = Duration::from_secs(30);
 pub(crate) fn descriptors() -> Finding {
     match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, _)) => judge_descriptors(soft),
-        Err(error) => Finding::new("descriptors", CheckResult::Warn, format!("cannot read the limit: {error}")),
+        Err(error) => Finding::new(
+            "descriptors",
+            CheckResult::Warn,
+            format!("cannot read the limit: {error}"),
+        ),
     }
 }
 
 fn judge_descriptors(limit: u64) -> Finding {
-    let advice = "each client needs a descriptor; raise `ulimit -n`, or LimitNOFILE= of the service";
+    let advice =
+        "each client needs a descriptor; raise `ulimit -n`, or LimitNOFILE= of the service";
     let verdict = match limit {
         DESCRIPTORS_GOOD.. => {
             return Finding::new("descriptors", CheckResult::Ok, format!("the limit is {limit}"));
@@ -83,8 +88,10 @@ fn port(name: &str, address: SocketAddr, running: bool) -> Finding {
         ),
         Err(error) => finding(
             CheckResult::Fail,
-            format!("{address}: {error}; change {name}, or stop the process that uses the port (`ss \
-                 -ltnp`)"),
+            format!(
+                "{address}: {error}; change {name}, or stop the process that uses the port (`ss \
+                 -ltnp`)"
+            ),
         ),
     }
 }
@@ -102,9 +109,11 @@ pub(crate) fn disk(data_dir: &Path) -> Vec<Finding> {
     };
     let space = match statvfs(existing) {
         Ok(seen) => judge_space(seen.blocks_available().saturating_mul(seen.fragment_size())),
-        Err(error) => {
-            Finding::new("space", CheckResult::Warn, format!("{shown}: cannot read the free space: {error}"))
-        }
+        Err(error) => Finding::new(
+            "space",
+            CheckResult::Warn,
+            format!("{shown}: cannot read the free space: {error}"),
+        ),
     };
     vec![speed, space]
 }
@@ -148,11 +157,9 @@ fn judge_space(free: u64) -> Finding {
     let seen = format!("{} MiB are free", free / MIB);
     match free {
         SPACE_LOW.. => Finding::new("space", CheckResult::Ok, seen),
-        SPACE_OUT.. => Finding::new(
-            "space",
-            CheckResult::Warn,
-            format!("{seen}: link buffers may need more"),
-        ),
+        SPACE_OUT.. => {
+            Finding::new("space", CheckResult::Warn, format!("{seen}: link buffers may need more"))
+        }
         _ => Finding::new(
             "space",
             CheckResult::Fail,
@@ -246,7 +253,8 @@ pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
     let asked = match Target::of(remote) {
         Ok(target) if target.credentials.is_none() => {
             return skipped(
-                "no credentials to query the cluster; give --context, or --api-key with its secret".into(),
+                "no credentials to query the cluster; give --context, or --api-key with its secret"
+                    .into(),
             );
         }
         Ok(target) => Client::at(&target, remote.timeout)
@@ -301,9 +309,11 @@ fn judge_clock(name: &str, reference: &str, off: Duration) -> Finding {
         off if off >= CLOCK_FAR_OFF => {
             Finding::new("clock", CheckResult::Fail, format!("{seen}; sync both with NTP (chrony)"))
         }
-        off if off > CLOCK_OFF => {
-            Finding::new("clock", CheckResult::Warn, format!("{seen}; expiry times will differ, use NTP"))
-        }
+        off if off > CLOCK_OFF => Finding::new(
+            "clock",
+            CheckResult::Warn,
+            format!("{seen}; expiry times will differ, use NTP"),
+        ),
         _ => Finding::new("clock", CheckResult::Ok, format!("{name}: in sync with {reference}")),
     }
 }

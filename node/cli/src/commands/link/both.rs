@@ -52,8 +52,10 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         if a.cluster == ClusterName::DEFAULT {
             out::notice(ClusterName::DEFAULT_ADVICE);
         }
-        let what =
-            format!("both contexts point to a cluster named {:?}; a link needs two different clusters", a.cluster);
+        let what = format!(
+            "both contexts point to a cluster named {:?}; a link needs two different clusters",
+            a.cluster
+        );
         return Err(Failure::new(Exit::Usage, what));
     }
     set_remote(&mut a, &b, "--server")?;

@@ -38,7 +38,10 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Edit(edit) => {
             let changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
             if changes.iter().all(Map::is_empty) {
-                return Err(Failure::new(Exit::Usage, "no changes given; pass at least one setting or --file"));
+                return Err(Failure::new(
+                    Exit::Usage,
+                    "no changes given; pass at least one setting or --file",
+                ));
             }
             change_link(remote, &edit.name, &changes.map(Value::Object))
         }
@@ -64,7 +67,8 @@ fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Delete link {} and its buffered messages?", rm.name);
     confirm(rm.yes, &question, "not deleted")?;
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let is_one_sided = client.get(&link_path(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
+    let is_one_sided =
+        client.get(&link_path(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
     client.delete(&link_path(&rm.name))?;
     let rest = if is_one_sided { "" } else { "; delete it on the other side too" };
     out::notice(format!("link {} was deleted{rest}", rm.name));

@@ -72,7 +72,9 @@ fn follow(
                 return Ok(Some(Exit::Failed));
             }
         }
-        let is_reached = |until: WaitFor| !reported.is_empty() && reported.values().all(|it| until.is_met_by(it));
+        let is_reached = |until: WaitFor| {
+            !reported.is_empty() && reported.values().all(|it| until.is_met_by(it))
+        };
         if args.until.is_some_and(is_reached) {
             return Ok(Some(Exit::Ok));
         }
@@ -114,7 +116,11 @@ fn next_event(stream: &mut impl BufRead) -> Option<Event> {
 
 /// Returns the links that differ from `reported`, and updates `reported`. A link that no longer
 /// exists gets the status `deleted`.
-fn changes(reported: &mut BTreeMap<String, Value>, links: &[Value], only: Option<&str>) -> Vec<Value> {
+fn changes(
+    reported: &mut BTreeMap<String, Value>,
+    links: &[Value],
+    only: Option<&str>,
+) -> Vec<Value> {
     let wanted = |name: &str| only.is_none_or(|only| only == name);
     let mut changed = Vec::new();
     let mut present = BTreeMap::new();

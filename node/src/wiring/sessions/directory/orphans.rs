@@ -7,7 +7,7 @@ use spanmq_state::command::{Holder, SessionCommand};
 
 use super::DirectoryFollower;
 use crate::wiring::sessions::handover::late::LATE_RETRY;
-use crate::wiring::sessions::handover::questions::{send_late, others};
+use crate::wiring::sessions::handover::requests::{others, send_late};
 use crate::wiring::sessions::wills;
 
 impl DirectoryFollower {

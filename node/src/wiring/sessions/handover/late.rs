@@ -7,7 +7,7 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
 
-use super::questions::{fence_of, send_late};
+use super::requests::{fence_of, send_late};
 
 /// Delay before a batch of late messages is sent again.
 pub(crate) const LATE_RETRY: Duration = Duration::from_secs(2);
@@ -64,7 +64,12 @@ pub(crate) async fn forward_late(raft: RaftNode, broker: BrokerHandle) {
 }
 
 /// Forwards one batch of late messages. Returns false if it was not delivered.
-async fn forward_batch(raft: &RaftNode, broker: &BrokerHandle, client_id: &str, batch: Vec<u8>) -> bool {
+async fn forward_batch(
+    raft: &RaftNode,
+    broker: &BrokerHandle,
+    client_id: &str,
+    batch: Vec<u8>,
+) -> bool {
     let owner = raft.state().sessions().get(client_id).map(|session| session.owner);
     match owner {
         None => {

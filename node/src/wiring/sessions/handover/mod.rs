@@ -1,7 +1,7 @@
 //! The transport of `mqtt/src/worker/handover`, and **to be deleted** with it. Add nothing here.
 
 pub(crate) mod late;
-pub(crate) mod questions;
+pub(crate) mod requests;
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
 pub(crate) use late::{forward_late, settle};
-pub(crate) use questions::{orphan, serve};
+pub(crate) use requests::{orphan, serve};
 
 /// Implements the hand-over requests to other nodes for the broker instance that serves `home`.
 pub(crate) struct HandoverPort {
@@ -23,12 +23,12 @@ pub(crate) struct HandoverPort {
 
 impl HandoverPeers for HandoverPort {
     fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>> {
-        Box::pin(questions::freeze(self.raft.clone(), from, client_id, epoch))
+        Box::pin(requests::freeze(self.raft.clone(), from, client_id, epoch))
     }
 
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>> {
         // Spawn on the `node` runtime, so that the requests start even before the future is polled.
-        let asked = self.runtime.spawn(questions::fence(self.raft.clone(), to));
+        let asked = self.runtime.spawn(requests::fence(self.raft.clone(), to));
         // The task is cancelled only if the whole runtime shuts down.
         Box::pin(async move { asked.await.unwrap_or_default() })
     }
@@ -40,11 +40,11 @@ impl HandoverPeers for HandoverPort {
         epoch: Epoch,
         pending_sources: Vec<NodeId>,
     ) -> BoxFuture<Option<Bytes>> {
-        Box::pin(questions::take_over(self.raft.clone(), from, client_id, epoch, pending_sources))
+        Box::pin(requests::take_over(self.raft.clone(), from, client_id, epoch, pending_sources))
     }
 
     fn others(&self) -> Vec<NodeId> {
-        questions::others(&self.raft)
+        requests::others(&self.raft)
     }
 
     fn owes(&self, client_id: &str) -> bool {

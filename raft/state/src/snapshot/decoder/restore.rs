@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use crate::alarms::Alarm;
 use crate::proposals::{Answered, Proposer};
-use crate::remote::peer::{Actor, Peer};
+use crate::remote::peer::{Actor, RemoteCluster};
+use crate::retained::{MovablePayload, RetainedMessage};
 use crate::route_entry::{RouteEntry, SharedGroup};
 use crate::routes::replace::{NodeRun, Replacing};
 use crate::sessions::session::{ORPHANS_MAX, Session};
@@ -19,8 +20,9 @@ pub(super) struct Restore {
     state: State,
     node: Option<NodeId>,
     session: Option<(Arc<str>, Session)>,
-    peer: Option<(Arc<str>, Peer, Vec<Claimed>)>,
+    peer: Option<(Arc<str>, RemoteCluster, Vec<Claimed>)>,
     proposer: Option<NodeId>,
+    pub(super) payloads: Vec<MovablePayload>,
 }
 
 /// The route counts that an actor's record declares. They are checked against the restored routes.
@@ -89,8 +91,10 @@ impl Restore {
             Record::LinkList { .. } | Record::LinkCounter { .. } | Record::Link(_) => {
                 self.links(record)
             }
-            Record::Retained { topic, message } => {
+            Record::Retained { topic, message, expiry_at_ms, revision } => {
                 spanmq_topic::check_name(&topic).map_err(|_| "retained topic")?;
+                let message = RetainedMessage::new(&topic, message, expiry_at_ms, revision);
+                self.payloads.extend(message.message.downgrade());
                 fresh(self.state.retained.put(&topic, message), "retained topic twice")
             }
             Record::Access { kind, name, record } => {
@@ -265,12 +269,12 @@ impl Restore {
 
     fn remotes(&mut self, record: Record) -> Checked {
         match record {
-            Record::Peer { name, view_slot, held_since_ms } => {
+            Record::RemoteCluster { name, view_slot, held_since_ms } => {
                 let peers = &self.state.remotes.peers;
                 if peers.contains_key(&name) || peers.values().any(|p| p.view_slot == view_slot) {
                     return Err("remote twice");
                 }
-                let mut peer = Peer::new(view_slot);
+                let mut peer = RemoteCluster::new(view_slot);
                 peer.held_since_ms = held_since_ms;
                 self.peer = Some((name, peer, Vec::new()));
                 Ok(())

@@ -102,7 +102,7 @@ fn route() -> impl Strategy<Value = Command> {
 }
 
 fn session() -> impl Strategy<Value = Command> {
-    let will_action = || prop_oneof![Just(WillFate::Discard), Just(WillFate::Publish)];
+    let will_action = || prop_oneof![Just(WillAction::Discard), Just(WillAction::Publish)];
     let handover = || prop_oneof![Just(Handover::Complete), Just(Handover::WithoutOwner)];
     let change = || {
         prop_oneof![

@@ -169,7 +169,8 @@ impl Primary {
         let is_healthy = |copy: &Replica| {
             copy.node == self.home.server || self.mirror(copy).is_some_and(|it| !it.lags(now))
         };
-        let count_healthy = |copies: &[Replica]| copies.iter().filter(|copy| is_healthy(copy)).count();
+        let count_healthy =
+            |copies: &[Replica]| copies.iter().filter(|copy| is_healthy(copy)).count();
         let mut next = self.home.in_sync.clone();
         for (node, mirror) in &self.mirrors {
             let copy = Replica { node: *node, run: mirror.run };

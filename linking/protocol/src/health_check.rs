@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Forwarded messages, counted by the remote's acknowledgement code. The counters may be reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Answers {
+pub struct AckCounts {
     /// Messages that the remote delivered to a subscriber.
     pub taken: u64,
     /// Messages without a subscriber at the remote, although one of its routes matched.
@@ -42,12 +42,12 @@ pub struct Answers {
 
 /// The inputs of one health check of a link.
 #[derive(Debug, Clone, Copy)]
-pub struct Signs {
+pub struct HealthSignals {
     /// Our replication actor is connected, and the remote has accepted its handshake.
     pub online: bool,
     /// At least one actor of the remote is alive in this cluster, so the reverse direction works.
     pub heard: bool,
-    pub answers: Answers,
+    pub answers: AckCounts,
 }
 
 /// A fault of a link whose handshake the remote accepts.
@@ -70,7 +70,7 @@ pub struct Finding {
 /// The health check state of one link on one node.
 #[derive(Debug, Default)]
 pub struct Checkup {
-    before: Answers,
+    before: AckCounts,
     silent_since: Option<Instant>,
     /// Since when forwarded messages have found no subscriber. Reset by a delivery or a new
     /// handshake.
@@ -83,8 +83,8 @@ pub struct Checkup {
 
 impl Checkup {
     /// Runs one health check. Call it about once a second.
-    pub fn look(&mut self, now: Instant, signs: Signs) -> Finding {
-        let Signs { online, heard, answers } = signs;
+    pub fn look(&mut self, now: Instant, signs: HealthSignals) -> Finding {
+        let HealthSignals { online, heard, answers } = signs;
         let before = std::mem::replace(&mut self.before, answers);
         if !online {
             // While the link is offline, its connection attempts report a more precise reason.
@@ -101,7 +101,7 @@ impl Checkup {
         Finding { ask: self.wants_handshake(now), fault: self.fault(now) }
     }
 
-    fn note(&mut self, now: Instant, before: Answers, answers: Answers) {
+    fn note(&mut self, now: Instant, before: AckCounts, answers: AckCounts) {
         if answers.taken > before.taken {
             (self.unwanted_since, self.forbidden) = (None, None);
             return;

@@ -4,12 +4,12 @@ use super::*;
 struct Rig {
     checkup: Checkup,
     now: Instant,
-    signs: Signs,
+    signs: HealthSignals,
 }
 
 impl Rig {
     fn new() -> Rig {
-        let signs = Signs { online: true, heard: true, answers: Answers::default() };
+        let signs = HealthSignals { online: true, heard: true, answers: AckCounts::default() };
         let mut rig = Rig { checkup: Checkup::default(), now: Instant::now(), signs };
         rig.signs.online = false;
         assert_eq!(rig.look(), Finding::default());
@@ -25,7 +25,7 @@ impl Rig {
     }
 
     /// Runs one check per second. Returns the number of handshakes requested, and the final fault.
-    fn during(&mut self, seconds: u32, each: impl Fn(&mut Answers)) -> (u32, Option<Fault>) {
+    fn during(&mut self, seconds: u32, each: impl Fn(&mut AckCounts)) -> (u32, Option<Fault>) {
         let (mut asked, mut fault) = (0, None);
         for _ in 0..seconds {
             each(&mut self.signs.answers);
@@ -90,7 +90,7 @@ fn refusal_fault_clears_after_a_delivery_or_one_minute() {
 #[test]
 fn handshakes_back_off_until_a_new_symptom_appears() {
     let mut rig = Rig::new();
-    let unwanted = |answers: &mut Answers| answers.unwanted += 1;
+    let unwanted = |answers: &mut AckCounts| answers.unwanted += 1;
     let (asked, fault) = rig.during(3_600, unwanted);
     assert!((8..=10).contains(&asked), "{asked}");
     assert_eq!(fault, None);
@@ -102,8 +102,8 @@ fn handshakes_back_off_until_a_new_symptom_appears() {
 #[test]
 fn counter_reset_triggers_no_handshake_or_fault() {
     let mut rig = Rig::new();
-    rig.signs.answers = Answers { taken: 10, unwanted: 10, forbidden: 0 };
+    rig.signs.answers = AckCounts { taken: 10, unwanted: 10, forbidden: 0 };
     rig.look();
-    rig.signs.answers = Answers::default();
+    rig.signs.answers = AckCounts::default();
     assert_eq!(rig.during(60, |_| {}), (0, None));
 }

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use spanmq_access::{api_key_doubts, user_file_doubt};
+use spanmq_access::{api_key_file_warnings, user_file_warning};
 use spanmq_config::{
     Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
@@ -69,17 +69,15 @@ fn file_warnings(config: &Config) -> Vec<(KeyPath, String)> {
         .api_key
         .bootstrap_file
         .iter()
-        .flat_map(|path| of("api_key.bootstrap_file", path, api_key_doubts));
+        .flat_map(|path| of("api_key.bootstrap_file", path, api_key_file_warnings));
     let users = config
         .authentication
         .iter()
         .filter(|it| it.enable)
         .filter_map(|it| it.bootstrap_file.as_ref());
-    keys.chain(
-        users.flat_map(|path| {
-            of("authentication", path, |text| Vec::from_iter(user_file_doubt(text)))
-        }),
-    )
+    keys.chain(users.flat_map(|path| {
+        of("authentication", path, |text| Vec::from_iter(user_file_warning(text)))
+    }))
     .collect()
 }
 

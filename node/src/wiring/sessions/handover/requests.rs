@@ -83,7 +83,8 @@ pub(crate) async fn freeze(
     client_id: Arc<str>,
     epoch: Epoch,
 ) -> Option<Bytes> {
-    let request = HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
+    let request =
+        HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
     let answer = raft.peers().transfer(from.node, FREEZE, request, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
@@ -171,7 +172,7 @@ pub(crate) async fn send_late(
     home: NodeId,
     batch: Vec<u8>,
 ) -> bool {
-    let primary = raft.state().cluster().server_of(home);
+    let primary = raft.state().cluster().primary_of(home);
     if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
@@ -239,7 +240,11 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
 
 /// Returns the part of a session's state that starts at the requested offset, prefixed with the
 /// total length.
-async fn part(broker: &BrokerHandle, transfers: &PartialTransfers, asked: HandoverRequest) -> Option<Bytes> {
+async fn part(
+    broker: &BrokerHandle,
+    transfers: &PartialTransfers,
+    asked: HandoverRequest,
+) -> Option<Bytes> {
     let key = (asked.client_id, asked.epoch);
     let whole = if asked.offset == 0 {
         Bytes::from(broker.hand_over(key.0.clone(), key.1, asked.pending_sources).await?)
@@ -267,8 +272,12 @@ pub(crate) mod tests {
 
     #[test]
     fn handover_request_round_trips_and_bad_input_is_rejected() {
-        let request =
-            HandoverRequest { epoch: 7, offset: 9, pending_sources: vec![3, 4], client_id: "c".into() };
+        let request = HandoverRequest {
+            epoch: 7,
+            offset: 9,
+            pending_sources: vec![3, 4],
+            client_id: "c".into(),
+        };
         let bytes = request.encode();
         assert_eq!(HandoverRequest::decode(&bytes), Some(request));
         assert_eq!(HandoverRequest::decode(&bytes[..34]), None);

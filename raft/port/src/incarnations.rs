@@ -113,7 +113,11 @@ mod tests {
         assert!(matches!(refused, Err(Refusal::SpeaksElsewhere { .. })), "{refused:?}");
         assert_eq!(runs.check(&copy(Purpose::Join)), Ok(()), "the copy may still ask to join");
         runs.ended(&original);
-        assert_eq!(runs.check(&copy(Purpose::Raft)), Ok(()), "the original is gone, so the node has moved");
+        assert_eq!(
+            runs.check(&copy(Purpose::Raft)),
+            Ok(()),
+            "the original is gone, so the node has moved"
+        );
     }
 
     #[test]

@@ -92,7 +92,10 @@ impl Act<'_> {
         // Ignore failure: a node that has died in the meantime has lost its fail point anyway.
         let _ = within(BACK_LIMIT, || self.set(place, "raft::apply", "off"));
         let played = played.map_err(|error| format!("{error:#}"));
-        self.end(played.is_ok() && lagged > 0, json!({"played": result_text(played), "lagged": lagged}));
+        self.end(
+            played.is_ok() && lagged > 0,
+            json!({"played": result_text(played), "lagged": lagged}),
+        );
     }
 
     fn set(&self, place: usize, point: &str, actions: &str) -> anyhow::Result<()> {

@@ -22,7 +22,7 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The first message of a relayed connection: the client's authenticated identity, its CONNECT
 /// without the password, and the limits of its listener.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Greeting {
+pub(crate) struct RelayHandshake {
     pub(crate) client: Client,
     pub(crate) connect: Connect,
     packet_bytes_max: u32,
@@ -45,7 +45,7 @@ impl Additions {
     }
 }
 
-impl Greeting {
+impl RelayHandshake {
     pub(crate) fn new(client: &Arc<Client>, connect: &Connect, listener: &ListenerConfig) -> Self {
         Self {
             client: Client::clone(client),
@@ -126,9 +126,10 @@ const LISTENERS_MAX: usize = 64;
 pub(crate) struct RemoteListeners(Mutex<Vec<Arc<ListenerState>>>);
 
 impl RemoteListeners {
-    pub(crate) fn find(&self, greeting: &Greeting, limits: &Limits) -> Arc<ListenerState> {
+    pub(crate) fn find(&self, greeting: &RelayHandshake, limits: &Limits) -> Arc<ListenerState> {
         let mut known = self.0.lock();
-        if let Some(listener) = known.iter().find(|known| greeting.matches_listener(&known.config)) {
+        if let Some(listener) = known.iter().find(|known| greeting.matches_listener(&known.config))
+        {
             return listener.clone();
         }
         if known.len() >= LISTENERS_MAX {
@@ -189,7 +190,7 @@ mod tests {
         };
         let bind = ([127, 0, 0, 1], 1883).into();
         let listener = ListenerConfig::new("tcp:default", bind, Transport::Tcp);
-        let bytes = Greeting::new(&client, &connect, &listener).encode().unwrap();
+        let bytes = RelayHandshake::new(&client, &connect, &listener).encode().unwrap();
         assert!(!bytes.windows(6).any(|part| part == b"secret"));
         // The encoding must not change, because other releases decode it.
         let golden =
@@ -199,11 +200,13 @@ mod tests {
               \x00\x00\xfbX\x02\x01\n\x00\x00\x01\x00\x00\xfc\x00\x00\x10\x00\x00\xfc\x80Q\x01\x00\
               \x00";
         assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
-        let greeting = Greeting::decode(&bytes).unwrap();
+        let greeting = RelayHandshake::decode(&bytes).unwrap();
         assert_eq!(greeting.client, *client);
         assert_eq!(greeting.connect, Connect { password: None, ..connect });
-        assert!(greeting.matches_listener(&greeting.listener()) && greeting.matches_listener(&listener));
-        assert!(Greeting::decode(&bytes[..bytes.len() - 1]).is_none());
-        assert!(Greeting::decode(&[&[1], &bytes[1..]].concat()).is_none());
+        assert!(
+            greeting.matches_listener(&greeting.listener()) && greeting.matches_listener(&listener)
+        );
+        assert!(RelayHandshake::decode(&bytes[..bytes.len() - 1]).is_none());
+        assert!(RelayHandshake::decode(&[&[1], &bytes[1..]].concat()).is_none());
     }
 }

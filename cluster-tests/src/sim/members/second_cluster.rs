@@ -47,7 +47,9 @@ impl World {
         });
         for (from, id, info) in expected.collect::<Vec<_>>() {
             let to: usize = info.addr.parse().expect("an address is a node index");
-            if self.reach(from, to) && detects_second(&self.nodes[from], &self.nodes[to], (id, &info)) {
+            if self.reach(from, to)
+                && detects_second(&self.nodes[from], &self.nodes[to], (id, &info))
+            {
                 let node = &mut self.nodes[to];
                 if let Some(cluster) = &mut node.disk.cluster {
                     cluster.stage = Stage::Second;

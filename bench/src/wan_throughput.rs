@@ -9,11 +9,11 @@ use anyhow::Context as _;
 use hdrhistogram::Histogram;
 
 use crate::clients::{Clients, FILTER, ms};
-use crate::ocean;
 use crate::pair::{Pair, Setup};
 use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::scenario::Shape;
+use crate::wan;
 use crate::wire::Version;
 use crate::workload::shape;
 
@@ -62,7 +62,7 @@ pub(crate) fn run(
 
 /// The baseline: latencies in µs for the same rate and size of records over plain TCP connections.
 fn path(far: IpAddr, rate: f64, length: Duration) -> anyhow::Result<Histogram<u64>> {
-    let listener = ocean::in_netns(far, || TcpListener::bind((far, 0)))??;
+    let listener = wan::in_netns(far, || TcpListener::bind((far, 0)))??;
     let start = Instant::now();
     let (mut streams, mut readers) = (Vec::new(), Vec::new());
     for _ in 0..STREAMS {

@@ -1,0 +1,44 @@
+//! The port through which workers read retained messages.
+
+use std::sync::Arc;
+
+use spanmq_state::{Millis, Payload};
+use spanmq_topic::TopicFilter;
+
+/// One retained message as stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Retained {
+    /// Topic name.
+    pub topic: Arc<str>,
+    /// The message, encoded by this crate.
+    pub message: Payload,
+    /// Expiry time.
+    pub expiry_at_ms: Option<Millis>,
+}
+
+/// A page of retained messages, and the cursor of the next page (`None` after the last).
+pub type RetainedPage = (Vec<Retained>, Option<usize>);
+
+/// Reads retained messages from this node's copy of the replicated state.
+pub trait RetainedSource: Send + Sync + 'static {
+    /// Returns about `limit` messages that match `filter`, starting at `cursor` (0 = first page).
+    /// Never blocks: returns `None` while the state is being modified, and the caller retries.
+    fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage>;
+
+    /// Like `page`, for one client. Another cluster's link also gets timestamps and deletions.
+    fn page_for(
+        &self,
+        _client_id: &str,
+        filter: &TopicFilter,
+        cursor: usize,
+        limit: usize,
+    ) -> Option<RetainedPage> {
+        self.page(filter, cursor, limit)
+    }
+
+    /// Runs `job`, which reads payloads from disk, on a thread that may block. The default is for
+    /// sources that keep all payloads in memory.
+    fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+}

@@ -1,0 +1,254 @@
+//! Moves retained payloads from memory to an embedded database (decision 37).
+//!
+//! The newest payloads stay in memory up to a budget, so a topic that changes often is not written
+//! for every change. The database is filled anew in every run: the snapshots and the Raft log are
+//! what makes retained messages durable.
+
+mod file;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use spanmq_state::{MovablePayload, StoredPayload};
+
+use crate::fatal::{FatalCause, FatalHook};
+use file::PayloadFile;
+
+/// Payload bytes that one transaction writes at most, plus one payload.
+const TRANSACTION_BYTES: usize = 2 << 20;
+/// Number of obsolete payloads that are worth a transaction of their own.
+const OBSOLETE_MAX: usize = 1_024;
+/// With less free disk space, payloads stay in memory, so that the logs keep what is left.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// How often the free space is checked while it is too low.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Work for the reader thread.
+type ReadJob = Box<dyn FnOnce() + Send>;
+
+/// A node's store of retained payloads.
+pub struct PayloadStore {
+    path: PathBuf,
+    budget_bytes: usize,
+    free_bytes_min: AtomicU64,
+    fatal: FatalHook,
+    /// Created with the first payload that is moved.
+    file: OnceLock<PayloadFile>,
+    recent: Mutex<Recent>,
+    /// Keys of stored payloads that no handle refers to.
+    obsolete: Mutex<Vec<u64>>,
+    /// The key of the next payload. Locked for a whole transaction.
+    next_key: Mutex<u64>,
+    stored_bytes: AtomicU64,
+    is_short_of_space: AtomicBool,
+    wake_writer: mpsc::SyncSender<()>,
+    /// Holds at most one job for each session.
+    reads: mpsc::Sender<ReadJob>,
+}
+
+/// The payloads that have not been moved yet, oldest first. Replaced ones count until their turn.
+#[derive(Default)]
+struct Recent {
+    payloads: VecDeque<MovablePayload>,
+    bytes: usize,
+}
+
+impl PayloadStore {
+    /// Deletes the file of an earlier run, and starts a writer and a reader thread. They end when
+    /// the store and all its payloads are dropped.
+    pub(crate) fn start(
+        path: PathBuf,
+        budget_bytes: usize,
+        fatal: FatalHook,
+    ) -> std::io::Result<Arc<Self>> {
+        // If this fails, creating the file truncates it.
+        let _ = std::fs::remove_file(&path);
+        let ((wake_writer, wakes), (reads, jobs)) = (mpsc::sync_channel(1), mpsc::channel());
+        let store = Arc::new(Self {
+            path,
+            budget_bytes,
+            free_bytes_min: FREE_BYTES_MIN.into(),
+            fatal,
+            file: OnceLock::new(),
+            recent: Mutex::default(),
+            obsolete: Mutex::default(),
+            next_key: Mutex::default(),
+            stored_bytes: AtomicU64::new(0),
+            is_short_of_space: AtomicBool::new(false),
+            wake_writer,
+            reads,
+        });
+        let weak = Arc::downgrade(&store);
+        store.spawn("retained-write", move || write_when_woken(&weak, &wakes))?;
+        store.spawn("retained-read", move || jobs.into_iter().for_each(|job: ReadJob| job()))?;
+        Ok(store)
+    }
+
+    /// Starts a thread whose panic stops the node, because replays would wait for it forever.
+    fn spawn(
+        &self,
+        name: &'static str,
+        run: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<()> {
+        let fatal = self.fatal.clone();
+        let guarded = move || {
+            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err() {
+                fatal.stop(&FatalCause::Invariant(format!("the thread {name} panicked")));
+            }
+        };
+        std::thread::Builder::new().name(name.into()).spawn(guarded).map(drop)
+    }
+
+    /// Registers new payloads. Never waits for the disk: if the writer lags, they stay in memory.
+    pub(crate) fn add(&self, payloads: Vec<MovablePayload>) {
+        if payloads.is_empty() {
+            return;
+        }
+        let mut recent = self.recent.lock();
+        recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
+        recent.payloads.extend(payloads);
+        // The margin makes transactions large.
+        if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
+            let _ = self.wake_writer.try_send(());
+        }
+    }
+
+    /// Like [`Self::add`], but waits for the disk, so that loading a snapshot takes little memory.
+    pub(crate) fn add_and_wait(self: &Arc<Self>, payloads: Vec<MovablePayload>) {
+        self.add(payloads);
+        if self.recent.lock().bytes > self.budget_bytes.saturating_add(2 * TRANSACTION_BYTES) {
+            self.write_excess();
+        }
+    }
+
+    /// Runs `job` on the reader thread.
+    pub fn read_in_background(&self, job: ReadJob) {
+        let _ = self.reads.send(job);
+    }
+
+    /// Total size of the payloads that are on disk.
+    pub fn stored_bytes(&self) -> u64 {
+        self.stored_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Moves the oldest payloads until the rest fit the budget, and deletes obsolete ones.
+    fn write_excess(self: &Arc<Self>) {
+        while self.check_space() {
+            let mut next_key = self.next_key.lock();
+            let (batch, obsolete) =
+                (self.take_excess(), std::mem::take(&mut *self.obsolete.lock()));
+            if batch.is_empty() && obsolete.is_empty() {
+                return;
+            }
+            let keys = *next_key..;
+            *next_key += batch.len() as u64;
+            let added = keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..]));
+            if let Err(error) = self.file().and_then(|file| file.update(added, &obsolete)) {
+                return self.fail("written", &error);
+            }
+            for (key, (payload, bytes)) in keys.zip(batch) {
+                let len = bytes.len() as u64;
+                self.stored_bytes.fetch_add(len, Ordering::Relaxed);
+                payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+            }
+        }
+    }
+
+    /// Takes the payloads for one transaction.
+    fn take_excess(&self) -> Vec<(MovablePayload, Bytes)> {
+        let (mut recent, mut batch, mut batch_bytes) = (self.recent.lock(), Vec::new(), 0);
+        while recent.bytes > self.budget_bytes
+            && batch_bytes < TRANSACTION_BYTES
+            && let Some(payload) = recent.payloads.pop_front()
+        {
+            recent.bytes -= payload.size();
+            if let Some(bytes) = payload.in_memory() {
+                batch_bytes += bytes.len();
+                batch.push((payload, bytes));
+            }
+        }
+        batch
+    }
+
+    /// Whether the disk has enough free space. If not, forgets the replaced payloads, which would
+    /// otherwise pile up.
+    fn check_space(&self) -> bool {
+        let is_short = file::free_bytes(&self.path) < self.free_bytes_min.load(Ordering::Relaxed);
+        if self.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short && is_short {
+            tracing::warn!(
+                file = %self.path.display(),
+                "less than 256 MB of disk space is free; retained payloads stay in memory until \
+                 there is more"
+            );
+        }
+        if is_short {
+            let mut recent = self.recent.lock();
+            recent.payloads.retain(|payload| payload.in_memory().is_some());
+            recent.bytes = recent.payloads.iter().map(MovablePayload::size).sum();
+        }
+        !is_short
+    }
+
+    /// The database. Only the holder of `next_key` may create it.
+    fn file(&self) -> Result<&PayloadFile, redb::Error> {
+        match self.file.get() {
+            Some(file) => Ok(file),
+            None => PayloadFile::create(&self.path).map(|file| self.file.get_or_init(|| file)),
+        }
+    }
+
+    /// Stops the node, because the database is unusable after an I/O error. Nothing is lost.
+    fn fail(&self, verb: &str, error: &redb::Error) {
+        self.fatal.stop(&FatalCause::Disk(format!(
+            "{} cannot be {verb}: {error}; check the disk and start the node again, which rebuilds \
+             this file",
+            self.path.display()
+        )));
+    }
+}
+
+fn write_when_woken(store: &Weak<PayloadStore>, wakes: &mpsc::Receiver<()>) {
+    while wakes.recv().is_ok() {
+        let Some(store) = store.upgrade() else { return };
+        store.write_excess();
+        if store.is_short_of_space.load(Ordering::Relaxed) {
+            let _ = store.wake_writer.try_send(());
+            drop(store);
+            std::thread::sleep(RETRY);
+        }
+    }
+}
+
+/// One payload in the database.
+struct Stored {
+    store: Arc<PayloadStore>,
+    key: u64,
+    len: u64,
+}
+
+impl StoredPayload for Stored {
+    fn read(&self) -> Bytes {
+        self.store.file().and_then(|file| file.get(self.key)).unwrap_or_else(|error| {
+            self.store.fail("read", &error);
+            Bytes::new()
+        })
+    }
+}
+
+impl Drop for Stored {
+    fn drop(&mut self) {
+        self.store.stored_bytes.fetch_sub(self.len, Ordering::Relaxed);
+        let mut obsolete = self.store.obsolete.lock();
+        obsolete.push(self.key);
+        if obsolete.len() == OBSOLETE_MAX {
+            let _ = self.store.wake_writer.try_send(());
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The encoded form of a retained message, in memory or in a node's payload store.
+//!
+//! Every payload starts in memory. The shell may move a large one to disk later, and all clones of
+//! its handle follow. The stored copy lives as long as any handle, so a reader can still read a
+//! value that has been replaced since. Where a payload is does not affect the replicated state.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+
+use crate::types::Opaque;
+
+/// Smaller payloads stay in memory, because a handle to a stored one would save little.
+const MOVABLE_BYTES_MIN: usize = 256;
+
+/// A payload's copy on disk. Dropping it deletes the copy.
+pub trait StoredPayload: Send + Sync {
+    /// Reads the copy, blocking on the disk.
+    fn read(&self) -> Bytes;
+}
+
+impl<F: Fn() -> Bytes + Send + Sync> StoredPayload for F {
+    fn read(&self) -> Bytes {
+        self()
+    }
+}
+
+/// A handle to the encoded form of a retained message. It is cheap to clone.
+#[derive(Clone, derive_more::Debug)]
+#[debug("{} bytes", self.len())]
+pub struct Payload(Repr);
+
+#[derive(Clone)]
+enum Repr {
+    InMemory(Bytes),
+    Movable(Arc<Movable>),
+}
+
+struct Movable {
+    len: usize,
+    location: Mutex<Location>,
+}
+
+#[derive(Clone)]
+enum Location {
+    Memory(Bytes),
+    Disk(Arc<dyn StoredPayload>),
+}
+
+impl Movable {
+    fn location(&self) -> MutexGuard<'_, Location> {
+        self.location.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Payload {
+    /// A payload for the state, which a store may move to disk if it is large enough.
+    pub(super) fn movable(Opaque(bytes): Opaque) -> Self {
+        match bytes.len() {
+            ..MOVABLE_BYTES_MIN => Self(Repr::InMemory(bytes)),
+            len => Self::at(len, Location::Memory(bytes)),
+        }
+    }
+
+    pub(super) fn is_movable(message: &Opaque) -> bool {
+        message.len() >= MOVABLE_BYTES_MIN
+    }
+
+    fn at(len: usize, location: Location) -> Self {
+        Self(Repr::Movable(Arc::new(Movable { len, location: Mutex::new(location) })))
+    }
+
+    /// Size in bytes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Repr::InMemory(bytes) => bytes.len(),
+            Repr::Movable(movable) => movable.len,
+        }
+    }
+
+    /// Whether the size is zero.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether [`Self::read`] would have to go to the disk.
+    #[must_use]
+    pub fn is_on_disk(&self) -> bool {
+        matches!(&self.0, Repr::Movable(it) if matches!(*it.location(), Location::Disk(_)))
+    }
+
+    /// Whether both are handles to the same movable payload.
+    #[must_use]
+    pub fn is(&self, other: &Self) -> bool {
+        matches!((&self.0, &other.0), (Repr::Movable(a), Repr::Movable(b)) if Arc::ptr_eq(a, b))
+    }
+
+    /// The bytes. Blocks if they are on disk.
+    #[must_use]
+    pub fn read(&self) -> Bytes {
+        let location = match &self.0 {
+            Repr::InMemory(bytes) => return bytes.clone(),
+            Repr::Movable(movable) => movable.location().clone(),
+        };
+        match location {
+            Location::Memory(bytes) => bytes,
+            Location::Disk(stored) => stored.read(),
+        }
+    }
+
+    /// A payload with the result of `convert`. For one on disk, that is computed when it is read,
+    /// and [`Self::len`] stays that of the input.
+    #[must_use]
+    pub fn map(self, convert: impl Fn(Bytes) -> Bytes + Send + Sync + 'static) -> Self {
+        if self.is_on_disk() {
+            Self::at(self.len(), Location::Disk(Arc::new(move || convert(self.read()))))
+        } else {
+            convert(self.read()).into()
+        }
+    }
+
+    /// The handle by which a store can move this payload, unless it always stays in memory.
+    pub(crate) fn downgrade(&self) -> Option<MovablePayload> {
+        let Repr::Movable(movable) = &self.0 else { return None };
+        Some(MovablePayload { len: movable.len, payload: Arc::downgrade(movable) })
+    }
+}
+
+/// A payload that stays in memory.
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Self {
+        Self(Repr::InMemory(bytes))
+    }
+}
+
+/// Compares the bytes, and so blocks if they are on disk.
+impl PartialEq for Payload {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.read() == other.read()
+    }
+}
+
+impl Eq for Payload {}
+
+/// A store's handle to a new payload. It does not keep a replaced or deleted payload alive.
+#[derive(Clone, derive_more::Debug)]
+#[debug("{len} bytes")]
+pub struct MovablePayload {
+    len: usize,
+    payload: Weak<Movable>,
+}
+
+impl MovablePayload {
+    /// Size in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.len
+    }
+
+    /// The bytes, if the payload still exists and is in memory.
+    #[must_use]
+    pub fn in_memory(&self) -> Option<Bytes> {
+        match &*self.payload.upgrade()?.location() {
+            Location::Memory(bytes) => Some(bytes.clone()),
+            Location::Disk(_) => None,
+        }
+    }
+
+    /// Frees the payload's memory. From now on, its handles read from `stored`.
+    pub fn move_to(&self, stored: Arc<dyn StoredPayload>) {
+        if let Some(movable) = self.payload.upgrade() {
+            *movable.location() = Location::Disk(stored);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn large() -> Payload {
+        Payload::movable(Opaque::new(vec![1; MOVABLE_BYTES_MIN]))
+    }
+
+    #[test]
+    fn clones_follow_a_move_and_keep_the_stored_copy_alive() {
+        let payload = large();
+        let (reader, movable) = (payload.clone(), payload.downgrade().unwrap());
+        let stored: Arc<dyn StoredPayload> = Arc::new(|| Bytes::from_static(b"from disk"));
+        movable.move_to(stored.clone());
+        drop(payload);
+        assert!(reader.is_on_disk() && movable.in_memory().is_none());
+        assert_eq!(reader.read(), "from disk");
+        drop(reader);
+        assert_eq!(Arc::strong_count(&stored), 1);
+    }
+
+    #[test]
+    fn small_and_dropped_payloads_are_not_moved() {
+        let small = Payload::movable(Opaque::new(vec![1; MOVABLE_BYTES_MIN - 1]));
+        assert!(small.downgrade().is_none());
+        let replaced = large().downgrade().unwrap();
+        assert_eq!(replaced.in_memory(), None);
+    }
+
+    #[test]
+    fn mapping_a_stored_payload_defers_the_read() {
+        let payload = large();
+        payload.downgrade().unwrap().move_to(Arc::new(|| Bytes::from_static(b"from disk")));
+        let mapped = payload.map(|bytes| bytes.slice(5..));
+        assert!(mapped.is_on_disk());
+        assert_eq!(mapped.read(), "disk");
+    }
+}
