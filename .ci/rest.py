@@ -1,4 +1,4 @@
-"""Schemathesis against a real node: no answer is a server error, and each is as docs/openapi.json says.
+"""Runs Schemathesis on a real node: each response must match docs/openapi.json and not be a 5xx.
 
 Usage: python .ci/rest.py target/debug/spanmq [ARGUMENTS FOR SCHEMATHESIS]
 The seed is fixed; the run takes less than 90 s. Needs .ci/requirements.txt.
@@ -15,9 +15,9 @@ import urllib.request
 import paho.mqtt.client as mqtt
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-# What is right by the schema may still contradict what is there, or mean nothing.
+# Skip this check: a request that fits the schema may still conflict with the state or be invalid.
 UNCHECKED = "positive_data_acceptance"
-# A stream has no end; logging out would end the run's own login.
+# The two event streams never end, and logging out would invalidate the run's own token.
 EXCLUDED = ["/events", "/console/subscribe", "/logout"]
 PASSWORD = "of-the-schemathesis-run"
 KNOWN = [f"known{n}" for n in range(1, 6)]
@@ -25,7 +25,7 @@ USERS = "/authentication/password_based:built_in_database/users"
 
 
 def start(binary, folder):
-    """A node with one administrator; its addresses come from the file that it writes."""
+    """Starts a node with one administrator. Returns the process and the addresses it listens on."""
     node = subprocess.Popen(
         [binary, "start", "--dev", "--init", "--exit-with-stdin", "--node-name", "s1@127.0.0.1",
          "--cluster-name", "schemathesis", "--data-dir", folder / "data",
@@ -41,7 +41,7 @@ def start(binary, folder):
         except (OSError, ValueError):
             time.sleep(0.05)
     node.kill()
-    sys.exit(f"the node does not start:\n{(folder / 'log').read_text()}")
+    sys.exit(f"the node did not start:\n{(folder / 'log').read_text()}")
 
 
 class Rest:
@@ -61,7 +61,7 @@ class Rest:
 
 
 def make_known_things(rest, port):
-    """Links, sites, users, keys, retained messages and sessions under the names of rest.toml."""
+    """Creates links, sites, users, keys, retained messages and sessions named as in rest.toml."""
     for name in KNOWN:
         rest.post("/cluster/links", {"name": name, "server": "127.0.0.1:1", "clientid": name,
                                      "topics": [f"{name}/#"], "enable": False})
@@ -106,7 +106,7 @@ def main():
             node.kill()
             node.wait()
     if not alive or "panicked at" in log:
-        sys.exit(f"the node {'panicked' if alive else 'ended'}:\n{log[-4000:]}")
+        sys.exit(f"the node {'panicked' if alive else 'exited'}:\n{log[-4000:]}")
     sys.exit(code)
 
 

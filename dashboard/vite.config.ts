@@ -1,9 +1,8 @@
 import { defineConfig } from "vite";
 
-// Fixed file names: the built files are committed and compared in CI, and a page loaded from one
-// node stays usable when a load balancer asks another node for its parts. The server revalidates
-// by ETag, so names need no hash. Parts are found beside each other, as a proxy may have put all of
-// it below a path of its own.
+// File names are fixed, because the built files are committed and compared in CI, and because a page loaded from one
+// node must keep working when a load balancer fetches its assets from another. The server revalidates by ETag, so names
+// need no hash. Asset URLs are relative, because a proxy may serve the UI under a path prefix.
 export default defineConfig({
   base: "./",
   esbuild: { jsx: "automatic", jsxImportSource: "preact", legalComments: "none" },

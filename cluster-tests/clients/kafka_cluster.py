@@ -1,7 +1,8 @@
-"""Three brokers of librdkafka's mock cluster, each behind a front that can require TLS and SASL.
+"""Three brokers of librdkafka's mock cluster, each behind a proxy that can require TLS and SASL.
 
-The mock has neither. The fronts answer the two SASL requests themselves, with scramp for SCRAM, and pass
-all others on. Prints the bootstrap servers, then answers each command on standard input with `ok`.
+The mock supports neither. The proxies handle the two SASL requests themselves, with scramp for
+SCRAM, and forward all others. Prints the bootstrap servers, then runs each command from standard
+input and prints `ok`.
 """
 
 import argparse
@@ -23,7 +24,7 @@ UNSUPPORTED_SASL_MECHANISM, UNSUPPORTED_VERSION, SASL_AUTHENTICATION_FAILED = 33
 USER, PASSWORD = "plant", "s3cret, with a comma"
 
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--sasl", help="the mechanism of the user plant; the user reader has PLAIN")
+parser.add_argument("--sasl", help="SASL mechanism of the user `plant`; `reader` always uses PLAIN")
 parser.add_argument("--tls", nargs=3, metavar=("CERTIFICATE", "KEY", "CLIENT_CA"))
 args = parser.parse_args()
 
@@ -52,14 +53,14 @@ def write_frame(connection, frame):
 
 
 def with_sasl(response):
-    """Adds both SASL requests to an answer to ApiVersions."""
+    """Adds the two SASL API keys to an ApiVersions response."""
     added = [struct.pack(">hhh", key, 0, 1) for key in (SASL_HANDSHAKE, SASL_AUTHENTICATE)]
     (count,) = struct.unpack(">i", response[6:10])
     return response[:6] + struct.pack(">i", count + 2) + b"".join(added) + response[10:]
 
 
 def login(name):
-    """Is sent each message of the client, and yields the answer and whether that was the last."""
+    """The SASL exchange as a generator: takes each client message, yields `(response, is_last)`."""
     first = yield
     if name == "PLAIN":
         _, user, password = first.decode().split("\0")
@@ -82,7 +83,7 @@ def serve(client, broker):
         key, version, correlation, name_bytes = struct.unpack(">hhih", request[:10])
         body, head = request[10 + max(name_bytes, 0) :], struct.pack(">i", correlation)
         if key == API_VERSIONS and version > 2:
-            # The mock refuses these too, but not in the format of KIP-511.
+            # The mock also rejects these versions, but not in the format of KIP-511.
             write_frame(client, head + struct.pack(">hihhh", UNSUPPORTED_VERSION, 1, key, 0, 2))
         elif key == SASL_HANDSHAKE:
             name, steps = args.sasl.encode(), login(body[2:].decode())
@@ -120,12 +121,12 @@ def accept(client, broker):
         client.close()
 
 
-def listen(front, broker):
+def listen(proxy, broker):
     while True:
-        threading.Thread(target=accept, args=(front.accept()[0], broker), daemon=True).start()
+        threading.Thread(target=accept, args=(proxy.accept()[0], broker), daemon=True).start()
 
 
-def obey(command, *words):
+def run_command(command, *words):
     topic = words[0].encode() if words else b""
     if command in ("down", "up"):
         for broker in words or BROKERS:
@@ -146,12 +147,12 @@ def obey(command, *words):
 
 servers = mock("cluster_bootstraps").decode().split(",")
 for number, address in zip(BROKERS, servers):
-    front = socket.create_server(("127.0.0.1", 0))
+    proxy = socket.create_server(("127.0.0.1", 0))
     host, port = address.split(":")
-    threading.Thread(target=listen, args=(front, (host, int(port))), daemon=True).start()
-    mock("broker_set_host_port", number, b"127.0.0.1", front.getsockname()[1])
-    servers[number - 1] = f"127.0.0.1:{front.getsockname()[1]}"
+    threading.Thread(target=listen, args=(proxy, (host, int(port))), daemon=True).start()
+    mock("broker_set_host_port", number, b"127.0.0.1", proxy.getsockname()[1])
+    servers[number - 1] = f"127.0.0.1:{proxy.getsockname()[1]}"
 print(",".join(servers), flush=True)
 for line in sys.stdin:
-    obey(*line.split())
+    run_command(*line.split())
     print("ok", flush=True)

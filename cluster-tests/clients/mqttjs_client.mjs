@@ -1,5 +1,5 @@
-// MQTT.js over WebSocket against a real node: `mqttjs_client.mjs URL 3.1.1|5.0`; ends with 0 when
-// all is well. Each scenario uses topics of its own, so that one node serves both versions.
+// Tests a real node with MQTT.js over WebSocket: `mqttjs_client.mjs URL 3.1.1|5.0`. Exits with 0 on success. Each
+// scenario uses its own topics, so that one node can serve both versions.
 
 import assert from 'node:assert/strict'
 import mqtt from 'mqtt'
@@ -9,7 +9,7 @@ const [url, version] = process.argv.slice(2)
 const v5 = version === '5.0'
 const prefix = `mqttjs/${version}`
 
-/** A connected client; what it receives waits in a list. */
+/** A connected client that queues the messages it receives. */
 class Peer {
   static async connect(name, { persistent = false, will } = {}) {
     const properties = v5 && persistent ? { sessionExpiryInterval: 600 } : undefined
@@ -26,7 +26,7 @@ class Peer {
       if (taker) taker(message)
       else peer.messages.push(message)
     })
-    const connack = await limited(new Promise((resolve, reject) => {
+    const connack = await withTimeout(new Promise((resolve, reject) => {
       peer.client.once('connect', resolve)
       peer.client.once('error', reject)
     }), `CONNACK for ${name}`)
@@ -35,33 +35,33 @@ class Peer {
   }
 
   async subscribe(topic, qos) {
-    const [granted] = await limited(this.client.subscribeAsync(topic, { qos }), `SUBACK ${topic}`)
+    const [granted] = await withTimeout(this.client.subscribeAsync(topic, { qos }), `SUBACK ${topic}`)
     assert.equal(granted.qos, qos)
   }
 
   publish(topic, payload, qos, more = {}) {
     const done = this.client.publishAsync(topic, payload, { qos, ...more })
-    return limited(done, `acknowledgement of ${topic}`)
+    return withTimeout(done, `acknowledgement of ${topic}`)
   }
 
   message() {
     const next = this.messages.shift()
     if (next) return Promise.resolve(next)
-    return limited(new Promise((resolve) => this.waiting.push(resolve)), 'a message')
+    return withTimeout(new Promise((resolve) => this.waiting.push(resolve)), 'a message')
   }
 
   stop() {
-    return limited(this.client.endAsync(), 'the end of the connection')
+    return withTimeout(this.client.endAsync(), 'the end of the connection')
   }
 
   /** Ends the connection without DISCONNECT. */
   drop() {
     this.client.stream.destroy()
-    return limited(this.client.endAsync(true), 'the end of the connection')
+    return withTimeout(this.client.endAsync(true), 'the end of the connection')
   }
 }
 
-function limited(promise, what) {
+function withTimeout(promise, what) {
   let timer
   const late = new Promise((_, reject) => {
     timer = setTimeout(() => reject(new Error(`no ${what} after ${WAIT_MS} ms`)), WAIT_MS)
@@ -118,7 +118,7 @@ async function retainedMessages() {
   await stopAll(publisher, late, later)
 }
 
-async function aWill() {
+async function willIsPublishedOnConnectionLoss() {
   const watcher = await Peer.connect('watcher')
   await watcher.subscribe(`${prefix}/will`, 1)
   const will = { topic: `${prefix}/will`, payload: Buffer.from('gone'), qos: 1, retain: false }
@@ -145,7 +145,7 @@ async function sharedSubscriptions() {
   await stopAll(...members, publisher)
 }
 
-async function aPersistentSession() {
+async function persistentSessionKeepsMessages() {
   let keeper = await Peer.connect('keeper', { persistent: true })
   assert.equal(keeper.sessionPresent, false)
   await keeper.subscribe(`${prefix}/kept`, 2)
@@ -162,8 +162,8 @@ async function aPersistentSession() {
 }
 
 const scenarios = [
-  allQualitiesOfService, largePayloads, retainedMessages, aWill, sharedSubscriptions,
-  aPersistentSession,
+  allQualitiesOfService, largePayloads, retainedMessages, willIsPublishedOnConnectionLoss, sharedSubscriptions,
+  persistentSessionKeepsMessages,
 ]
 for (const scenario of scenarios) {
   console.log(scenario.name)

@@ -1,6 +1,6 @@
-"""paho-mqtt against a real node: `paho_client.py PORT 3.1|3.1.1|5.0`; ends with 0 when all is well.
+"""Tests a real node with paho-mqtt: `paho_client.py PORT 3.1|3.1.1|5.0`. Exits with 0 on success.
 
-Each scenario uses topics of its own, so that one node serves both versions.
+Each scenario uses its own topics, so that one node can serve all versions.
 """
 
 import queue
@@ -19,10 +19,11 @@ PREFIX = f"paho/{sys.argv[2]}"
 
 
 class Peer:
-    """One client with its network thread; what it receives waits in a queue."""
+    """A client with its own network thread, which queues the messages it receives."""
 
     def __init__(self, name, persistent=False, will=None):
-        # A clean session is said in the constructor before 5.0 and in connect() for 5.0.
+        # paho takes `clean_session` in the constructor for 3.x, and `clean_start` in connect() for
+        # 5.0.
         clean = {} if V5 else {"clean_session": not persistent}
         self.client = mqtt.Client(
             mqtt.CallbackAPIVersion.VERSION2, f"{PREFIX}/{name}", protocol=VERSION, **clean)
@@ -41,7 +42,7 @@ class Peer:
         self.client.connect("127.0.0.1", PORT, **options)
         self.client.loop_start()
         flags, code = self.events.get(timeout=WAIT_S)
-        check(not code.is_failure, f"{name} is not let in: {code}")
+        check(not code.is_failure, f"{name} was refused: {code}")
         self.session_present = flags.session_present
 
     def subscribe(self, topic, qos):
@@ -122,7 +123,7 @@ def retained_messages():
         peer.stop()
 
 
-def a_will():
+def will_is_published_on_connection_loss():
     watcher = Peer("watcher")
     watcher.subscribe(f"{PREFIX}/will", 1)
     mortal = Peer("mortal", will=(f"{PREFIX}/will", "gone", 1, False))
@@ -149,25 +150,25 @@ def shared_subscriptions():
         peer.stop()
 
 
-def a_persistent_session():
+def persistent_session_keeps_messages():
     keeper = Peer("keeper", persistent=True)
-    check(not keeper.session_present, "a session before the first one")
+    check(not keeper.session_present, "Session Present is set on the first connection")
     keeper.subscribe(f"{PREFIX}/kept", 2)
     keeper.stop()
     publisher = Peer("pub")
     for number in range(10):
         publisher.publish(f"{PREFIX}/kept", str(number), 1 + number % 2)
     keeper = Peer("keeper", persistent=True)
-    # 3.1 has no place for it in CONNACK.
+    # The CONNACK of MQTT 3.1 has no Session Present flag.
     check(keeper.session_present or VERSION == mqtt.MQTTv31, "the session is gone")
     equal(sorted(int(keeper.message().payload) for _ in range(10)), list(range(10)))
     keeper.stop()
     publisher.stop()
 
 
-def what_was_queued_without_a_connection():
-    """paho then sends everything at once, however little the broker allows."""
-    # What a clean session does not read in time is dropped.
+def offline_queue_is_delivered_after_reconnect():
+    """On reconnect, paho sends its offline queue at once, ignoring the broker's Receive Maximum."""
+    # The subscriber is persistent, because a clean session drops messages if it reads too slowly.
     subscriber, publisher = Peer("collector", persistent=True), Peer("offline")
     subscriber.subscribe(f"{PREFIX}/queued/#", 2)
     publisher.stop()
@@ -183,7 +184,7 @@ def what_was_queued_without_a_connection():
     for qos, count in counts.items():
         found = [int(message.payload) for message in came if message.qos == qos]
         equal(found, list(range(count)))
-    check(not lost, f"thrown out: {lost}")
+    check(not lost, f"the broker disconnected the publisher: {lost}")
     subscriber.stop()
     publisher.stop()
 
@@ -207,9 +208,9 @@ def request_and_response():
 
 
 def main():
-    scenarios = [all_qualities_of_service, order_and_completeness, retained_messages, a_will,
-                 shared_subscriptions, a_persistent_session,
-                 what_was_queued_without_a_connection]
+    scenarios = [all_qualities_of_service, order_and_completeness, retained_messages,
+                 will_is_published_on_connection_loss, shared_subscriptions,
+                 persistent_session_keeps_messages, offline_queue_is_delivered_after_reconnect]
     if V5:
         scenarios.append(request_and_response)
     for scenario in scenarios:

@@ -40,7 +40,7 @@ def repeat_qos2_publish(client: Client, topic: str, payload: bytes, packet_id: i
 
 
 class ArchiveChecks:
-    """The nodes of an unpacked archive, its `expected.json` and the report."""
+    """Base class of the checks: holds an unpacked archive's nodes, its `expected.json` and the report."""
 
     def __init__(self, nodes: Nodes, expected: Record, report: Report) -> None:
         self.nodes = nodes

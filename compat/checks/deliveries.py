@@ -63,7 +63,10 @@ class DeliveryChecks(ArchiveChecks):
             self.report.check(not reordered, f"{name}: order per publisher", reordered)
 
     def check_queues(self, turns: Collection[int], members: Sequence[str]) -> list[Record]:
-        """Checks the sessions of the given turns, spread over `members`. Returns these sessions."""
+        """Checks the queues of the sessions whose `turn` (test phase) is in `turns`, and returns those sessions.
+
+        The clients connect to the given `members` in rotation.
+        """
         placed = [
             (members[index // 3 % len(members)], session)
             for index, session in enumerate(self.expected["sessions"])
@@ -163,7 +166,7 @@ class DeliveryChecks(ArchiveChecks):
         return reader.messages
 
     def check_wills(self, received_earlier: list[Message]) -> None:
-        """Checks the delayed wills and the wills of clients that were connected when their node ended."""
+        """Checks the delayed wills, and the wills of clients that were connected when their node went down."""
         wills = self.expected["wills"]
         wanted = wills["due"] + wills["delayed"]
         earlier_keys = {message.key for message in received_earlier}
@@ -183,7 +186,7 @@ class DeliveryChecks(ArchiveChecks):
     def _check_queue(self, session: Record, client: Client) -> None:
         name = f"session {session['id']}"
         self.check_delivery(name, client, self._queue_with_probe(session))
-        # With one copy, messages spooled at another member may arrive after the probe.
+        # Without session replication, messages spooled at another member may arrive after the probe message.
         if self.expected["copies"] > 1:
             self.report.equal(client.payloads()[-1:], [b"probe"], f"{name}: the new message arrives last")
         if "again" in session:

@@ -40,7 +40,7 @@ def write_archive(recording: Recording, destination: Path) -> None:
     for node in recording.archived_members + REMOTES:
         # A short `lost_after` spares the check a long wait for the wills and link messages of a dead member.
         write_config(recording, node, lost_after="3s")
-        # 2 MiB of incompressible data, reserved for a full disk. The node recreates it when it starts.
+        # Omit `reserve`, 2 MiB of incompressible data kept in case the disk fills. The node recreates it at start.
         (folder / "data" / node / "reserve").unlink(missing_ok=True)
         _erase_boot_id(folder / "data" / node / "clock")
     expected = json.dumps(recording.expected, ensure_ascii=False, separators=(",", ":"))
@@ -57,7 +57,7 @@ def write_archive(recording: Recording, destination: Path) -> None:
 
 
 def _erase_boot_id(clock: Path) -> None:
-    """The second field of the `clock` file identifies the boot of the recording machine."""
+    """Zeroes the second field of the `clock` file, which is the boot ID of the recording machine."""
     if clock.exists():
         fields = clock.read_text().split(" ")
         fields[1] = re.sub("[0-9a-f]", "0", fields[1])

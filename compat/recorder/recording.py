@@ -57,7 +57,7 @@ def sample_properties(index: int) -> Properties:
 
 
 class Recording:
-    """The running nodes, one publisher per node, and the future `expected.json`."""
+    """A recording in progress: the running nodes, one publisher per node, and the contents of `expected.json`."""
 
     def __init__(self, nodes: Nodes, version: str, kind: str) -> None:
         self.nodes = nodes

@@ -1,4 +1,4 @@
-"""The order of a recording, and the three ways in which its cluster ends."""
+"""The steps of a recording, and its three endings: clean stop, kill under load, and kill while spooling."""
 
 import contextlib
 import shutil
@@ -12,12 +12,12 @@ from recorder import cluster, links, retained
 from recorder.recording import DETACHED_PORT, REMOTES, Recording, wait_for
 from recorder.sessions import SessionRecorder
 
-# Home node and expected.json entry of the subscribers to the load.
+# The subscribers that receive the load: each one's home node and its entry in expected.json.
 LOAD_READERS = (("a3", {"id": "k-two", "v": 5, "qos": 2}), ("a1", {"id": "k-one", "v": 4, "qos": 1}))
 
 
 def run(recording: Recording) -> None:
-    """Fills the data folders. All nodes have ended when this returns."""
+    """Fills the data folders. All nodes have exited when this returns."""
     members = recording.members
     sessions = SessionRecorder(recording)
 

@@ -49,7 +49,7 @@ class SessionRecorder:
         self.expected = recording.expected
         self.members = recording.members
         self._sessions: list[Session] = []
-        # These clients stay connected until their node ends, so that their wills become due.
+        # These clients stay connected until their node goes down, so that their wills become due.
         self._connected: list[Client] = []
         self.expected.update(sessions=[], ended=[])
 
@@ -133,7 +133,10 @@ class SessionRecorder:
             self.expected["group"]["messages"].append(fingerprint(f"g/{index}", payload, 1))
 
     def create_wills(self) -> None:
-        """Per member: two pending delayed wills, one of a client that returns, and the will of a connected client."""
+        """Creates three wills per member: two delayed ones, and one of a client that stays connected.
+
+        The client of one delayed will reconnects during the check, which must cancel that will.
+        """
         wills = {"id": "will-reader", "due": [], "delayed": [], "returns": []}
         self.expected["wills"] = wills
         self.recording.create_session("a2", wills["id"], [("will/#", 1)])
@@ -179,7 +182,7 @@ class SessionRecorder:
         session.record["messages"].append([node, session.as_delivered(topic, payload, qos, properties, retain)])
 
     def _broadcast(self, node: str, qos: int) -> None:
-        """Puts one message into many queues."""
+        """Publishes one message that every session subscribed to `all/+` receives."""
         payload = self.recording.unique_payload(2000)
         properties = sample_properties(2)
         self.recording.publish(node, "all/x", payload, qos, properties)
@@ -233,7 +236,7 @@ class SessionRecorder:
         client = self._deliver_without_acks(session, count=10, qos=1)
         for message in client.messages[:4]:
             client.send_packet(packets.PUBACK, encode_u16(message.packet_id))
-        # The response shows that the broker has read the acknowledgements.
+        # PINGRESP proves that the broker has read the preceding acknowledgements.
         client.send_packet(packets.PINGREQ)
         client.expect_packet(packets.PINGRESP)
         client.close()

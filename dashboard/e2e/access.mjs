@@ -1,4 +1,4 @@
-// Logins, users, keys and rules: each is changed on the page and then tried for real.
+// Changes logins, users, API keys and rules in the UI, and checks that each change takes effect.
 import assert from "node:assert/strict";
 import { checkAxe, logIn, openPage } from "./browser.mjs";
 import { checkFirstPaint } from "./paint.mjs";
@@ -6,7 +6,7 @@ import { client, controls, eventually, rest, step } from "./tools.mjs";
 
 export async function firstLogin(stage) {
   const { page, westPage, A, B, password, generated } = stage;
-  step("a wrong password is refused, the right one shows the first screen");
+  step("login fails with a wrong password and succeeds with the correct one");
   page.expectRefusal("/api/v5/login", 401);
   await page.goto(A);
   await page.locator("input[autocomplete=username]").fill("admin");
@@ -18,12 +18,12 @@ export async function firstLogin(stage) {
   await checkFirstPaint(page, A);
 
   step("a generated password is changed at the first login");
-  assert.equal(await page.locator("dialog").count(), 0, "a configured one is not");
+  assert.equal(await page.locator("dialog").count(), 0, "a configured password must not prompt for a change");
   const { see, fill, confirmed, toast } = controls(westPage);
   await logIn(westPage, B, "admin", generated);
   await see("dialog", "was generated at first start");
   westPage.expectRefusal("/change_pwd", 400);
-  // A poll may fall between the change and the new login.
+  // A background poll may get a 401 between the password change and the new login.
   westPage.expectRefusal("/api/v5/", 401);
   await fill({ old: "not that one", next: password, again: password });
   await confirmed("Save");
@@ -44,7 +44,7 @@ export async function access(stage) {
 
 async function keys({ page, A, restA }) {
   const { see, gone, fill, field, button, confirmed } = controls(page);
-  step("an API key works until it is switched off");
+  step("an API key works until it is disabled");
   await button("Create").click();
   await fill({ name: "ci", day: "2099-01-31" });
   await confirmed("Save");
@@ -69,7 +69,7 @@ async function keys({ page, A, restA }) {
 
 async function mqttUsers({ page, A2_MQTT }) {
   const { see, gone, fill, button, confirmed, menu } = controls(page);
-  step("an MQTT user logs in at another node, with the newest password only");
+  step("an MQTT user can connect to another node, but only with the current password");
   const name = "fleet/车 1";
   const connect = async (password) => (await client(A2_MQTT, "van", { username: name, password })).end();
   await menu("MQTT Users");
@@ -92,7 +92,7 @@ async function mqttUsers({ page, A2_MQTT }) {
 
 async function rules({ page, A2_MQTT, restA }) {
   const { see, gone, fill, field, button, menu } = controls(page);
-  step("a rule is saved, named by the check, and obeyed; nobody's edit is overwritten");
+  step("a saved rule is reported by the check and enforced; a concurrent edit is not overwritten");
   await menu("Access Rules");
   page.expectRefusal("/authorization/rules", 400);
   await fill({ text: "{deny, nobody" });
@@ -119,7 +119,7 @@ async function rules({ page, A2_MQTT, restA }) {
 
 export async function viewer({ page, browser, A, password }) {
   const admin = controls(page);
-  step("a new viewer sees all and changes nothing; tabs share login and logout");
+  step("a new viewer has read-only access; tabs share login and logout");
   await page.goto(`${A}/users`);
   await admin.button("Create").click();
   await admin.fill({ username: "ann", password });

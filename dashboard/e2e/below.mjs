@@ -1,4 +1,4 @@
-// The dashboard below a path of a proxy that takes the path off, as nginx and others do.
+// Tests the dashboard behind a reverse proxy that strips a path prefix, as nginx and others do.
 import assert from "node:assert/strict";
 import { createServer, request } from "node:http";
 import { faults, logIn, openPage } from "./browser.mjs";
@@ -6,11 +6,11 @@ import { serve } from "./tools.mjs";
 
 const PREFIX = "/ops/mq";
 
-/** Passes on what comes below PREFIX, and nothing else, to the node that `pick` names for a path. */
+/** Starts a proxy that forwards only requests under PREFIX, to the node that `pick` returns for the path. */
 export async function proxy(pick) {
   const server = createServer((asked, answer) => {
     if (!asked.url.startsWith(`${PREFIX}/`)) {
-      answer.writeHead(404).end("not below the path");
+      answer.writeHead(404).end("outside the path prefix");
       return;
     }
     const path = asked.url.slice(PREFIX.length);
@@ -34,7 +34,7 @@ export async function checkBelowPath(browser, target, { user, password, link }) 
     await logIn(page, base, user, password);
     await page.locator(".topology a", { hasText: link }).click();
     await page.waitForURL(`${base}/cluster-linking/${encodeURIComponent(link)}`);
-    // Two levels deep, from the server: its files lie above the page.
+    // Reload a nested URL, to check that assets resolve against the base path and not against the page.
     await page.reload();
     await page.locator(".page-actions .tag", { hasText: "Running" }).waitFor();
     await page.getByRole("link", { name: "Clients", exact: true }).click();

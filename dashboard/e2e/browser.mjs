@@ -1,14 +1,14 @@
-// A browser that fails the run for console errors, requests to other origins and axe violations.
+// Browser helpers that fail the run on console errors, requests to other origins and axe violations.
 import { createRequire } from "node:module";
 import { mkdirSync, readFileSync } from "node:fs";
 import { chromium } from "playwright-core";
-import { PATIENCE_MS } from "./tools.mjs";
+import { TIMEOUT_MS } from "./tools.mjs";
 
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 
 export const faults = [];
 
-/** What was asked of the servers, for whoever reads a failed run. */
+/** A log of API requests, printed when a run fails. */
 export const trace = [];
 
 export async function openBrowser() {
@@ -18,7 +18,7 @@ export async function openBrowser() {
 /** @param {{lang?: "en"|"zh", theme?: "light"|"dark", width?: number, height?: number, provider?: string}} look */
 export async function openPage(browser, base, { lang = "en", theme = "light", width = 1280, height = 900, provider } = {}) {
   const context = await browser.newContext({ viewport: { width, height }, ignoreHTTPSErrors: !!provider, permissions: ["clipboard-read", "clipboard-write"] });
-  context.setDefaultTimeout(PATIENCE_MS);
+  context.setDefaultTimeout(TIMEOUT_MS);
   await context.addInitScript(([l, t]) => {
     if (location.protocol !== "http:") return;
     localStorage.setItem("spanmq.lang", l);
@@ -30,17 +30,17 @@ export async function openPage(browser, base, { lang = "en", theme = "light", wi
     const url = new URL(request.url());
     if (url.pathname.startsWith("/api/")) trace.push(`${new Date().toISOString().slice(17, 23)} ${mark(request)} ${request.method()} ${url.pathname}`);
   };
-  page.on("request", note(() => "asks "));
+  page.on("request", note(() => "start"));
   page.on("requestfinished", note(() => "done "));
   page.on("requestfailed", note((request) => request.failure()?.errorText ?? "failed"));
   page.on("pageerror", (error) => faults.push(`page error: ${error}`));
   page.on("dialog", (dialog) => {
-    // No page can style the question before a tab is closed or reloaded.
+    // The prompt before closing or reloading a tab can only be native; any other native dialog is a fault.
     if (dialog.type() !== "beforeunload") faults.push(`a native dialog: ${dialog.message()}`);
     void dialog.accept();
   });
-  // Refusals that are part of the flow: the browser prints one line for each.
-  // A server may lack the session homes.
+  // Error responses that the test expects; the browser logs a console error for each. A server may not have the
+  // endpoint for session homes.
   const expected = [{ path: "/cluster/homes", status: "404" }];
   page.expectRefusal = (path, status) => expected.push({ path, status: String(status) });
   page.on("console", (message) => {
@@ -75,14 +75,14 @@ export async function checkWidth(page, where) {
     const bursting = [...document.querySelectorAll(".vrow > *")].filter((one) => one.offsetHeight > one.parentElement.offsetHeight);
     return [...outside, ...scrolling, ...bursting].map((one) => one.ariaLabel ?? one.textContent);
   });
-  if (hidden.length > 0) faults.push(`${where}: out of reach or out of its row: ${hidden.slice(0, 3).join(", ")}`);
+  if (hidden.length > 0) faults.push(`${where}: off screen or overflowing its row: ${hidden.slice(0, 3).join(", ")}`);
 }
 
 export async function shot(page, folder, name, fullPage = true) {
   if (!folder) return;
   mkdirSync(folder, { recursive: true });
   await page.locator(".toast button").evaluateAll((all) => all.forEach((one) => one.click()));
-  // What sticks to an edge of the screen would cover the middle of a taller picture.
+  // Enlarge the viewport, or sticky bars would cover the middle of a full-page screenshot.
   const size = page.viewportSize();
   const height = fullPage ? await page.evaluate(() => document.documentElement.scrollHeight) : size.height;
   if (height > size.height) await page.setViewportSize({ ...size, height });

@@ -1,10 +1,10 @@
-// Classes and a cap are set in the form of a link; its page and its charts show them.
+// Sets traffic classes and a cap in the link form, and checks them on the link's page and charts.
 import assert from "node:assert/strict";
 import { checkAxe, checkWidth, shot } from "./browser.mjs";
 import { client, controls, eventually, step } from "./tools.mjs";
 
 export async function budget({ page, A, A_MQTT, B_MQTT, restA, shots }) {
-  step("a link gets classes and a cap, and shows what each class holds");
+  step("a link with traffic classes and a cap shows the backlog of each class");
   const { field, fill, button, see, tab, toast } = controls(page);
   await restA("POST", "/cluster/links", { name: "metered", protocol: "mqtt", server: B_MQTT, clientid: "metered", topics: [], send: ["plant/#"] });
   await page.goto(`${A}/cluster-linking`);
@@ -41,7 +41,7 @@ export async function budget({ page, A, A_MQTT, B_MQTT, restA, shots }) {
   if (shots) await page.locator(".budget").screenshot({ path: `${shots}/link-classes-en.png` });
   await tab("Charts");
   await page.getByLabel("Class", { exact: true }).selectOption("readings");
-  await see(".curves .legend", /On the line [1-9][\d.]* K?B/);
+  await see(".curves .legend", /Network traffic [1-9][\d.]* K?B/);
   await shot(page, shots, "class-charts-en");
   await page.goto(`${A}/`);
   await restA("DELETE", "/cluster/links/metered");

@@ -1,4 +1,4 @@
-// One client, retained messages, and publishing and subscribing from the page.
+// Tests the client detail page, retained messages, and publishing and subscribing from the UI.
 import assert from "node:assert/strict";
 import { checkAxe, checkWidth, shot } from "./browser.mjs";
 import { endClient } from "./looks.mjs";
@@ -8,7 +8,7 @@ const MARKUP = "<b>温度</b>";
 
 export async function clients({ page, A, A_MQTT, A2_MQTT, restA, shots }) {
   const { see, menu, button } = controls(page);
-  step("slow and full sessions come first; a client's page has its numbers and what it was denied");
+  step("slow clients and full queues are listed first; a client's page shows counters and denied actions");
   const odd = `../a b?c#d%2F${MARKUP}${"x".repeat(150)}`;
   const stuck = { acknowledges: false };
   const all = [await client(A2_MQTT, "truck-17", stuck), await client(A_MQTT, "truck-18", stuck), await client(A_MQTT, odd)];
@@ -42,7 +42,7 @@ export async function clients({ page, A, A_MQTT, A2_MQTT, restA, shots }) {
   all.forEach((one) => one.end());
   await endClient(page, A, A2_MQTT);
 
-  step("a list shows a skeleton while it loads, and no count when that fails");
+  step("a list shows a skeleton while it loads, and no count if loading fails");
   await menu("Routes");
   page.expectRefusal("/api/v5/clients", 500);
   const fail = (route) => see(".loading .ghost").then(() => route.fulfill({ status: 500, json: { code: "INTERNAL_ERROR", message: "broken" } }));
@@ -55,7 +55,7 @@ export async function clients({ page, A, A_MQTT, A2_MQTT, restA, shots }) {
 export async function messages(stage) {
   const { page, A, A2_MQTT, B_MQTT, restA, shots } = stage;
   const { see, menu, button, fill, field, toast } = controls(page);
-  step("the page publishes and subscribes, across nodes and links, limited and audited");
+  step("publishing and subscribing from the UI works across nodes and links, and is rate-limited and audited");
   const [near, far] = [await client(A2_MQTT, "thermostat"), await client(B_MQTT, "remote-sensor")];
   await near.subscribe("e2e/room/set");
   await near.publish("e2e/room/firmware", Buffer.alloc(200_000, 0xfe), true);

@@ -1,12 +1,12 @@
-// Many MQTT 3.1.1 clients in one process: `node crowd.mjs HOST:PORT FIRST COUNT stay|leave`. Each
-// subscribes to one filter. Those that stay keep their connection until the process ends; those that
-// leave keep a session. Says `there` on standard output when all have been there.
+// Runs many MQTT 3.1.1 clients in one process: `node crowd.mjs HOST:PORT FIRST COUNT stay|leave`. Each subscribes to
+// one filter. With `stay` they remain connected until the process ends; with `leave` they disconnect and leave a
+// persistent session. Prints `ready` once all have subscribed.
 import net from "node:net";
 
 const [, , address, first, count, how] = process.argv;
 const [host, port] = address.split(/:(?=\d+$)/);
 const stays = how === "stay";
-/** Connections that are not through yet. */
+/** Maximum number of connection attempts in progress at once. */
 const AT_ONCE = 200;
 const LIMIT_MS = 60_000;
 
@@ -20,7 +20,7 @@ function hello(id) {
   return Buffer.concat([connect, subscribe]);
 }
 
-/** CONNACK has 4 bytes, SUBACK 5. */
+/** Bytes expected from the broker: 4 for CONNACK and 5 for SUBACK. */
 const WANTED = 9;
 
 function join(id) {
@@ -44,9 +44,9 @@ function join(id) {
   });
 }
 
-/** A node at its limits closes a connection before it is through; clients come back. */
+/** Attempts per client, because an overloaded node may close a connection during the handshake. */
 const TRIES = 5;
-async function comeBack(id) {
+async function joinWithRetries(id) {
   for (let tries = 1; ; tries += 1) {
     try {
       return await join(id);
@@ -58,11 +58,11 @@ async function comeBack(id) {
 
 let next = Number(first);
 const end = next + Number(count);
-async function lane() {
+async function worker() {
   while (next < end) {
     const number = next++;
-    await comeBack(`device-${String(number).padStart(6, "0")}`);
+    await joinWithRetries(`device-${String(number).padStart(6, "0")}`);
   }
 }
-await Promise.all(Array.from({ length: AT_ONCE }, lane));
-console.log("there");
+await Promise.all(Array.from({ length: AT_ONCE }, worker));
+console.log("ready");

@@ -1,4 +1,4 @@
-// The texts and the order of U-1…U-6, read from the running page in both languages.
+// Checks the labels and their order required by U-1…U-6, on the running page in both languages.
 import assert from "node:assert/strict";
 import { logIn, openPage } from "./browser.mjs";
 
@@ -57,7 +57,7 @@ const TEXTS = {
   },
 };
 
-/** All of `wanted` are there, in this order; others may stand between them. */
+/** Asserts that `found` contains all texts of `wanted` in this order, possibly with others in between. */
 function inOrder(found, wanted, what) {
   let from = 0;
   for (const text of wanted) {

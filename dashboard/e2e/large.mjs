@@ -1,8 +1,8 @@
-// Many links and many clients on real nodes, looked at with a real browser: what a page costs must
-// not grow with the cluster. `npm run e2e:large -- --links 1000 --clients 100000 --nodes 6`.
+// Checks in a real browser that the cost of a page does not grow with the number of links and clients: `npm run
+// e2e:large -- --links 1000 --clients 100000 --nodes 6`.
 //
-// A process has a limit of descriptors: what does not fit as connections (`--per-node`) is made as
-// waiting sessions, which the lists show as well.
+// A process has a limited number of file descriptors, so clients beyond `--per-node` are created as offline sessions,
+// which the lists show as well.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { faults, logIn, openBrowser, openPage, shot } from "./browser.mjs";
-import { configure, node, own, password, run, tellLogs } from "./nodes.mjs";
+import { configure, node, own, password, run, printLogs } from "./nodes.mjs";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
 const { values } = parseArgs({
@@ -27,7 +27,7 @@ const CLIENTS = Number(values.clients);
 const NODES = Number(values.nodes);
 const PER_NODE = Number(values["per-node"]);
 
-// Limits for a debug build on a busy machine; what is measured is printed.
+// These limits allow for a debug build on a busy machine. The measured values are printed.
 const USABLE_MS = 4_000;
 const SEARCH_MS = 2_500;
 const LONGEST_TASK_MS = 250;
@@ -50,7 +50,7 @@ async function crowd(nodes) {
       if (count === 0) continue;
       const args = [join(here, "crowd.mjs"), one.mqtt["tcp:default"], String(first), String(count), how];
       const child = own(spawn(process.execPath, args, { stdio: ["ignore", "pipe", "inherit"] }));
-      const ended = once(child, "exit").then(([code]) => assert.equal(code, 0, "the crowd could not join"));
+      const ended = once(child, "exit").then(([code]) => assert.equal(code, 0, "the clients of crowd.mjs could not connect"));
       waits.push(Promise.race([once(child.stdout, "data"), ended]));
     }
   });
@@ -80,12 +80,12 @@ const nameOf = (number) => `site-${String(number).padStart(4, "0")}`;
 async function makeLinks(ask) {
   const began = performance.now();
   let next = 0;
-  const lane = async () => {
+  const worker = async () => {
     while (next < LINKS) {
       const number = next++;
       const body = {
         name: nameOf(number),
-        // Nothing listens there: the link has a state and a reason. Every tenth is disabled.
+        // Nothing listens on this port, so each link has an error state and a reason. Every tenth is disabled.
         server: "127.0.0.1:1",
         clientid: `large-${number}-`,
         enable: number % 10 !== 0,
@@ -96,11 +96,11 @@ async function makeLinks(ask) {
       await ask("/cluster/links", { method: "POST", body: JSON.stringify(body) });
     }
   };
-  await Promise.all(Array.from({ length: 8 }, lane));
+  await Promise.all(Array.from({ length: 8 }, worker));
   step(`${LINKS} links after ${since(began)} ms`);
 }
 
-/** Starts to note tasks of the page that block it. */
+/** Starts recording long tasks, which block the page. */
 const watchTasks = (page) =>
   page.addInitScript(() => {
     window.longTasks = [];
@@ -123,7 +123,7 @@ async function noted(page, what, act) {
   return took;
 }
 
-/** Scrolls a table as a wheel does, frame by frame, and says how many frames were late. */
+/** Scrolls a table frame by frame, as a mouse wheel does, and returns the median and p99 frame times. */
 const scroll = (page, frames, by) =>
   page.evaluate(
     async ([n, step]) => {
@@ -161,7 +161,7 @@ async function links(page, base) {
     await row(page, nameOf(LINKS - 7)).waitFor();
   });
   assert.ok(found < SEARCH_MS, `found after ${found} ms`);
-  await noted(page, "left alone for 10 s", () => page.waitForTimeout(10_000));
+  await noted(page, "idle for 10 s", () => page.waitForTimeout(10_000));
   await shot(page, values.screenshots, "large-links", false);
 }
 
@@ -178,9 +178,9 @@ async function overview(page, base) {
   });
   assert.ok(opened < USABLE_MS, `usable after ${opened} ms`);
   page.on("response", count);
-  await noted(page, "left alone for 12 s", () => page.waitForTimeout(12_000));
+  await noted(page, "idle for 12 s", () => page.waitForTimeout(12_000));
   page.off("response", count);
-  console.log(`  ${(bytes / 12 / 1024).toFixed(0)} KB of answers per second`);
+  console.log(`  ${(bytes / 12 / 1024).toFixed(0)} KB of API responses per second`);
   await shot(page, values.screenshots, "large-overview", false);
 }
 
@@ -201,7 +201,7 @@ async function list(page, base, path, typed, wanted = typed) {
   await shot(page, values.screenshots, `large${path.replace("/", "-")}`, false);
 }
 
-/** What the server needs for the pages of a list from its beginning to its end. */
+/** Reads all pages of a list endpoint, prints the response times, and returns the number of rows. */
 async function pages(ask, path, limit) {
   const took = [];
   let rows = 0;
@@ -248,7 +248,7 @@ await run(async () => {
     assert.equal(await pages(ask, "/subscriptions", 2_000), CLIENTS);
     assert.ok((await pages(ask, "/routes", 2_000)) >= CLIENTS);
   } catch (error) {
-    tellLogs();
+    printLogs();
     throw error;
   }
   assert.deepEqual(faults, []);

@@ -1,11 +1,11 @@
-// Finds a noisy client and bans it; listeners; join tokens; tables at phone width.
+// Tests finding and banning a noisy client, the listeners and join token pages, and tables at phone width.
 import assert from "node:assert/strict";
 import { checkAxe, shot } from "./browser.mjs";
 import { client, controls, step } from "./tools.mjs";
 
 export async function limits({ page, A, A_MQTT, A2_MQTT, shots }) {
   const { see, gone, menu, button, fill, confirmed } = controls(page);
-  step("the busiest client comes first, its ID cannot turn the text around, and a ban ends it");
+  step("the busiest client is listed first, its ID cannot reverse the text direction, and a ban disconnects it");
   const [quiet, noisy] = [await client(A_MQTT, "a-quiet"), await client(A2_MQTT, "noisy\u202egnp.exe")];
   for (let count = 0; count < 300; count++) await noisy.publish("noise", "x");
   await page.goto(`${A}/clients`);
@@ -29,18 +29,18 @@ export async function limits({ page, A, A_MQTT, A2_MQTT, shots }) {
   await gone(".vrow");
   quiet.end();
 
-  step("listeners and join tokens have their pages");
+  step("the listeners and join token pages load");
   await menu("Listeners");
   await see("tr", /tcp:default.*Not checked/s);
   await checkAxe(page, "listeners");
   await menu("Join Tokens");
-  await see("main", "No join token is listed");
+  await see("main", "No join tokens");
   await checkAxe(page, "join tokens");
   await phoneTables(page, A, shots);
 }
 
 async function phoneTables(page, A, shots) {
-  step("at phone width no column of a table is out of sight");
+  step("at phone width no table column is off screen");
   const before = page.viewportSize();
   await page.setViewportSize({ width: 375, height: 800 });
   for (const path of ["alarms", "certificates", "users", "api-keys", "audit", "listeners"]) {

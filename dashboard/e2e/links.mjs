@@ -1,4 +1,4 @@
-// The life of a link: both halves set up by hand, its pages, and what is left when a node dies.
+// Tests a link's life cycle: setting up both sides in the UI, its pages, and the UI after a node failure.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { checkBelowPath } from "./below.mjs";
@@ -16,14 +16,14 @@ export async function setUpLink(stage) {
 
 async function firstHalf({ page, A, B_MQTT }) {
   const { field, button, toast, see, confirmed } = controls(page);
-  step("the form finds what is missing before the server is asked");
+  step("the form reports missing fields without asking the server");
   await page.goto(`${A}/cluster-linking`);
   await button("Create").first().click();
   await button("Create").click();
   await page.getByText("Cluster Name is required.").waitFor();
   await page.waitForFunction(() => document.activeElement?.dataset.field === "name");
 
-  step("a refusal of the server stands at its field");
+  step("a validation error from the server appears at its field");
   await field("name").fill("east");
   await field("server").fill("remote.example:99999");
   await button("Add topic").click();
@@ -33,7 +33,7 @@ async function firstHalf({ page, A, B_MQTT }) {
   page.expectRefusal("/api/v5/cluster/links", 400);
   await button("Create").click();
   await page.locator('.field.wrong:has([data-field="server"])').waitFor();
-  // Whoever goes on typing at once is not moved to the first complaint.
+  // If the user moves to another field immediately, the focus must not jump to the first error.
   await field("clientid").focus();
   await page.waitForTimeout(200);
   assert.equal(await page.evaluate(() => document.activeElement?.dataset.field), "clientid");
@@ -45,11 +45,11 @@ async function firstHalf({ page, A, B_MQTT }) {
   assert.match(page.url(), /create$/);
   assert.equal(await field("topics.0").inputValue(), "e2e/#");
 
-  step("the corrected form makes the link");
+  step("the corrected form creates the link");
   await field("name").fill("west");
   await field("server").fill(B_MQTT);
   await field("clientid").fill(`clink-east-`);
-  // As a password manager does it: both before the page is drawn again.
+  // Fill both fields before the next render, as a password manager does.
   const login = { username: "from-a-manager", password: "of a manager" };
   await page.evaluate((values) => {
     for (const [name, value] of Object.entries(values)) {
@@ -71,8 +71,8 @@ async function firstHalf({ page, A, B_MQTT }) {
 
 async function secondHalf({ page, westPage, B, A_MQTT, A2_MQTT, restA, shots }) {
   const [east, west] = [controls(page), controls(westPage)];
-  step("one half is amber, and what it copies makes the other half");
-  await east.see(".notice.warn", "west is reachable. Next: create its half");
+  step("a one-sided link shows a warning, and its copied settings create the remote's link");
+  await east.see(".notice.warn", "west is reachable. Next, create a link to this cluster on west");
   await east.see(".page-actions .tag.warn", "Waiting for remote");
   await east.gone("main .bad");
   await shot(page, shots, "other-side-en");
@@ -97,7 +97,7 @@ async function secondHalf({ page, westPage, B, A_MQTT, A2_MQTT, restA, shots }) 
   await westPage.goto("about:blank");
   await east.see(".page-actions .tag", "Running");
 
-  step("solved errors fold, and one button fixes who the remote is");
+  step("resolved errors are collapsed, and one click adds an inbound rule for the remote");
   await east.tab("Events");
   await east.see("details.past:not([open])", /Resolved.*unknown_cluster/);
   await east.see(".course-row rect.good");
@@ -110,13 +110,13 @@ async function secondHalf({ page, westPage, B, A_MQTT, A2_MQTT, restA, shots }) 
 export async function linkPages(stage) {
   const { page, browser, A, A_MQTT, A2_MQTT, B_MQTT, password, west } = stage;
   const { see, tab, menu } = controls(page);
-  step("a link that is well has a short page and one word for it");
+  step("a healthy link has a short page and shows Running everywhere");
   await page.goto(`${A}/cluster-linking/west`);
   await eventually(async () => assert.deepEqual([...new Set(await page.locator("main .tag, .way strong, .table td:nth-child(3)").allInnerTexts())], ["Running"]));
   const height = await page.evaluate(() => document.documentElement.scrollHeight);
   assert.ok(height < 1300, `${height} px`);
 
-  step("routes of both directions are found; the topic tester says who gets a message");
+  step("routes of both directions are listed; the topic tester shows a message's recipients");
   const [subscriber, one, other] = [await client(B_MQTT, "dashboard"), await client(A_MQTT, "worker-1"), await client(A2_MQTT, "worker-2")];
   await subscriber.subscribe("e2e/#");
   await tab("Routes");
@@ -126,19 +126,19 @@ export async function linkPages(stage) {
   step("labels and their order are those of LINK-SPEC 7, in both languages");
   await checkLabels(browser, A, { user: "admin", password, link: "west" });
 
-  step("over TLS each missing part is named; the certificates show their last day");
+  step("the connection test names each missing TLS setting; certificates show their expiry");
   await linkOverTls(page, A, { link: "west", address: west.mqtt["ssl:e2e"], folder });
   await menu("Certificates");
   await see("tr:has(.tag.warn)", /MQTT listener.*CN=server.*n3@.*20 days left/);
   await see("tr:has(.tag.good)", /CA for a cluster link.*e2e authority.*364 days left/);
 
-  step("all of it works below a path of a proxy");
+  step("the UI works under a proxy's path prefix");
   await checkBelowPath(browser, A, { user: "admin", password, link: "west" });
   await keyboard(stage);
 }
 
 async function keyboard({ page, A }) {
-  step("the keyboard does it too");
+  step("links can be operated with the keyboard");
   await page.goto(`${A}/cluster-linking`);
   await page.getByRole("switch").first().focus();
   await page.keyboard.press("Space");
@@ -167,7 +167,7 @@ export async function nodeDown(stage) {
   await see("tr", /DegradedThe copy on n3@.*2 of 3/);
   await page.goto(`${A}/cluster-linking/west`);
 
-  step("the verdict of a test is in sight on a small screen; Back can discard");
+  step("the result of a connection test is visible on a small screen; Back can discard changes");
   await page.setViewportSize({ width: 1024, height: 768 });
   await tab("Settings");
   await field("server").fill(east[2].mqtt["tcp:default"]);
@@ -181,7 +181,7 @@ export async function nodeDown(stage) {
   await confirmed("Discard changes");
   await see(".ways");
 
-  step("edit");
+  step("editing a link rejects an invalid value and saves a valid one");
   await page.goto(`${A}/cluster-linking/west?tab=settings`);
   await button("Advanced Settings").click();
   page.expectRefusal(`/api/v5/cluster/links/`, 400);
@@ -196,7 +196,7 @@ export async function nodeDown(stage) {
   await interruptions(stage);
   await see(".alarms tr", "member_unreachable");
 
-  step("delete");
+  step("a link is deleted from the list");
   await menu("Cluster Linking");
   await button("Delete west").click();
   await confirmed("Delete");
@@ -206,7 +206,7 @@ export async function nodeDown(stage) {
 
 async function interruptions({ page, A, password }) {
   const { button, see } = controls(page);
-  step("a login that ran out comes back to the same page");
+  step("logging in after a session has expired returns to the same page");
   await page.evaluate(() => {
     const value = JSON.parse(localStorage.getItem("spanmq.session"));
     localStorage.setItem("spanmq.session", JSON.stringify({ ...value, token: "no.such.token" }));
@@ -220,7 +220,7 @@ async function interruptions({ page, A, password }) {
   await page.locator(".login-over").waitFor({ state: "detached" });
   assert.match(page.url(), /tab=settings/);
 
-  step("a lost connection is a banner, not a blank page");
+  step("a lost connection shows a banner and keeps the page");
   await page.goto(`${A}/`);
   await page.locator(".health").waitFor();
   page.expectRefusal("/api/v5/", "ERR_INTERNET_DISCONNECTED");
@@ -228,7 +228,7 @@ async function interruptions({ page, A, password }) {
   await see(".banner", "Data may be out of date. Reconnecting…");
   assert.ok(await page.locator(".health").isVisible());
   await page.context().setOffline(false);
-  // The page may have tried again by itself, and the button be gone.
+  // The page may already have reconnected by itself, in which case the button is gone.
   await button("Try again").click({ timeout: 5_000 }).catch(() => undefined);
   await page.locator(".banner").waitFor({ state: "detached" });
 }

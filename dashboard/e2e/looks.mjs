@@ -1,4 +1,4 @@
-// Lists and tools that look into a cluster: routes of a link, the topic tester, clients.
+// Tests the diagnostic pages: the routes of a link, the topic tester and the client list.
 import assert from "node:assert/strict";
 import { mqtt } from "./mqtt.mjs";
 import { eventually } from "./tools.mjs";
@@ -10,7 +10,7 @@ const only = (page, text) =>
     return rows.length === 1 && rows[0].textContent.includes(wanted);
   }, text);
 
-/** What the remote wants, found by a part of its filter; then what we want from it. */
+/** Lists and searches the routes learnt from the remote, then lists those announced to it. */
 export async function browseRoutes(page, { link, subscriber, here }) {
   for (const filter of ["e2e/rooms/+/temperature", "e2e/halls/#"]) await subscriber.subscribe(filter);
   await here.subscribe("e2e/here/#");
@@ -32,7 +32,7 @@ export async function browseRoutes(page, { link, subscriber, here }) {
   assert.ok(page.url().endsWith(`/cluster-linking/${link}?tab=routes`));
 }
 
-/** A topic with subscribers on two nodes, one of them in a group, and a remote that wants it. */
+/** Runs the topic tester on a topic with a plain subscriber, a shared group on two nodes, and a remote subscriber. */
 export async function testTopic(page, base, { link, one, other }) {
   await one.subscribe("e2e/tested/+");
   for (const client of [one, other]) await client.subscribe("$share/workers/e2e/tested/#");
@@ -52,7 +52,7 @@ export async function testTopic(page, base, { link, one, other }) {
   await page.getByText("No local subscribers.").waitFor();
 }
 
-/** Finds a client of another node, looks at what it wants, and ends it. */
+/** Finds a client of another node, views its subscriptions, and disconnects it. */
 export async function endClient(page, base, address) {
   const client = await mqtt({ address, clientId: "e2e-to-be-ended" });
   await client.subscribe("e2e/ended/#");

@@ -1,4 +1,4 @@
-// Just enough MQTT 3.1.1 for the flow: connect, subscribe, publish with QoS 1, count what arrives.
+// A minimal MQTT 3.1.1 client: connect, subscribe, publish with QoS 1, and record the received topics.
 import net from "node:net";
 
 const text = (value) => {

@@ -1,4 +1,4 @@
-// Real nodes of the binary on free loopback ports, in a temporary folder, ended whatever happens.
+// Starts real nodes on free loopback ports in a temporary folder, and always stops them at the end.
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, openSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
@@ -7,14 +7,14 @@ import { join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
-/** A build to look at instead of the one in the binary. */
+/** A dashboard build to serve instead of the one embedded in the binary. */
 const pages = process.env.SPANMQ_DASHBOARD_DIR;
 const binary = process.env.SPANMQ_BIN ?? resolve(here, "../../target/debug/spanmq");
 export const folder = mkdtempSync(join(tmpdir(), "spanmq-e2e-"));
 export const password = `E2e-${crypto.randomUUID()}`;
 const children = [];
 
-/** Files that every node reads. `more` goes to the end of the configuration. */
+/** Writes the acl.conf and spanmq.conf that all nodes read. `more` is appended to spanmq.conf. */
 export function configure(rules, more = "", { generatedPassword = false } = {}) {
   writeFileSync(join(folder, "acl.conf"), rules);
   writeFileSync(
@@ -25,7 +25,7 @@ ${more}`,
   );
 }
 
-/** A child that is ended with the nodes. */
+/** Registers a child process to be killed together with the nodes. */
 export function own(child) {
   children.push(child);
   return child;
@@ -53,15 +53,15 @@ export async function node(cluster, number, entry) {
       const addresses = JSON.parse(readFileSync(join(data, "addresses.json"), "utf8"));
       if ((await fetch(`http://${addresses.api}/api/v5/readyz`)).ok) return { child, ...addresses };
     } catch {
-      // Not written, or not listening, yet.
+      // The node has not written addresses.json yet, or is not listening yet.
     }
     await new Promise((done) => setTimeout(done, 50));
   }
-  throw new Error(`${name} of ${cluster} does not serve (${ended ?? "still running"}):\n${readFileSync(log, "utf8").slice(-4000)}`);
+  throw new Error(`${name} of ${cluster} did not become ready (${ended ?? "still running"}):\n${readFileSync(log, "utf8").slice(-4000)}`);
 }
 
-/** What the nodes said last, for whoever reads a failed run. */
-export function tellLogs() {
+/** Prints the last lines of each node's log, to diagnose a failed run. */
+export function printLogs() {
   for (const log of readdirSync(folder).filter((name) => name.endsWith(".log"))) {
     console.error(`${log}:\n${readFileSync(join(folder, log), "utf8").split("\n").slice(-15).join("\n")}`);
   }
@@ -77,14 +77,14 @@ async function end() {
   rmSync(folder, { recursive: true, force: true });
 }
 
-/** Runs `main`, whose answer is the exit code, and ends all that was started. */
+/** Runs `main`, uses its result as the exit code, and stops all child processes. */
 export async function run(main) {
   for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => void end().then(() => process.exit(130)));
   try {
     process.exitCode = await main();
   } finally {
     await end();
-    // A server or socket that a failed scene left open must not keep the process alive.
+    // A server or socket that a failed scenario left open must not keep the process alive.
     setTimeout(() => process.exit(), 5000).unref();
   }
 }

@@ -1,19 +1,19 @@
-// How soon the page is drawn, against what the same browser takes for a page of one word: the
-// machine may be slow, or busy with other work.
+// Checks the time to first paint. A one-word page in the same browser is the baseline, because the machine may be slow
+// or busy.
 import assert from "node:assert/strict";
 
 const SOON_MS = 300;
 const TIMES_ONE_WORD = 4;
 const TRIES = 3;
 
-/** From the answer to the first paint of the page that is shown, in milliseconds. */
+/** Milliseconds from the end of the HTML response to the first contentful paint. */
 const firstPaint = async (page) => {
   const drawn = await page.waitForFunction(() => performance.getEntriesByName("first-contentful-paint")[0]?.startTime);
   const answered = await page.evaluate(() => performance.getEntriesByType("navigation")[0].responseEnd);
   return (await drawn.jsonValue()) - answered;
 };
 
-/** A page that has a script and the same style sheet, and says one word. */
+/** Opens the baseline page, which loads a script and the dashboard's style sheet and shows one word. */
 async function openOneWord(context, base) {
   const page = await context.newPage();
   const answers = {
@@ -42,8 +42,8 @@ export async function checkFirstPaint(page, base) {
     words.push(await firstPaint(oneWord));
   }
   await oneWord.close();
-  const tell = (all) => all.map((ms) => ms.toFixed(0)).join(", ");
-  const seen = `first paint ${tell(paints)} ms after the answer; a page of one word ${tell(words)} ms`;
+  const format = (all) => all.map((ms) => ms.toFixed(0)).join(", ");
+  const seen = `first paint ${format(paints)} ms after the response; one-word baseline ${format(words)} ms`;
   console.log(`  ${seen}`);
-  assert.ok(soon(), `${seen}: neither within ${SOON_MS} ms nor within ${TIMES_ONE_WORD} times the other`);
+  assert.ok(soon(), `${seen}: neither within ${SOON_MS} ms nor within ${TIMES_ONE_WORD} times the baseline`);
 }

@@ -1,4 +1,4 @@
-// A link to HTTP is made in the form, delivers a message, and survives being saved again.
+// Creates an HTTP link in the form, and checks that it delivers a message and keeps its secret when saved again.
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
@@ -6,7 +6,7 @@ import { checkAxe, shot } from "./browser.mjs";
 import { client, controls, eventually, serve, step } from "./tools.mjs";
 
 export async function sinks({ page, A, A_MQTT, restA, shots }) {
-  step("a link to HTTP is made in the form, and says why its receiver refuses");
+  step("an HTTP link is created in the form, and shows why its receiver rejects requests");
   const { field, fill, button, see, tab, toast } = controls(page);
   const requests = [];
   let status = 403;

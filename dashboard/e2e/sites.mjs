@@ -1,4 +1,4 @@
-// `east` invites a site, which accepts in its own web UI; then the site links to `west` by the MQTT form.
+// `east` invites a site, which accepts in its own web UI. The site then creates an MQTT link to `west`.
 import assert from "node:assert/strict";
 import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
 import { configure, node } from "./nodes.mjs";
@@ -52,7 +52,7 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await hub.button("Invite a site").click();
   await hub.fill({ name: "plant-17", prefix: "plants/17/", from_site: "data/#\n", to_site: "orders/#" });
   await inspect(page, shots, "site-invite-en");
-  // The certificate of the listener is for another name.
+  // The default choice, TLS, is rejected because the listener's certificate is for another host name.
   page.expectRefusal("/sites", 400);
   await hub.confirmed("Create token");
   await hub.see(".complaint", "would reject the hub");
@@ -82,7 +82,7 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
 }
 
 async function mqttLink({ B_MQTT, password, shots }, { page, base, device }) {
-  step("an MQTT link is made by the form, and survives being saved again");
+  step("an MQTT link is created in the form, and keeps its settings when saved again");
   const { field, fill, button, see, tab, toast } = controls(page);
   await page.goto(`${base}/cluster-linking/create`);
   await field("protocol").selectOption("mqtt");

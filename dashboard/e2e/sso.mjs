@@ -1,5 +1,5 @@
-// Single sign-on against a real OpenID provider over HTTPS, through a load balancer that serves the
-// web UI below a path and sends the start and the end of a login to different nodes.
+// Tests single sign-on against a real OpenID provider over HTTPS. A load balancer serves the web UI under a path
+// prefix, and sends the start and the end of a login to different nodes.
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -10,9 +10,12 @@ import { proxy } from "./below.mjs";
 import { openPage } from "./browser.mjs";
 import { controls, serve, step } from "./tools.mjs";
 
-/** With the characters that break HTTP Basic unless they are encoded. */
+/** A client secret with characters that break HTTP Basic authentication unless they are encoded. */
 const SECRET = `a+b:c%d/${crypto.randomUUID()}`;
-/** This provider has groups in its user info only. Its `admin` is not our `admin`. */
+/**
+ * Groups per account, which the provider returns only from its user info endpoint. The account `admin` must not be
+ * confused with SpanMQ's built-in `admin`.
+ */
 const GROUPS = { olga: ["staff", "mq-admins"], admin: "staff", guest: ["visitors"] };
 
 function configuration(redirect) {
@@ -40,7 +43,9 @@ async function interact(oidc, request, response) {
   return oidc.interactionFinished(request, response, { login: { accountId }, consent: { grantId: await grant.save() } });
 }
 
-/** Answers 503 until `open` is called: nodes must start without it. */
+/**
+ * Starts the OpenID provider. It returns 503 until `open` is called, because nodes must be able to start without it.
+ */
 export async function provider(folder) {
   let oidc;
   const tls = { key: readFileSync(join(folder, "provider.key")), cert: readFileSync(join(folder, "provider.pem")) };
@@ -84,7 +89,7 @@ export async function singleSignOn({ browser, east, sso, restA }) {
   assert.equal(page.url(), `${base}/audit?search=oidc`);
   await see("tr", "oidc:olga");
 
-  step("a code is good once, only in the tab that asked for it, and is in no record");
+  step("an authorization code works only once, only in the tab that started the login, and is not in the audit log");
   const used = (await finish).postDataJSON();
   await assert.rejects(restA("POST", "/login/oidc", used), /401.*invalid_grant/);
   const audit = JSON.stringify(await restA("GET", "/audit"));

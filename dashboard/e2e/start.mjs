@@ -1,6 +1,5 @@
-// Starts two real clusters (`east` of three nodes, `west` of one) and an OpenID provider, plays the
-// scenes in a real browser, and ends everything, whatever happened. Exit code 0: all was seen, with no
-// console error and no axe finding.
+// Starts two real clusters (`east` with three nodes, `west` with one) and an OpenID provider, runs the scenarios in a
+// real browser, and always cleans up. Exits with 0 if all pass without console errors or axe violations.
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
@@ -9,7 +8,7 @@ import { faults, openBrowser, openPage, shot, trace } from "./browser.mjs";
 import { clients, messages } from "./clients.mjs";
 import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
-import { configure, folder, node, password, run, tellLogs } from "./nodes.mjs";
+import { configure, folder, node, password, run, printLogs } from "./nodes.mjs";
 import { budget } from "./budget.mjs";
 import { sinks } from "./sinks.mjs";
 import { sites } from "./sites.mjs";
@@ -21,8 +20,8 @@ import { tour } from "./tour.mjs";
 
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
-/** Each of these needs only the first login and the link. */
-const SCENES = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, tour, nodeDown };
+/** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.
@@ -48,8 +47,8 @@ async function report(error, browser) {
     console.error(`${page.url()}:\n${(await page.locator("main").last().innerText().catch(() => "gone")).replace(/\s*\n\s*/g, " | ")}`);
     await shot(page, process.env.E2E_FAILURE_SHOTS, `failure-${index}`).catch(() => undefined);
   }
-  tellLogs();
-  // Repeated at the end, which is the part of a long log that CI keeps.
+  printLogs();
+  // Print the error again, because CI keeps only the end of a long log.
   console.error(error);
 }
 
@@ -59,9 +58,9 @@ await run(async () => {
     const stage = { ...(await startClusters()), browser, password, shots: values.screenshots };
     stage.page = await openPage(browser, stage.A);
     stage.westPage = await openPage(browser, stage.B);
-    const scenes = (values.only?.split(",") ?? Object.keys(SCENES)).map((name) => SCENES[name]);
-    for (const scene of [firstLogin, setUpLink, ...scenes]) await scene(stage);
-    step(faults.length > 0 ? `${faults.length} faults` : "all was seen");
+    const scenarios = (values.only?.split(",") ?? Object.keys(SCENARIOS)).map((name) => SCENARIOS[name]);
+    for (const scenario of [firstLogin, setUpLink, ...scenarios]) await scenario(stage);
+    step(faults.length > 0 ? `${faults.length} faults` : "all scenarios passed");
     return faults.length > 0 ? 1 : 0;
   } catch (error) {
     await report(error, browser);

@@ -1,4 +1,4 @@
-// Numbers and states on the page, against what the generators and the other side really do.
+// Compares the figures and states in the UI with the real traffic and the real state of the remote.
 import assert from "node:assert/strict";
 import { createServer } from "node:net";
 import { checkAxe, checkWidth, shot } from "./browser.mjs";
@@ -9,7 +9,7 @@ const LINK = "/cluster/links/link/west";
 export async function numbers(stage) {
   const { page, A, A_MQTT, A2_MQTT, B_MQTT, restA } = stage;
   const { see, menu, tab, button } = controls(page);
-  step("the overview counts clients and their messages, and not the links'");
+  step("the overview counts clients and their messages, but not link connections");
   const all = [await client(A_MQTT, "gateway"), await client(A2_MQTT, "archive"), await client(B_MQTT, "far")];
   await all[1].subscribe("e2e/in");
   await all[2].subscribe("e2e/out");
@@ -46,7 +46,7 @@ export async function numbers(stage) {
 async function pausedAndDisabled({ page, restA }, out, incoming) {
   const { see, button, confirmed } = controls(page);
   const way = (hasText) => page.locator(".way-text", { hasText });
-  step("a paused link buffers, and says so at once when somebody else pauses it");
+  step("a link paused through the API shows as paused and buffers its messages");
   await restA("POST", `${LINK}/pause`, {});
   await see(".page-actions .tag.warn", "Paused");
   await out.isShownBy(way("Not sending · buffering"));
@@ -54,7 +54,7 @@ async function pausedAndDisabled({ page, restA }, out, incoming) {
   await button("Resume").click();
   await see(`.ring-lines div:first-child dd[title="${count}"]`);
 
-  step("a disabled link says that the other side still sends");
+  step("a disabled link warns that the remote is still sending");
   await page.getByRole("switch").click();
   await confirmed("Disable");
   await see(".page-actions .tag", "Stopped");
@@ -68,7 +68,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
   const { see, gone, fill, button, toast, tab, menu } = controls(page);
   const users = "/authentication/password_based:built_in_database/users";
   await restB("POST", users, { user_id: "east", password: "the right one" });
-  step("one's own save is nobody else's change, however late its answer comes");
+  step("a slow save is not mistaken for someone else's change");
   await page.goto(`${A}/cluster-linking/west?tab=settings`);
   await fill({ username: "east", password: "a wrong one" });
   let warnings;
@@ -84,7 +84,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
   await page.unrouteAll({ behavior: "wait" });
   assert.equal(warnings, 0);
 
-  step("a refused password is red everywhere");
+  step("a password that the remote rejects is shown as an error on every page");
   await tab("Overview");
   await see(".notice.bad", "login_refused");
   for (const place of [".page-actions .tag.bad", ".way.bad + .way.bad", ".table .tag.bad"]) await see(place);
@@ -92,7 +92,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
   await menu("Overview");
   for (const place of [".health.bad", ".remote.bad", ".alarms .tag.bad"]) await see(place);
 
-  step("somebody else's change is announced; the alarm moves to the history");
+  step("a concurrent change shows a notice; the resolved alarm moves to the history");
   await page.goto(`${A}/cluster-linking/west?tab=settings`);
   await fill({ password: "another guess" });
   await restB("DELETE", `${users}/east`);
@@ -105,7 +105,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
 
 export async function manyLinks({ westPage: page, B, restB, shots }) {
   const { see, menu } = controls(page);
-  step("fifty links with one cause are one banner and one alarm, and lead to their list");
+  step("fifty links that fail for one reason give one banner and one alarm, and can be listed");
   const BAD_PASSWORD = Buffer.from([0x20, 3, 0, 0x86, 0]);
   const server = await serve(createServer((socket) => socket.on("error", () => undefined).once("data", () => socket.end(BAD_PASSWORD))));
   const long = `a-${"very-long-name".repeat(12)}`;

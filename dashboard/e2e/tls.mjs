@@ -1,14 +1,14 @@
-// A link over TLS, set up by the form as an operator would: each fault is named by the test, and
-// mended by one field.
+// Sets up a TLS link in the form, as an operator would. The connection test names each problem, and the matching field
+// fixes it.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 
-/** The name in the server's certificate; nothing resolves it. */
+/** The host name in the server's certificate. It does not resolve in DNS. */
 const NAME = "west.example";
 
-/** An authority, and certificates of it for a server, a client and the OpenID provider, in `folder`. */
+/** Creates a CA in `folder`, and certificates for a server, a client and the OpenID provider. */
 export function certificates(folder) {
   const openssl = (...args) => execFileSync("openssl", args, { cwd: folder, stdio: ["ignore", "ignore", "pipe"] });
   const key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
@@ -20,7 +20,7 @@ export function certificates(folder) {
   }
 }
 
-/** Listener that asks for certificates, for the configuration file. */
+/** The configuration of a TLS listener that requires client certificates. */
 export const listener = (folder) =>
   `listeners.ssl.e2e { bind = "127.0.0.1:0", ssl_options { cacertfile = "${folder}/ca.pem", certfile = "${folder}/server.pem", keyfile = "${folder}/server.key", verify = verify_peer, fail_if_no_peer_cert = true } }`;
 

@@ -1,11 +1,11 @@
-// What all scenes use: waiting, REST, MQTT clients, and the controls of a page by their words.
+// Helpers for all scenarios: waiting, REST calls, MQTT clients, and finding a page's controls by label.
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { mqtt } from "./mqtt.mjs";
 
-/** Only a failure waits this long. */
-export const PATIENCE_MS = 60_000;
+/** Timeout of every wait. It is generous, because only a failing test reaches it. */
+export const TIMEOUT_MS = 60_000;
 
 export const step = (text) => console.log(`${process.uptime().toFixed(0).padStart(4)} s  ${text}`);
 
@@ -14,7 +14,7 @@ export const endAll = () => endings.splice(0).forEach((end) => end());
 
 /** Repeats `check` until it no longer throws. */
 export async function eventually(check) {
-  for (const limit = Date.now() + PATIENCE_MS; ; await sleep(200)) {
+  for (const limit = Date.now() + TIMEOUT_MS; ; await sleep(200)) {
     try {
       return await check();
     } catch (error) {
@@ -23,7 +23,7 @@ export async function eventually(check) {
   }
 }
 
-/** Puts a server on a free loopback port until the end; gives `host:port`. */
+/** Starts `server` on a free loopback port until the end of the run, and returns `host:port`. */
 export async function serve(server) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   endings.push(() => server.close().closeAllConnections?.());
@@ -36,7 +36,7 @@ export async function client(address, clientId, more = {}) {
   return made;
 }
 
-/** `call(method, path, body)` as the administrator; a refusal throws. */
+/** Logs in as the administrator and returns `call(method, path, body)`, which throws on an error response. */
 export async function rest(base, password) {
   const headers = { "content-type": "application/json" };
   const call = async (method, path, body) => {
@@ -49,7 +49,7 @@ export async function rest(base, password) {
   return call;
 }
 
-/** Publishes until it is stopped, and knows the rate that it really reaches. */
+/** Publishes until it is stopped, and measures the rate that it achieves. */
 export function generator(publisher, topic, pauseMs) {
   const times = [];
   let on = true;
@@ -63,7 +63,7 @@ export function generator(publisher, topic, pauseMs) {
   // A failure is reported by `stop`.
   running.catch(() => undefined);
   return {
-    /** Waits until the first number in `locator` is that rate. */
+    /** Waits until the first number in `locator` is within 15 % of the measured publish rate. */
     isShownBy: (locator) =>
       eventually(async () => {
         const shown = Number(/[\d.]+/.exec(await locator.innerText())?.[0]);

@@ -1,4 +1,5 @@
-// Every page in both languages and themes, on a small laptop and a phone: axe, width, words, pictures.
+// Visits the pages in both languages and themes, at laptop and phone sizes. Checks accessibility, width and texts, and
+// takes screenshots.
 import assert from "node:assert/strict";
 import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
 import { client, controls, generator, step } from "./tools.mjs";
@@ -20,7 +21,7 @@ const PAGES = {
 };
 const CHINESE = { "clients": /共 \d+ 个客户端/, "settings": "对端配置", "link-routes": "远程订阅本地订阅", "link-charts": "最早消息已等待", "detail": "来自远程集群的路由" };
 
-/** `pictures` names the pages that are saved; all when it is missing. */
+/** The display variants to check. `pictures` lists the pages to take screenshots of; by default, all. */
 const CHECKED = [
   { name: "en-laptop", lang: "en", width: 1024, height: 768, pictures: [] },
   { name: "zh-dark-phone", lang: "zh", theme: "dark", width: 390, height: 844, pictures: ["detail"] },
@@ -47,13 +48,13 @@ export async function tour(stage) {
 }
 
 async function visit({ browser, A, password, shots }, look) {
-  step(`the pages as ${look.name}`);
+  step(`all pages in variant ${look.name}`);
   const page = await openPage(browser, A, look);
   const { see, gone } = controls(page);
   const inspect = async (name) => {
     const label = `${name}-${look.name}`;
     if (shots && (look.pictures?.includes(name) ?? true)) {
-      // Two readings make a rate.
+      // Wait for the rates, which appear only after the second poll.
       await gone(".way-text, .arrow-text", "–");
       await shot(page, shots, label);
     }
@@ -95,10 +96,10 @@ async function details({ page, A, restA }) {
   assert.ok(bytes < 150_000);
 }
 
-/** The real homes, then made-up answers for states that a healthy cluster does not have. */
+/** Checks the real session homes, then mocked responses for states that a healthy cluster does not have. */
 async function sessionHomes({ page, A }) {
   const { see, button } = controls(page);
-  step("session homes are shown where there are some");
+  step("the session homes card is shown only if there are homes");
   await page.goto(A);
   await see("tr", /3 of 3n1@.*n2@.*n3@/);
   const copy = (node, more) => ({ node, zone: null, in_sync: true, progress: 1, problem: null, ...more });

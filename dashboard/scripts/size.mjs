@@ -1,4 +1,4 @@
-// Prints the gzip size of what is served, and fails above the budget: `node scripts/size.mjs [KB]`.
+// Prints the gzip size of the files in dist/, and fails if it exceeds the budget: `node scripts/size.mjs [KB]`.
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
@@ -12,5 +12,5 @@ for (const file of files) {
   sum += size;
   console.log(`${String(size).padStart(8)}  ${path}`);
 }
-console.log(`${String(sum).padStart(8)}  in all (gzip), budget ${budget}`);
+console.log(`${String(sum).padStart(8)}  total (gzip), budget ${budget}`);
 if (sum > budget) process.exit(1);

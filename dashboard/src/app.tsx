@@ -1,4 +1,4 @@
-/** The frame around all pages: menu, banner of a lost connection, login, toasts. */
+/** The layout around all pages: menu, offline banner, login form and toasts. */
 import { h, type FunctionComponent } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { api } from "./api/endpoints";
@@ -137,7 +137,7 @@ export function App() {
   }
   return (
     <>
-      {/* What was typed stays behind the login form when the login has run out. */}
+      {/* Keep the page mounted behind the login form, so that an expired login does not lose unsaved input. */}
       <div class="frame" inert={!somebody}>
         <Frame />
       </div>
@@ -265,7 +265,7 @@ function User() {
   const who = session.value;
   if (!who) return null;
   const leave = () => {
-    // The server forgets the token too; when it cannot be asked, the token runs out by itself.
+    // Revoke the token on the server too. If that request fails, the token expires by itself.
     void api.logout(who.username).catch(() => undefined);
     endSession();
   };

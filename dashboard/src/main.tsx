@@ -18,14 +18,14 @@ import "./styles/forms.css";
 import "./styles/admin.css";
 import "./styles/narrow.css";
 
-// Every text node of every page passes here.
+// Make hidden characters visible in every text node that Preact renders.
 const nextHook = options.vnode;
 options.vnode = (node) => {
   if (node.type === null && typeof node.props === "string") Object.assign(node, { props: visible(node.props) });
   nextHook?.(node);
 };
 
-// Moving between pages changes the address without a load, and with it what is named relative to it.
+// Make the icon's URL absolute: client-side navigation changes the base of relative URLs.
 const icon = document.querySelector<HTMLLinkElement>("link[rel=icon]");
 icon?.setAttribute("href", icon.href);
 applyPrefs();

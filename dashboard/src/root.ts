@@ -1,6 +1,6 @@
-/** Where the dashboard begins: "/", or below the path of a proxy that passes it on, such as "/mq/". */
+/** The dashboard's base path: "/", or a reverse proxy's path prefix such as "/mq/". */
 export const root =
   typeof location === "undefined" ? "/" : new URL("..", import.meta.url).pathname;
 
-/** The address of a page or an endpoint, named from the root. */
+/** Prepends the base path to the absolute path of a page or endpoint. */
 export const at = (path: string): string => root + path.slice(1);

@@ -1,4 +1,4 @@
-/** Paths of the dashboard (U-1), and moving between them without a reload. */
+/** Client-side routing between the dashboard's pages (U-1). */
 import { signal } from "@preact/signals";
 import { at, root } from "./root";
 
@@ -27,7 +27,7 @@ export function parse(path: string, search: string): Page {
   if (rest.length > 0) return { page: "unknown" };
   if (first === "cluster-linking") {
     if (second === undefined) return { page: "links" };
-    // A remote may be called "create"; its page is told apart by the query.
+    // A link may be named "create". The URL of its detail page then has a `tab` parameter.
     if (second === "create" && !query.has("tab")) return { page: "link-create" };
     const name = decode(second);
     if (name === undefined) return { page: "unknown" };
@@ -57,7 +57,7 @@ export function linkHref(name: string, tab: LinkTab = "overview"): string {
   return at(`/cluster-linking/${encodeURIComponent(name)}${query}`);
 }
 
-/** In the query, because a client ID may be anything, `..` included. */
+/** The URL of a client's page. The ID goes in the query, because it may be any string, even `..`. */
 export const clientHref = (id: string): string => at(`/client?id=${encodeURIComponent(id)}`);
 
 const here = (): Page =>
@@ -65,7 +65,7 @@ const here = (): Page =>
 
 export const page = signal<Page>(here());
 
-/** What a page keeps in its address: it is there again after a reload, a login, a step back. */
+/** Reads a query parameter. State that is kept in the URL survives a reload, a login and the Back button. */
 export function param(name: string): string {
   return new URLSearchParams(location.search).get(name) ?? "";
 }
@@ -78,13 +78,13 @@ export function keepParam(name: string, value: string): void {
   history.replaceState(position, "", location.pathname + (text ? `?${text}` : ""));
 }
 
-/** Asked before the page is left; a form with changes answers with a question. */
+/** Called before navigating away. A form with unsaved changes sets it to ask for confirmation. */
 let guard: (() => Promise<boolean>) | undefined;
 export function guardLeaving(ask: typeof guard): void {
   guard = ask;
 }
 
-/** Runs `leave` at once, or when the user has agreed to lose what was typed. */
+/** Runs `leave` immediately or, if there are unsaved changes, once the user agrees to discard them. */
 export function whenFree(leave: () => void): void {
   if (!guard) return leave();
   void guard().then((agreed) => {
@@ -94,11 +94,11 @@ export function whenFree(leave: () => void): void {
   });
 }
 
-/** Number of the history entry that is shown; each entry carries its own. */
+/** Index of the current history entry. Each entry stores its index as its state. */
 let position = 0;
 
 export function go(href: string, how: "push" | "replace" = "push"): void {
-  // The form would stay as it is, and lose its guard.
+  // Ignore navigation to the current URL: the form would keep its unsaved changes but lose its guard.
   if (guard && href === location.pathname + location.search) return;
   whenFree(() => {
     if (how === "push") history.pushState(++position, "", href);
@@ -117,7 +117,7 @@ export function startRouter(): void {
       position += steps;
       page.value = here();
     } else if (steps !== 0) {
-      // Back cannot be cancelled. It is undone, and repeated if the user agrees.
+      // The Back button cannot be cancelled, so undo the step, and repeat it if the user confirms.
       undone = steps;
       history.go(-steps);
     } else whenFree(() => history.go(undone));

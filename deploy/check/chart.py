@@ -23,7 +23,7 @@ def render(**values):
 
 
 class Release:
-    """The rendered objects, and a name server for the headless service."""
+    """A simulated Helm release: its objects, its pods, and DNS for the headless service."""
 
     def __init__(self, objects, image, folder):
         self.objects, self.image, self.folder = objects, image, folder

@@ -22,7 +22,7 @@ def bridge():
 
 @pytest.fixture(scope="session")
 def cgroup2():
-    """Hides the hierarchies of cgroup v1, where the host has both."""
+    """Hides the cgroup v1 hierarchies on a host that has both v1 and v2."""
     run("[ ! -d /sys/fs/cgroup/unified ] || mount --bind /sys/fs/cgroup/unified /sys/fs/cgroup")
 
 
@@ -46,7 +46,7 @@ def boot(tmp_path, cgroup2):
 
 @pytest.fixture(scope="session")
 def images(tmp_path_factory):
-    """Builds the Dockerfile, with a root from mmdebstrap under the name of its base image."""
+    """Builds the Dockerfile, with a root file system from mmdebstrap in place of its base image."""
     folder = tmp_path_factory.mktemp("images")
     run(f"""mount -t tmpfs none {folder}; cd {folder}; mkdir -p context/target/dist
         cp -r {REPOSITORY}/deploy {REPOSITORY}/.dockerignore context

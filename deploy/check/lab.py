@@ -1,4 +1,4 @@
-"""Commands, clean Debian roots and a private network."""
+"""Helpers to run commands, build clean Debian root file systems and set up a private network."""
 
 import itertools
 import os
@@ -16,7 +16,7 @@ _numbers = itertools.count(2)
 
 
 def run(command, fails=False, input=""):
-    """Runs a script or an argument list. Returns its output, or its errors if it is meant to fail."""
+    """Runs a script or an argument list. Returns its stdout, or its stderr if `fails` is set."""
     words = ["bash", "-euo", "pipefail", "-c", command] if isinstance(command, str) else command
     done = subprocess.run(words, input=input, capture_output=True, text=True, timeout=1800)
     assert bool(done.returncode) == fails, f"{command}: exit {done.returncode}\n{done.stdout}{done.stderr}"
@@ -38,7 +38,7 @@ def eventually(probe, seconds=90):
 
 
 def debian(suite, arch, systemd=False):
-    """A clean root as a tar file, kept between runs."""
+    """Returns a tar file of a clean Debian root file system, cached between runs."""
     tar = CACHE / f"{suite}-{arch}{'-systemd' * systemd}.tar"
     if not tar.exists():
         include = "--include=systemd,systemd-sysv,dbus,iproute2,rpm,libnss-myhostname" * systemd
@@ -56,7 +56,7 @@ def emulate_arm64():
 
 
 class Network:
-    """A network namespace on the bridge, with an address that none has had."""
+    """A network namespace on the bridge, with an IP address that has not been used before."""
 
     def __init__(self):
         number = next(_numbers)
@@ -73,7 +73,7 @@ class Network:
 
 
 def child_named(process, name):
-    """The ID of the first descendant of `process` that runs the program `name`."""
+    """The PID of the first descendant of `process` that runs the program `name`."""
     pids = [process.pid]
     for pid in pids:
         if Path(f"/proc/{pid}/comm").read_text().strip() == name:
@@ -84,6 +84,6 @@ def child_named(process, name):
 
 
 def documented(page, heading):
-    """The first block of commands below a heading."""
+    """The first shell code block under `heading` in a page of docs/."""
     section = (REPOSITORY / "docs" / page).read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]

@@ -1,4 +1,4 @@
-"""Numbered QoS 1 messages for two persistent sessions: one connected, one away until the end."""
+"""Publishes numbered QoS 1 messages to two persistent sessions: one online, one offline."""
 
 import itertools
 import threading
@@ -11,7 +11,7 @@ from paho.mqtt.properties import Properties
 
 
 class Device(threading.Thread):
-    """Goes on to the next node whenever its connection ends."""
+    """An MQTT client that reconnects to the next node whenever its connection ends."""
 
     def __init__(self, name, nodes):
         super().__init__(name=name, daemon=True)
@@ -62,7 +62,7 @@ class Publisher(Device):
 
 
 class Subscriber(Device):
-    """Subscribes only once, so that a lost session shows."""
+    """Subscribes only once, so that a lost session shows up as missing messages."""
 
     subscribed = False
 
@@ -73,7 +73,7 @@ class Subscriber(Device):
 
 
 class Load:
-    """On leaving the block, both sessions must get every acknowledged message."""
+    """Runs the load during a `with` block, then checks that no acknowledged message was lost."""
 
     def __init__(self, nodes):
         self.nodes = nodes
@@ -102,7 +102,7 @@ class Load:
         def nothing_is_missing():
             for subscriber in self.here, back:
                 lost = sorted(self.publisher.numbers - subscriber.numbers)
-                assert not lost, f"{subscriber.name} misses {len(lost)} messages: {lost[:10]}"
+                assert not lost, f"{subscriber.name} is missing {len(lost)} messages: {lost[:10]}"
 
         try:
             if not error:

@@ -1,4 +1,5 @@
-"""The package installs, the service says in one line what is wrong, and the data stays as it is."""
+"""On a faulty host the package installs, the service reports the problem, and the data is intact.
+"""
 
 import zlib
 
@@ -13,7 +14,7 @@ DATA = "find /var/lib/spanmq -printf '%p %u %m\n' -type f -exec sha256sum {} + |
 
 @pytest.fixture
 def machine(boot):
-    """With the data of an earlier installation."""
+    """A machine with the data folder of an earlier installation."""
     machine = boot()
     machine(INSTALL)
     machine.until_serving()
@@ -34,30 +35,30 @@ def recovers(machine, remedy):
     assert machine.journal().count("first administrator:") == 1
 
 
-def test_a_port_in_use(machine):
+def test_port_in_use_is_reported_and_recoverable(machine):
     machine("systemd-run --unit=other --socket-property=ListenStream=0.0.0.0:1883 true")
     refuses(machine, "127.0.0.1:1883", "listeners.tcp.default.bind")
     recovers(machine, "systemctl stop other.socket")
 
 
-def test_a_data_folder_of_another_user(machine):
+def test_data_folder_of_another_user_is_refused_with_a_working_fix(machine):
     machine("useradd ann; chown -R ann: /var/lib/spanmq")
     refuses(machine, "another user", "chown -R")
     recovers(machine, "chown" + machine.journal().split("`chown")[1].split("`")[0])
 
 
-def test_a_data_folder_that_root_has_restored_is_taken_over(machine):
+def test_root_owned_data_folder_is_chowned_to_the_service_user(machine):
     recovers(machine, f"chown -R root: /var/lib/spanmq; {INSTALL}")
 
 
-def test_a_data_folder_of_a_newer_version(machine):
+def test_data_folder_of_a_newer_version_is_refused(machine):
     identity = machine.root / "var/lib/spanmq/raft/identity"
     body = b"\x02" + identity.read_bytes()[5:]
     identity.write_bytes(zlib.crc32(body).to_bytes(4, "little") + body)
     refuses(machine, "newer version", "install that version")
 
 
-def test_a_full_disk(machine):
+def test_full_disk_delays_the_start_until_space_is_freed(machine):
     machine("""cd /var/lib; rm -f spanmq/reserve; mv spanmq before; mkdir spanmq /srv/disk
         mount -t tmpfs -o size=64m none /srv/disk; cp -a before /srv/disk; mount --bind /srv/disk/before spanmq
         ! cat /dev/zero >/srv/disk/filler""")
@@ -70,8 +71,8 @@ def test_a_full_disk(machine):
     assert machine("ls -A /var/lib/spanmq") == ""
 
 
-def test_too_little_memory(machine):
-    # The limit is shown to the service, not enforced: these machines have no memory controller.
+def test_too_little_memory_is_reported_in_the_journal(machine):
+    # The service sees a fake memory limit that is not enforced: there is no memory controller here.
     machine("""mkdir -p /srv/cgroup/system.slice/spanmq.service /etc/systemd/system/spanmq.service.d
         echo $((24 << 20)) >/srv/cgroup/system.slice/spanmq.service/memory.max
         printf '[Service]\nBindReadOnlyPaths=/srv/cgroup/system.slice:/sys/fs/cgroup/system.slice\n' \

@@ -1,4 +1,4 @@
-"""What the chart renders, and what Kubernetes makes of it."""
+"""Tests the objects that the Helm chart renders, and installs them on a Kubernetes API server."""
 
 import json
 import ssl
@@ -28,19 +28,19 @@ EVERYTHING = {
     "extraVolumes": [{"name": "ca", "secret": {"secretName": "ca"}}],
     "extraVolumeMounts": [{"name": "ca", "mountPath": "/run/ca"}],
 }
-# kubernetes-validate has no schemas for them.
+# kubernetes-validate has no schemas for these kinds.
 CUSTOM_RESOURCES = "ServiceMonitor", "Middleware"
 
 
 @pytest.mark.parametrize("version", ["1.25", "1.37"])
 @pytest.mark.parametrize("values", [{}, EVERYTHING, {"ingress": {**INGRESS, "controller": "traefik"}}])
-def test_the_objects_fit_the_schemas_of_kubernetes(values, version):
+def test_rendered_objects_match_the_kubernetes_schemas(values, version):
     for item in render(**values).values():
         if item["kind"] not in CUSTOM_RESOURCES:
             kubernetes_validate.validate(item, version, strict=True)
 
 
-def test_the_chart_passes_lint_and_names_this_version():
+def test_chart_passes_lint_and_has_the_workspace_version():
     run(f"helm lint --strict {CHART} --set image.repository=spanmq")
     version = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
@@ -69,13 +69,13 @@ def test_new_settings_restart_the_pods_and_scaling_does_not():
         ({}, "mq --is-upgrade", "existingSecret"),
     ],
 )
-def test_wrong_values_are_named(values, release, named):
+def test_invalid_chart_values_fail_with_a_helpful_error(values, release, named):
     assert named in template(values, release, fails=True)
 
 
 @pytest.fixture
 def api_server(tmp_path):
-    """A Kubernetes API server without nodes. Gives helm's command for it, and a way to call it."""
+    """A Kubernetes API server without nodes. Yields the helm command and an HTTP call function."""
     run(f"cd {tmp_path}; openssl genrsa -out key; echo check,admin,1,system:masters >tokens")
     commands = [
         "etcd --log-level error",
@@ -102,7 +102,7 @@ def api_server(tmp_path):
 
 
 @pytest.mark.full
-def test_the_secret_outlives_an_upgrade_and_a_reinstallation(api_server, tmp_path):
+def test_generated_secret_survives_upgrade_and_reinstallation(api_server, tmp_path):
     helm, call = api_server
     restricted = {"pod-security.kubernetes.io/warn": "restricted"}
     call("/api/v1/namespaces", {"metadata": {"name": "iot", "labels": restricted}})

@@ -1,4 +1,4 @@
-"""Three machines, formed and upgraded by the commands of docs/operations.md."""
+"""Forms and upgrades a cluster of three machines with the commands in docs/operations.md."""
 
 import pytest
 from lab import REPOSITORY, documented, run
@@ -6,7 +6,7 @@ from load import Load
 
 pytestmark = pytest.mark.full
 
-# deploy/check/run puts it there.
+# deploy/check/run unpacks or builds this binary.
 RELEASED = REPOSITORY / "target/released/spanmq-0.1.0"
 RELEASED_COMMIT = "60b2510"
 KEY = "export SPANMQ_API_KEY=ops SPANMQ_API_SECRET=secret-of-the-check\n"
@@ -16,7 +16,7 @@ ACCESS = """echo ops:secret-of-the-check >/etc/spanmq/keys
 
 
 def install_by_hand(machine, flags):
-    """As the head of the released unit says."""
+    """Installs 0.1.0 by following the instructions at the top of its systemd unit."""
     run(f"""cp {RELEASED} {machine.root}/root/spanmq
         git -C {REPOSITORY} archive {RELEASED_COMMIT} deploy | tar -x -C {machine.root}/root""")
     machine(f"""cd; useradd --system spanmq

@@ -1,4 +1,4 @@
-"""What each package holds, without installing it."""
+"""Checks the contents of each package without installing it."""
 
 import pytest
 from lab import PACKAGES, REPOSITORY, run
@@ -7,12 +7,12 @@ UNPACK = {".deb": "dpkg-deb --extract {} .", ".gz": "tar --extract --strip-compo
 FILES = sorted(file for file in PACKAGES.glob("spanmq*") if file.suffix in UNPACK)
 
 
-def test_there_are_packages():
+def test_package_folder_has_a_deb_or_a_tarball():
     assert FILES, f"{PACKAGES} has no deb and no tarball"
 
 
 @pytest.mark.parametrize("package", FILES, ids=lambda file: file.name)
-def test_a_package_has_the_program_its_unit_and_all_licences(package, tmp_path):
+def test_package_contains_binary_systemd_unit_and_licences(package, tmp_path):
     run(f"cd {tmp_path}; {UNPACK[package.suffix].format(package)}")
     assert (tmp_path / "usr/bin/spanmq").stat().st_mode & 0o777 == 0o755
     assert (tmp_path / "usr/lib/systemd/system/spanmq.service").exists()

@@ -1,4 +1,4 @@
-"""The image, started with its own entry point, user and health check."""
+"""Runs the container image with its own entry point, user and health check."""
 
 import os
 import signal
@@ -11,9 +11,9 @@ from lab import PATH, REPOSITORY, Network, child_named, eventually, run
 @pytest.mark.parametrize(
     "arch, user", [("amd64", None), ("amd64", 1000650000), pytest.param("arm64", None, marks=pytest.mark.full)]
 )
-def test_the_image_serves_as_an_ordinary_user_and_keeps_its_volume(images, tmp_path, arch, user):
+def test_image_runs_as_non_root_and_keeps_data_across_restarts(images, tmp_path, arch, user):
     image, network = images(arch), Network()
-    # Like Docker, which gives a new volume the owner and mode of the folder in the image.
+    # Imitate Docker, which gives a new volume the owner and mode of the folder in the image.
     run(f"cp -a {image.root}/var/lib/spanmq {tmp_path}/volume")
     inside = f"""env -i PATH={PATH} nsenter --net={network.path} {image.buildah} run --isolation chroot
         {f"--user {user}:0" if user else ""} --env SPANMQ_AUTHORIZATION__NO_MATCH=allow

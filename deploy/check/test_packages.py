@@ -1,4 +1,4 @@
-"""Each package on a clean system, from installation to purge."""
+"""Tests each package on a clean system, from installation to purge."""
 
 import pytest
 from lab import documented, emulate_arm64, eventually
@@ -10,7 +10,7 @@ LOGIN = "-u truck-7 --password-file ~/password"
 
 
 def commands(format, arch):
-    """Install or upgrade, remove, purge."""
+    """Returns the commands to install (or upgrade), remove and purge the package."""
     machine = {"amd64": "x86_64", "arm64": "aarch64"}[arch]
     installer = "~/spanmq-*/install.sh"
     return {
@@ -28,7 +28,7 @@ def test_install_serve_upgrade_remove_purge(boot, format, arch):
     install, remove, purge = commands(format, arch)
     if arch == "arm64":
         emulate_arm64()
-        # qemu-user compiles as it runs.
+        # qemu-user is a JIT compiler, so it needs memory that is writable and executable.
         machine("dpkg --add-architecture arm64; mkdir /etc/systemd/system/spanmq.service.d")
         machine("cat >/etc/systemd/system/spanmq.service.d/qemu.conf", input="[Service]\nMemoryDenyWriteExecute=no\n")
 
@@ -73,20 +73,20 @@ def test_the_service_starts_at_boot(boot):
     machine.until_serving()
 
 
-def test_an_upgrade_leaves_a_disabled_service_alone_and_restores_a_missing_configuration(boot):
+def test_upgrade_keeps_service_disabled_and_restores_missing_config(boot):
     machine = boot()
     machine(f"{INSTALL}; systemctl disable --now spanmq; rm /etc/spanmq/spanmq.conf; cd next; {INSTALL}")
     assert (machine.service("ActiveState"), machine.service("UnitFileState")) == ("inactive", "disabled")
     machine("systemctl start spanmq")
 
 
-def test_the_tarball_keeps_off_a_package(boot):
+def test_tarball_installer_refuses_to_overwrite_a_package(boot):
     machine = boot()
     machine(INSTALL)
     assert "belongs to a package" in machine(commands("tar", "amd64")[0], fails=True)
 
 
-def test_the_static_binary_resolves_names_beside_the_nss_modules_of_another_glibc(boot):
+def test_static_binary_resolves_names_on_a_host_with_another_glibc(boot):
     machine = boot("trixie")
     machine(f"echo 'hosts: myhostname files dns' >/etc/nsswitch.conf; echo 127.0.0.1 mq >>/etc/hosts; {INSTALL}")
     machine.until_serving()

@@ -1,4 +1,4 @@
-"""The chart's pods in network namespaces, with new addresses behind the same names."""
+"""Runs the chart's pods in network namespaces. Restarted pods keep their names but change IP."""
 
 import base64
 import time
@@ -30,7 +30,7 @@ def release(request, images, tmp_path):
     try:
         for pod in release.pods:
             pod.start()
-        # Names appear late. Until then pods are alive, but not ready.
+        # DNS records appear only after the pods start. Until then the pods are live, but not ready.
         for probe in "startupProbe", "livenessProbe":
             eventually(lambda: pod.probe(probe), 30)
         release.publish_names()
@@ -44,7 +44,7 @@ def release(request, images, tmp_path):
             print(f"== {pod.name}\n{pod.log()[-4000:]}")
 
 
-def test_tls_with_renewal_metrics_and_the_administrator_use_the_secrets(release):
+def test_secrets_work_for_tls_renewal_metrics_and_admin_login(release):
     pod = release.pods[1]
     publish = "spanmq pub --host localhost --cafile /run/spanmq/tls/tls.crt -q 1 -t a -m b"
     pod.exec(publish)
@@ -60,7 +60,7 @@ def test_tls_with_renewal_metrics_and_the_administrator_use_the_secrets(release)
 
 
 @pytest.mark.parametrize("addresses", ["new", "swapped"])
-def test_all_pods_come_back_at_once_at_other_addresses(release, addresses):
+def test_cluster_recovers_when_all_pods_restart_at_other_addresses(release, addresses):
     pods = release.pods
     pods[0].exec("spanmq pub -q 1 -r -t retained -m kept")
     with Load(pods) as load:
@@ -70,7 +70,7 @@ def test_all_pods_come_back_at_once_at_other_addresses(release, addresses):
             if addresses == "new":
                 pod.network.unplug()
             pod.start(network if addresses == "swapped" else None)
-        # Meanwhile the stale names lead nowhere, or to the wrong member.
+        # Until the records are updated, DNS resolves to dead addresses or to the wrong member.
         for pod in pods:
             eventually(lambda: pod.probe("livenessProbe"))
         time.sleep(3)
@@ -80,10 +80,10 @@ def test_all_pods_come_back_at_once_at_other_addresses(release, addresses):
     assert pods[2].exec("spanmq sub -t retained -C 1 -W 20s") == "kept"
 
 
-def test_one_pod_vanishes_and_comes_back_elsewhere(release):
+def test_killed_pod_rejoins_from_a_new_address(release):
     with Load(release.pods) as load:
         pod = release.pods[1]
-        # First, so that its peers see no connection close.
+        # Unplug before killing, so that the peers do not see their connections close.
         pod.network.unplug()
         pod.kill()
         pod.start()
@@ -104,7 +104,7 @@ def test_a_rolling_update_that_waits_only_for_readiness_loses_nothing(release):
 
 
 @pytest.mark.full
-def test_a_first_pod_without_its_volume_founds_no_second_cluster(release):
+def test_first_pod_with_a_lost_volume_does_not_bootstrap_a_second_cluster(release):
     first, second, _ = release.pods
     with Load(release.pods) as load:
         first.kill()
@@ -123,7 +123,7 @@ def test_a_first_pod_without_its_volume_founds_no_second_cluster(release):
 
 @pytest.mark.full
 @pytest.mark.parametrize("release", [1], indirect=True)
-def test_one_pod_grows_to_four_and_shrinks_to_three(release):
+def test_cluster_scales_from_one_pod_to_four_and_back_to_three(release):
     pods = release.pods
     pods[0].delete()
     pods[0].start()

@@ -1,4 +1,4 @@
-"""The parts of deploy/release that need neither GitHub nor a registry."""
+"""Tests the parts of deploy/release that need neither GitHub nor a registry."""
 
 import re
 import tomllib
@@ -11,13 +11,13 @@ VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["p
 
 @pytest.fixture
 def release(tmp_path):
-    """The script, in a copy of the files that it reads."""
+    """The command that runs deploy/release in a temporary copy of the files that it reads."""
     run(f"cd {REPOSITORY}; cp --parents -r Cargo.toml deploy/release deploy/helm {tmp_path}")
     (tmp_path / "CHANGELOG.md").write_text(f"## {VERSION} - 2030-01-01\n- A change.\n")
     return f"bash {tmp_path}/deploy/release"
 
 
-def test_a_tag_must_name_the_version(release):
+def test_release_tag_must_match_the_workspace_version(release):
     run(f"{release} check v{VERSION}")
     assert f"tag v{VERSION}" in run(f"{release} check v99.0.0", fails=True)
 

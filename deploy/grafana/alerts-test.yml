@@ -1,7 +1,7 @@
 # Unit tests of alerts.yml: `promtool test rules alerts-test.yml`.
 rule_files: [alerts.yml]
 tests:
-  - name: each cluster is judged by its own nodes
+  - name: alerts are evaluated separately for each cluster
     interval: 1m
     input_series:
       - { series: 'spanmq_cluster_info{job="spanmq", instance="e1", cluster_name="east"}', values: 1+0x20 }

@@ -1,6 +1,7 @@
-# Prometheus alert rules of SpanMQ. Load them with `rule_files: [alerts.yml]`; the job is called
-# `spanmq` here (see docs/operations.md). What each metric means: docs/metrics.md.
-# One Prometheus may scrape several clusters, so each sum goes by the name in spanmq_cluster_info.
+# Prometheus alert rules for SpanMQ. Load them with `rule_files: [alerts.yml]`. They assume that the
+# job is named `spanmq` (see docs/operations.md). docs/metrics.md describes the metrics.
+# One Prometheus may scrape several clusters, so aggregations group by the cluster name in
+# spanmq_cluster_info.
 groups:
   - name: spanmq-cluster
     rules:
@@ -9,56 +10,56 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer Prometheus"
-          description: "Look at its log; its clients reconnect to other nodes, its sessions wait for it."
+          summary: "Node {{ $labels.instance }} cannot be scraped"
+          description: "Check the node's log. Its clients can reconnect to other nodes; sessions without copies are unavailable until it returns."
       - alert: SpanmqNoQuorum
         expr: min by (job, cluster_name) (spanmq_cluster_quorum * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.cluster_name }}: A node has no contact with a majority of the cluster"
-          description: "It refuses changes, new sessions and retained messages. Bring members back, or mend the network between them."
+          summary: "{{ $labels.cluster_name }}: A node cannot reach a majority of the cluster"
+          description: "The node refuses changes, new sessions and retained messages. Restart the failed members, or repair the network between them."
       - alert: SpanmqNoFailureTolerated
         expr: min by (job, cluster_name) (spanmq_cluster_failures_tolerated * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == 0 and max by (job, cluster_name) (spanmq_cluster_members{state="running"} * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: The next failure of a node stops the cluster"
-          description: "A member is down, or there are too few. See `spanmq cluster status`."
+          summary: "{{ $labels.cluster_name }}: The cluster cannot tolerate another node failure"
+          description: "A member is down, or the cluster has too few members. Run `spanmq cluster status`."
       - alert: SpanmqCopiesMissing
         expr: sum by (job, cluster_name) (spanmq_home_copies_missing * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: Sessions have fewer copies than they should"
-          description: "`spanmq cluster status` names the copies, and why they are behind."
+          summary: "{{ $labels.cluster_name }}: Sessions have fewer copies than configured"
+          description: "Run `spanmq cluster status` to see which copies are behind, and why."
       - alert: SpanmqNoLeader
         expr: sum by (job, cluster_name) (spanmq_raft_leader * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.cluster_name }}: No node leads the cluster"
-          description: "No change is possible; traffic of sessions that exist goes on where leases allow. See the log of the nodes for `election`."
+          summary: "{{ $labels.cluster_name }}: The cluster has no Raft leader"
+          description: "The cluster state cannot be changed. Existing sessions continue as far as their nodes' leases allow. Search the nodes' logs for `election`."
       - alert: SpanmqElections
         expr: max by (job, cluster_name) (increase(spanmq_raft_term[15m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 3
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: The cluster elects leaders again and again"
-          description: "Usually a slow disk, a paused machine, or a network that loses packets between the nodes."
+          summary: "{{ $labels.cluster_name }}: Frequent leader elections"
+          description: "The usual causes are a slow disk, a paused machine, or packet loss between the nodes."
       - alert: SpanmqBehind
         expr: max by (job, cluster_name) (spanmq_raft_applied_index * on (job, instance) group_left (cluster_name) spanmq_cluster_info) - on (job, cluster_name) group_right () (spanmq_raft_applied_index * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} entries behind"
-          description: "It answers with an old view of routes and sessions. Look at its disk and processor."
+          summary: "{{ $labels.instance }} is {{ $value }} Raft entries behind"
+          description: "The node has an outdated view of routes and sessions. Check its disk and CPU load."
       - alert: SpanmqAlarm
         expr: max by (job, cluster_name) (spanmq_alarms * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: {{ $value }} alarms stand"
-          description: "GET /api/v5/alarms, or the page Alarms of the dashboard, says which and what to do."
+          summary: "{{ $labels.cluster_name }}: {{ $value }} alarms are active"
+          description: "See the Alarms page of the web UI, or GET /api/v5/alarms, for details and advice."
 
   - name: spanmq-links
     rules:
@@ -67,47 +68,47 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} has lost its connections on some node"
-          description: "Messages wait in its buffer. `spanmq link show {{ $labels.link }}` names the reason and what to do."
+          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} is disconnected on at least one node"
+          description: "Messages are being buffered. `spanmq link show {{ $labels.link }}` shows the reason and what to do."
       - alert: SpanmqLinkRejected
         expr: max by (job, cluster_name, link) (spanmq_cluster_link_replication_state{state="rejected"} * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.cluster_name }}: The remote refuses link {{ $labels.link }}"
-          description: "Its configuration and ours do not fit. `spanmq link show {{ $labels.link }}` names the reason and what to do."
+          description: "The link settings of the two clusters do not match. `spanmq link show {{ $labels.link }}` shows the reason and what to do."
       - alert: SpanmqLinkLag
         expr: max by (job, cluster_name, link) (spanmq_cluster_link_forward_lag_seconds * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 30
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }}: the oldest message has waited {{ $value | humanizeDuration }}"
-          description: "The remote is away or slower than what is published. At `request_ttl` messages expire."
+          description: "The remote is unreachable, or cannot keep up with the publish rate. Messages expire after `request_ttl`."
       - alert: SpanmqLinkDrops
         expr: sum by (job, cluster_name, link, reason) (increase(spanmq_cluster_link_forward_dropped_total[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} gave up {{ $value | humanize }} messages ({{ $labels.reason }})"
-          description: "expired: raise `resource_opts.request_ttl`; queue_full: raise `resource_opts.max_buffer_bytes`, or see why the remote is slow."
+          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} dropped {{ $value | humanize }} messages ({{ $labels.reason }})"
+          description: "For expired, raise `resource_opts.request_ttl`. For queue_full, raise `resource_opts.max_buffer_bytes`, or find out why the remote is slow."
       - alert: SpanmqLinkFailures
         expr: sum by (job, cluster_name, link, reason) (increase(spanmq_cluster_link_forward_failed_total[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster_name }}: The remote of {{ $labels.link }} refused {{ $value | humanize }} messages ({{ $labels.reason }})"
-          description: "Often its ACL; see `spanmq link show {{ $labels.link }}` and the log of the remote."
+          description: "The cause is often the remote's access rules. Check `spanmq link show {{ $labels.link }}` and the remote's log."
       - alert: SpanmqLinkSlow
         expr: histogram_quantile(0.99, sum by (job, cluster_name, link, le) (rate(spanmq_cluster_link_forward_latency_seconds_bucket[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info)) > 5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }}: one message in a hundred takes more than 5 s"
-          description: "Look at the network between the clusters, and at `pool_size` and `max_inflight`."
+          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }}: p99 latency is above 5 s"
+          description: "Check the network between the clusters, and the link's `pool_size` and `max_inflight`."
       - alert: SpanmqLinkFlaps
         expr: sum by (job, cluster_name, link) (increase(spanmq_cluster_link_reconnects_total[15m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 30
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} reconnects again and again"
-          description: "`GET /api/v5/cluster/links/link/{{ $labels.link }}/events` lists why."
+          summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} reconnects repeatedly"
+          description: "`GET /api/v5/cluster/links/link/{{ $labels.link }}/events` lists the reasons."
 
   - name: spanmq-broker
     rules:
@@ -117,27 +118,27 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster_name }}: {{ $value | humanize }} messages per second are dropped ({{ $labels.reason }})"
-          description: "Subscribers are slower than what is published for them, or away. docs/guarantees.md says what is dropped when."
+          description: "Subscribers are offline or cannot keep up. docs/guarantees.md explains when messages are dropped."
       - alert: SpanmqConnectsDenied
         expr: sum by (job, cluster_name) (rate(spanmq_connects_total{result="denied"}[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 10
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster_name }}: {{ $value | humanize }} CONNECTs per second have wrong credentials"
-          description: "A fleet with an old password, or somebody who guesses."
+          description: "Devices may be using an outdated password, or someone may be guessing passwords."
       - alert: SpanmqConnectionsRefused
         expr: sum by (job, cluster_name, reason) (rate(spanmq_connections_refused_total[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster_name }}: {{ $value | humanize }} connections per second are refused ({{ $labels.reason }})"
-          description: "A limit of the listener, of memory or of descriptors; docs/configuration.md names it."
+          description: "A listener, memory or file descriptor limit has been reached. See docs/configuration.md for the limits."
       - alert: SpanmqPanic
         expr: sum by (job, instance) (increase(spanmq_connections_closed_total{reason="panic"}[15m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "A connection on {{ $labels.instance }} ended by a panic"
-          description: "This is a fault of SpanMQ; please report the lines of its log."
+          summary: "A connection on {{ $labels.instance }} was closed by a panic"
+          description: "This is a bug in SpanMQ. Please report it with the relevant lines of the node's log."
 
   - name: spanmq-process
     rules:
@@ -146,11 +147,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its descriptors"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
           description: "Raise LimitNOFILE (deploy/systemd) or spread the clients over more nodes."
       - alert: SpanmqRestarts
         expr: resets(spanmq_uptime_seconds[30m]) > 2
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} restarts again and again"
-          description: "Its log tells why it ended; `journalctl -u spanmq`."
+          summary: "{{ $labels.instance }} restarts repeatedly"
+          description: "Run `journalctl -u spanmq` to see why the node exited."

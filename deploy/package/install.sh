@@ -1,4 +1,4 @@
-# The tarball's installer; it follows lifecycle.sh.
+# The tarball's installer. Packaging appends this file to lifecycle.sh.
 fail() { say "$*"; exit 1; }
 files=/usr/share/spanmq/files
 
@@ -8,7 +8,7 @@ copy_files() {
   new=$(find usr -type f | sed 's|^|/|')
   for file in $new; do
     if [ -x ".$file" ]; then mode=755; else mode=644; fi
-    # Renaming keeps the old binary whole if the disk fills up.
+    # Copy and then rename, so that a full disk leaves the old binary intact.
     install -D -m $mode ".$file" "$file.new"
     mv "$file.new" "$file"
   done

@@ -2,14 +2,14 @@
 # The steps shared by the scripts of the deb, the rpm and the tarball.
 set -eu
 
-# Exists from installation to removal, which tells an upgrade from an installation.
+# A marker file that exists while the package is installed, to distinguish upgrades from installs.
 installed=/var/lib/misc/spanmq-installed
 own_unit=/etc/systemd/system/spanmq.service
 
 say() { echo "spanmq: $*" >&2; }
 booted() { [ -d /run/systemd/system ]; }
 
-# Debian's way for an administrator to keep packages from starting and stopping services.
+# Whether systemd is running and Debian's policy-rc.d allows the given action (start or stop).
 may() {
   booted || return 1
   [ -x /usr/sbin/policy-rc.d ] || return 0
@@ -22,7 +22,7 @@ copy_if_missing() {
   mv "/etc/spanmq/.$1.new" "/etc/spanmq/$1"
 }
 
-# A node that cannot start does not fail the installation.
+# Runs the given systemctl action. If the node cannot start, the installation still succeeds.
 start_with() {
   may start || return 0
   systemctl reset-failed spanmq 2>/dev/null || true
@@ -35,7 +35,8 @@ configure() {
     useradd --system --gid spanmq --home-dir /var/lib/spanmq --shell /usr/sbin/nologin spanmq
   [ -e /var/lib/spanmq ] || install -d -m 700 -o spanmq -g spanmq /var/lib/spanmq
   [ -e /etc/spanmq ] || install -d -m 750 -g spanmq /etc/spanmq
-  # spanmq.env says --init, which could contradict an existing configuration.
+  # Install spanmq.env only with a new configuration: its --init could conflict with an existing
+  # one.
   [ -e /etc/spanmq/spanmq.conf ] || copy_if_missing spanmq.env
   copy_if_missing spanmq.conf
 
@@ -60,7 +61,8 @@ after_removal() {
   if booted; then systemctl daemon-reload; fi
 }
 
-# The user stays, since files elsewhere may belong to it. Either folder may be a mount point.
+# Deletes data and configuration. The spanmq user is kept, because it may own files elsewhere.
+# Either folder may be a mount point.
 purge() {
   for folder in /var/lib/spanmq /etc/spanmq; do
     [ ! -d $folder ] || find $folder/ -xdev -mindepth 1 -delete

@@ -1,6 +1,6 @@
 /* Linked into the static binary only. Static glibc loads the NSS modules that /etc/nsswitch.conf
- * names (myhostname, resolve, mdns), and those of another glibc version can crash it. The two
- * sources named here are built in. */
+ * names (myhostname, resolve, mdns), and those of another glibc version can crash it. So use
+ * only the two sources that are built in. */
 #include <nss.h>
 
 __attribute__((constructor)) static void use_built_in_sources(void) {

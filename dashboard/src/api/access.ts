@@ -1,4 +1,4 @@
-/** Calls and shapes of access control: single sign-on, users, keys, rules, audit. */
+/** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { LoginAnswer, Page } from "./types";

@@ -1,6 +1,6 @@
 /**
- * The one place that talks to the server. Adds the token, reads refusals, and tells the rest of
- * the dashboard whether the server can be reached and whether the login still holds.
+ * The only module that sends requests to the server. It adds the token, parses error responses, and tracks whether the
+ * server is reachable and the login is still valid.
  */
 import { signal } from "@preact/signals";
 import { at } from "../root";
@@ -8,7 +8,7 @@ import { expireSession, session } from "../state/session";
 
 export const BASE = at("/api/v5");
 
-/** The server answered, and said no. */
+/** An error response from the server. */
 export class Refusal extends Error {
   constructor(
     readonly status: number,
@@ -20,23 +20,23 @@ export class Refusal extends Error {
   }
 }
 
-/** No answer, or none from our server. */
+/** The request got no response, or only a gateway error (502 or 504) from a proxy. */
 export class Unreachable extends Error {
   constructor(
     message: string,
-    /** This one call took too long; the server may be well otherwise. */
+    /** True if only this request timed out; the server may still be reachable. */
     readonly slow = false,
   ) {
     super(message);
   }
 }
 
-/** False from the first request without an answer to the next one with an answer. */
+/** Whether the server is reachable. False after a request gets no response, until another one does. */
 export const online = signal(true);
-/** Grows when the user asks to try again; polls listen to it. */
+/** Incremented when the user clicks "Try again", which makes all polls refresh. */
 export const retryTick = signal(0);
 
-/** No call hangs longer; the server itself waits at most 10 s (connection test). */
+/** Timeout of each request. The server's longest wait is 10 s, for a connection test. */
 const TIMEOUT_MS = 15_000;
 
 interface Options {
@@ -45,7 +45,7 @@ interface Options {
   query?: Record<string, string | number | boolean | undefined>;
   headers?: Record<string, string>;
   signal?: AbortSignal;
-  /** The login call itself: a 401 is an answer there, not an expired session. */
+  /** Sends no token, as for a login request. A 401 then does not mean that the session has expired. */
   anonymous?: boolean;
   onHeaders?: (headers: Headers) => void;
 }
@@ -80,7 +80,7 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
     text = await response.text();
   } catch (error) {
     if (options.signal?.aborted) throw error;
-    // A change or a test that takes long says nothing about the connection; a plain read does.
+    // Writes and connection tests can be slow on a reachable server, so their timeouts do not mark it offline.
     const slow = limit.aborted && (options.method ?? "GET") !== "GET";
     if (!slow) online.value = false;
     throw new Unreachable(String(error), slow);
@@ -125,7 +125,7 @@ export function retryNow(): void {
   retryTick.value += 1;
 }
 
-/** The text of an answer that has no end, piece by piece, until `signal` ends it. */
+/** Opens an event stream and returns a reader of its text chunks. Abort `signal` to close it. */
 export async function stream(path: string, signal: AbortSignal, body?: unknown): Promise<ReadableStreamDefaultReader<string>> {
   const token = session.peek()?.token;
   const response = await fetch(urlOf(path), {

@@ -1,4 +1,4 @@
-/** Every call of the dashboard, by name. Link names are percent-encoded (docs/openapi.json). */
+/** The general REST calls of the dashboard (docs/openapi.json). Link names are percent-encoded. */
 import { call } from "./client";
 import type {
   About,
@@ -50,8 +50,8 @@ export const api = {
   clearPastAlarms: () => call<void>("/alarms", { method: "DELETE" }),
   alarms: (o: Call = {}) => call<Alarm[]>("/alarms", { ...o, query: { activated: true } }),
 
-  // The words of EMQX tell pool and replication apart; the words of the guide follow from them
-  // (model/status.ts), not the other way round.
+  // `style=emqx` reports the forwarding pool and route replication separately. model/status.ts derives the combined
+  // status from these two; the reverse is not possible.
   links: (o: Call = {}) => call<Link[]>("/cluster/links", { ...o, query: { style: "emqx", short: true } }),
   link: (name: string, o: Call = {}) => call<Link>(link(name), o),
   createLink: (body: unknown) => call<Link>("/cluster/links", { method: "POST", body, query: { style: "emqx" } }),

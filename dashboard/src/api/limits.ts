@@ -1,4 +1,4 @@
-/** Calls and shapes of bans, listeners, join tokens and the cluster secret. */
+/** REST calls and types for bans, listeners, join tokens and the cluster secret. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Page } from "./types";

@@ -1,4 +1,4 @@
-/** The sites of a hub, and their invitations. */
+/** REST calls and types for a hub's sites and their invitations. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Link, Page } from "./types";
@@ -19,7 +19,7 @@ export interface Site {
   prefix: string;
   sync_retained: boolean;
   on_demand: boolean;
-  /** By its last report. */
+  /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
 }
 

@@ -1,6 +1,6 @@
 /**
- * Bodies of the REST API as the dashboard reads them (docs/openapi.json).
- * Fields that not every server version sends are optional: a missing one is shown as "–".
+ * The parts of REST responses that the dashboard reads (docs/openapi.json). Fields that some server versions omit are
+ * optional, and are shown as "–" when missing.
  */
 
 export interface Reason {
@@ -22,7 +22,7 @@ export type ReplicationWord =
 
 export interface NodeStatus {
   node: string;
-  /** Words of `?style=emqx`: the state of the forwarding pool only. */
+  /** The state of the forwarding pool only, as returned with `?style=emqx`. */
   status: string;
   replication_status?: string;
   reason?: Reason;
@@ -40,7 +40,7 @@ export interface SslJson {
   [other: string]: unknown;
 }
 
-/** The connection of an MQTT link, and what the remote allows. */
+/** The connection of an MQTT link, and the limits of the remote broker. */
 export interface LinkSession {
   node: string;
   version: string;
@@ -52,14 +52,14 @@ export interface LinkSession {
   session_expiry_s?: number | null;
 }
 
-/** The comparison of retained messages that is under way, or else the last one. */
+/** Progress of the running sync of retained messages, or else the result of the last one. */
 export interface RetainedSync {
   state: string;
   received: number;
   repaired: number;
 }
 
-/** R-4: the configuration, and the status of R-5 beside it. */
+/** A link's configuration (R-4) together with its status (R-5). */
 export interface Link {
   name: string;
   enable: boolean;
@@ -95,7 +95,7 @@ export interface Link {
   reason?: Reason;
   since?: string;
   node_status?: NodeStatus[];
-  /** Learnt from the remote. */
+  /** Number of routes learnt from the remote. */
   routes?: number;
   warnings?: { code: string; message: string; advice?: string }[];
   [other: string]: unknown;
@@ -111,7 +111,7 @@ export interface Latency {
 export interface Forwarding {
   matched: number;
   success: number;
-  /** Of these, what nobody at the remote wanted any more. */
+  /** The part of `success` that no longer had a subscriber at the remote. */
   unwanted?: number;
   failed: number;
   dropped: number;
@@ -126,9 +126,9 @@ export interface Forwarding {
   dropped_other?: number;
   late_reply?: number;
   bytes?: number;
-  /** Append to acknowledgement, in microseconds. */
+  /** Time from entering the buffer to the remote's acknowledgement, in microseconds. */
   latency_us?: Latency;
-  /** The same of the last 10 s only. */
+  /** Like `latency_us`, but for the last 10 s only. */
   latency_recent_us?: Latency;
 }
 
@@ -167,7 +167,7 @@ export interface BufferMetrics {
   disk_bytes: number;
   oldest_at_ms?: number;
   lag_ms?: number;
-  /** Absent if the backlog does not shrink. */
+  /** Estimated seconds until the buffer is empty. Absent if the backlog is not shrinking. */
   drain_s?: number;
 }
 
@@ -213,20 +213,20 @@ export interface LinkEvent {
 export interface LearntRoute {
   topic: string;
   id: string;
-  /** Who at the remote wants it. */
+  /** The remote's replication actors that announced this route. */
   actors: string[];
   stale: boolean;
 }
 
 export interface SentRoute {
-  /** What the remote is told. */
+  /** The topic filter announced to the remote. */
   topic: string;
-  /** The subscription here that it comes from. */
+  /** The local subscription from which the route is derived. */
   subscription: string;
   nodes: string[];
 }
 
-/** Both lists have the same page and limit. */
+/** One page of a link's routes. The same page number and limit apply to `learnt` and `sent`. */
 export interface LinkRoutes {
   learnt: LearntRoute[];
   sent: SentRoute[];
@@ -241,7 +241,7 @@ export interface TestReport {
   reached?: string;
   steps: { step: string; ok: boolean; took_ms?: number }[];
   connack?: Record<string, unknown>;
-  /** Machine word; `message` has sentence, detail and, at its end, the advice. */
+  /** Reason code of the failure. `message` holds the description, the detail and, at its end, the advice. */
   reason?: string;
   message?: string;
   advice?: string;
@@ -253,7 +253,7 @@ export interface Explain {
   topic: string;
   /** Filters with subscribers in this cluster. */
   local: string[];
-  /** `status` and `reason` are those of an enabled link that is not running. */
+  /** `status` and `reason` are set only for an enabled link that is not running. */
   links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string; class?: Pick<TrafficClass, "name" | "priority">; status?: string; reason?: Reason }[];
 }
 
@@ -287,7 +287,7 @@ export interface NodeInfo {
   applied?: number;
   lag?: number;
   connections?: number;
-  /** Bytes, or text as EMQX writes it. */
+  /** A number of bytes, or a string with a unit in EMQX's format. */
   memory_used?: number | string;
   memory_total?: number | string;
   /** Milliseconds. */
@@ -355,14 +355,14 @@ export interface Route {
   groups?: { group: string; nodes: { node: string; members: number }[] }[];
 }
 
-/** A page ends with a cursor, to be handed back for the next one. */
+/** One page of a list. Pass `meta.cursor` to get the next page. */
 export interface Page<T> {
   data: T[];
   meta: {
     limit: number;
     hasnext: boolean;
     cursor?: string;
-    /** Nodes that did not answer; the page is partial then. */
+    /** Nodes that did not respond, so their rows are missing from the page. */
     unreachable?: string[];
   };
 }
@@ -382,7 +382,7 @@ export interface History {
   unreachable: string[];
 }
 
-/** The persistent sessions of the node called `home`; `server` serves them now. */
+/** The persistent sessions of the node named `home`. `server` is their current primary. */
 export interface Home {
   home: string;
   server: string | null;
@@ -392,7 +392,7 @@ export interface Home {
 }
 
 export interface Homes {
-  /** Wanted of each home. */
+  /** The configured number of copies of each home. */
   copies: number;
   homes: Home[];
 }
@@ -412,7 +412,7 @@ export interface ConsoleMessage {
   at: string;
   topic: string;
   retained: boolean;
-  /** Base64; shorter than `payload_bytes` when it was cut. */
+  /** Base64. Decodes to fewer than `payload_bytes` bytes if the payload was truncated. */
   payload: string;
   payload_bytes: number;
 }

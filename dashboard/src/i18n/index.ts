@@ -1,4 +1,4 @@
-/** Texts in both languages. A key that is in one and not in the other does not compile. */
+/** Translations in English and Chinese. A key that is missing from one language is a compile error. */
 import { signal } from "@preact/signals";
 import { isolated } from "../model/visible";
 import { en } from "./en";
@@ -14,7 +14,7 @@ const tables: Record<Lang, Record<Key, string>> = { en, zh };
 
 const PLURAL = /\{(\w+):((?:[^{}/]|\{\w+\})*)\/((?:[^{}]|\{\w+\})*)\}/g;
 
-/** `{name}` is the parameter, `{name:one/many}` chooses by whether it is 1. */
+/** Fills in a text: `{name}` inserts a parameter, and `{name:one/many}` chooses a form by whether it is 1. */
 export function fill(text: string, params: Params = {}): string {
   const chosen = text.replace(PLURAL, (_, name: string, one: string, many: string) => (Number(params[name]) === 1 ? one : many));
   return chosen.replace(/\{(\w+)\}/g, (whole, name: string) => {
@@ -32,7 +32,7 @@ export function isKey(text: string): text is Key {
   return Object.hasOwn(en, text);
 }
 
-/** The text for a machine word, or what the server says when the word is new to us. */
+/** Translates a code from the server by the key `prefix.code`. Returns `otherwise` for an unknown code. */
 export function word(prefix: string, code: string, otherwise: string = code): string {
   const key = `${prefix}.${code}`;
   return isKey(key) ? t(key) : otherwise;

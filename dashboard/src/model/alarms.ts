@@ -1,10 +1,10 @@
-/** Alarms as people count them: one cause is one row, on however many nodes and links it shows. */
+/** Groups alarms by cause, so that one cause is one row however many nodes and links it affects. */
 import type { Alarm } from "../api/types";
 
 export interface Cause {
-  /** The links that it is about. */
+  /** Names of the affected links. */
   links: string[];
-  /** The first one, lasting until the last one ended. */
+  /** The group's earliest alarm, with its end time extended to that of the last one. */
   alarm: Alarm;
   nodes: string[];
 }
@@ -12,10 +12,10 @@ export interface Cause {
 const linkOf = (alarm: Alarm) => /^cluster_link(?:_replication|_backlog|_volume)?:(.+)$/.exec(alarm.name)?.[1];
 const startOf = (alarm: Alarm) => alarm.activate_at ?? "";
 
-/** The detail in brackets names a host or an error number; the sentence is the cause. */
+/** The key to group by. For link alarms it omits the detail in parentheses, such as a host or an error number. */
 const keyOf = (alarm: Alarm) => (linkOf(alarm) ? (alarm.message ?? "").replace(/\. \(.*$/s, ".") : `${alarm.name}\n${alarm.message ?? ""}`);
 
-/** Newest first. A cause that ended and came back is two rows. */
+/** Groups alarms by cause, newest first. A cause that ended and then recurred yields two rows. */
 export function causes(alarms: readonly Alarm[]): Cause[] {
   const all: Cause[] = [];
   const latest = new Map<string, Cause>();

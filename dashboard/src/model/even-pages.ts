@@ -1,11 +1,11 @@
-/** Pages of one size from a list whose pages vary, as those of retained messages do. */
+/** Makes fixed-size pages from an API whose pages vary in size, such as the list of retained messages. */
 import type { Page } from "../api/types";
 
-/** The cursor that it gives is the server's, with the number of that page's rows that were used. */
+/** Reads up to `limit` rows. The returned cursor is the server's cursor plus the rows already used from that page. */
 export async function evenPage<T>(read: (cursor: string) => Promise<Page<T>>, from: string | undefined, limit: number): Promise<Page<T>> {
   let [cursor, used] = JSON.parse(from ?? '["",0]') as [string, number];
   const data: T[] = [];
-  // The server's cursor only moves forward, over a fixed number of shards.
+  // The loop ends because the server's cursor only moves forward, over a fixed number of shards.
   for (;;) {
     const page = await read(cursor);
     const taken = page.data.slice(used, used + limit - data.length);

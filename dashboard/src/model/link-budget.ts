@@ -1,4 +1,4 @@
-/** The traffic classes and the cap in the form of a link. The server checks the values. */
+/** Form values for a link's traffic classes and bandwidth cap. The server validates them. */
 import type { Link, TrafficClass } from "../api/types";
 
 export interface ClassForm {
@@ -29,13 +29,13 @@ export function budgetOf({ classes = [], cap = {} }: Partial<Link>): BudgetForm 
   return { classes: classes.map(classForm), cap: { rate: cap.rate ?? "", volume: cap.volume ?? "", reset_day: String(cap.reset_day ?? "") } };
 }
 
-/** Without what is empty or off, so that the defaults hold. */
+/** Drops empty and false fields, so that the server's defaults apply. */
 function filled(fields: object): Record<string, unknown> {
   const trimmed = Object.entries(fields).map(([name, value]: [string, unknown]) => [name, typeof value === "string" ? value.trim() : value] as const);
   return Object.fromEntries(trimmed.filter(([, value]) => value !== "" && value !== false));
 }
 
-/** Each is undefined if it is not used, as a node of an older release refuses these fields. */
+/** The JSON of `classes` and `cap`. Each is undefined if unused, because older releases reject these fields. */
 export function budgetJson({ classes, cap }: BudgetForm) {
   const lines = (text: string) => text.split("\n").map((line) => line.trim()).filter(Boolean);
   const limits = filled(cap);

@@ -1,6 +1,6 @@
 /**
- * The form of a link (U-3, U-4) as plain values, and its way to and from the JSON of R-4.
- * A PUT replaces the whole entry, so what the form does not show is carried over untouched.
+ * The link form (U-3, U-4) as plain values, and its conversion to and from the REST JSON (R-4). A PUT replaces the
+ * whole link, so fields that the form does not show are copied unchanged.
  */
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
@@ -20,7 +20,7 @@ import {
 
 export type Duration = Quantity<DurationUnit>;
 export type Size = Quantity<SizeUnit>;
-/** Unset = the system decides. */
+/** An optional boolean; the empty string means the system default. */
 export type Choice = "" | "true" | "false";
 
 export interface LinkForm extends BudgetForm {
@@ -54,7 +54,7 @@ export interface LinkForm extends BudgetForm {
   maxInflight: string;
   startTimeout: Duration;
   bufferPoolSize: string;
-  /** Nothing = infinity. */
+  /** `null` means infinity. */
   requestTtl: Duration | null;
   healthCheckInterval: Duration;
   maxBufferBytes: Size;
@@ -66,7 +66,7 @@ export interface LinkForm extends BudgetForm {
   inbound: { clientidPrefix: string; username: string; certCn: string };
 }
 
-/** What the server answers for a stored secret, and understands as "keep it" (R-6). */
+/** The server returns this in place of a stored secret, and keeps the secret if it is sent back (R-6). */
 export const MASK = "******";
 
 const NO_SIZE: Size = { number: "", unit: "KB" };
@@ -149,7 +149,7 @@ export function toForm(link: Link): LinkForm {
     ...budgetOf(link),
     ssl: {
       enable: ssl.enable === true,
-      // A link without TLS has no opinion; the safe one is offered when TLS is switched on.
+      // For a link without TLS, preselect verification, so that enabling TLS is safe by default.
       verify: ssl.enable === true ? ssl.verify !== "verify_none" : true,
       sni: text(ssl.server_name_indication),
       alpn: texts(ssl.alpn).join(", "),
@@ -184,7 +184,7 @@ export function toForm(link: Link): LinkForm {
 }
 
 type Json = Record<string, unknown>;
-/** Fields that the server computes (R-2: it ignores them; we do not send them at all). */
+/** Fields that the server computes. It would ignore them (R-2), so they are not sent. */
 const READ_ONLY = [
   "status",
   "node_status",
@@ -199,7 +199,7 @@ const READ_ONLY = [
   "ps_actor_incarnation",
 ];
 
-/** Sets a value, or takes the field away so that the default holds. */
+/** Sets a field, or deletes it if the value is empty, so that the default applies. */
 function put(object: Json, name: string, value: unknown): void {
   if (value === undefined || value === "") delete object[name];
   else object[name] = value;
@@ -217,12 +217,12 @@ function dropIfEmpty(object: Json, name: string): void {
   if (typeof value === "object" && value !== null && Object.keys(value).length === 0) delete object[name];
 }
 
-/** A number where it is one; else the text as typed, for the server to refuse. */
+/** Converts digits to a number. Other text is passed on as typed, for the server to reject. */
 const number = (value: string): number | string => (/^\d+$/.test(value.trim()) ? Number(value.trim()) : value.trim());
 const quantity = (value: Size | Duration): string | undefined => (value.number.trim() === "" ? undefined : joinQuantity(value));
 const flag = (value: Choice): boolean | undefined => (value === "" ? undefined : value === "true");
 
-/** The body for POST (no `stored`) or PUT (what was read before). */
+/** Builds the request body: for POST without `stored`, or for PUT on top of the `stored` link. */
 export function toJson(form: LinkForm, stored?: Link): Json {
   const body: Json = stored ? { ...stored } : {};
   for (const name of READ_ONLY) delete body[name];
@@ -246,7 +246,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   resource["health_check_interval"] = joinQuantity(form.healthCheckInterval);
   resource["inflight_window"] = number(form.inflightWindow);
   resource["dispatch_strategy"] = form.dispatchStrategy;
-  // One thing under two names each; written to both, so that it does not matter which one wins.
+  // The TTL and the buffer size each have two aliases. Write both, so that their precedence does not matter.
   const buffer = section(body, "buffer");
   buffer["mode"] = form.bufferMode;
   buffer["overflow"] = form.overflow;
@@ -268,7 +268,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   return body;
 }
 
-/** Defaults are left out, as a node of an older release refuses these fields. */
+/** Writes prefixes and other forwarding options. Defaults are omitted, because older releases reject these fields. */
 function putCrossing(body: Json, form: LinkForm): void {
   put(body, "local_prefix", form.localPrefix.trim());
   put(body, "remote_prefix", form.remotePrefix.trim());
@@ -291,7 +291,7 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(mqtt, "websocket_path", form.mqtt.websocketPath.trim());
 }
 
-/** Removes what only a link to a broker has, which the form hides. */
+/** Writes the settings of an HTTP or Kafka link, and removes the hidden fields that only apply to broker links. */
 function putSink(body: Json, form: LinkForm): void {
   for (const name of ["http", "kafka", "dead_letter_topic"]) delete body[name];
   if (!isSink(form.protocol)) return;
@@ -316,7 +316,7 @@ function putSsl(body: Json, form: LinkForm, stored?: Link): void {
   put(ssl, "cacertfile", form.ssl.cacertfile.trim());
 }
 
-/** The whole body of the same link with another `enable`: what the switch sends. */
+/** The full PUT body that changes only `enable`; sent by the Enable switch. */
 export function withEnable(link: Link, enable: boolean): Json {
   return toJson({ ...toForm(link), enable }, link);
 }
@@ -336,8 +336,8 @@ const REQUIRED: [string, Key, (form: LinkForm) => string][] = [
 ];
 
 /**
- * U-5: what is required and what is there twice; everything else is the server's answer. A
- * parameter that begins with `@` is the key of a text.
+ * Client-side validation (U-5): required fields, prefixes and duplicate topics. The server checks everything else. A
+ * parameter that begins with `@` is a translation key.
  */
 export function validate(form: LinkForm): Complaint[] {
   const found: Complaint[] = [];
@@ -365,25 +365,25 @@ function validateRows(list: string, topics: string[]): Complaint[] {
   return found;
 }
 
-/** Puts complaints about a filter to the rows that hold it; the rest keeps its field. */
+/** Assigns errors about a topic filter to the form rows that contain it. Other errors keep their field. */
 export function toRows(complaints: Complaint[], topics: string[], send: string[] = []): Complaint[] {
   return complaints.flatMap((complaint) => {
     const list = { topics, send }[complaint.field];
     if (!list || complaint.filter === undefined) return [complaint];
     const rows = list.flatMap((topic, index) => (topic.trim() === complaint.filter ? [index] : []));
-    // A repeated filter is complained about once, at its last row.
+    // Report a repeated filter only once, at its last row.
     const row = complaint.key === "refusal.topic.redundant" ? rows.slice(-1) : rows;
     return row.length === 0 ? [complaint] : row.map((index) => ({ ...complaint, field: `${complaint.field}.${index}` }));
   });
 }
 
 const ADVANCED = /^(cap|classes\.\d+\.\w+$|pool_size|retry_interval|max_inflight|resource_opts|buffer|tcp_opts|inbound)(\.|$)/;
-/** A complaint in the collapsed part opens it. */
+/** Whether the field is in the collapsed "Advanced Settings" section, which must open to show an error. */
 export const isAdvanced = (field: string): boolean => ADVANCED.test(field);
 
 /**
- * A change to a form as it is by then: a password manager fills several fields before the page is
- * drawn again, and a file is read while somebody types.
+ * An update that is applied to the latest form state. A state captured at render time can be stale: a password manager
+ * fills several fields between two renders, and a file may load while the user types.
  */
 export type Edit = Partial<LinkForm> | ((form: LinkForm) => Partial<LinkForm>);
 
@@ -393,7 +393,7 @@ export function isChanged(form: LinkForm, stored: LinkForm): boolean {
   return JSON.stringify(normal(form)) !== JSON.stringify(normal(stored));
 }
 
-/** `60 s` and `1 m` are the same setting. */
+/** Normalises durations and sizes for comparison, so that `60 s` equals `1 m`. */
 function normal(form: LinkForm): unknown {
   return {
     ...form,

@@ -1,9 +1,9 @@
-/** Which links a list shows, and in which order. */
+/** Filtering and sorting of the link list. */
 import type { Link, Reason } from "../api/types";
 import { linkReason, linkWord, type GuideWord } from "./status";
 
 export const WORST_FIRST: readonly GuideWord[] = ["disconnected", "inconsistent", "stalled", "waiting", "connecting", "paused", "running", "stopped"];
-/** Enabled links that are not running: those that the overview counts. */
+/** Filter value for links that are enabled but not running; the overview counts the same links. */
 export const NOT_RUNNING = "not_running";
 
 const names = new Intl.Collator("en", { numeric: true });
@@ -28,7 +28,7 @@ export interface Trouble {
   count: number;
 }
 
-/** Each reason once, the worst first. */
+/** Groups the links that are not running by reason, the most severe first. */
 export function troubles(links: readonly Link[]): Trouble[] {
   const found = new Map<string, Trouble>();
   for (const link of arrange(links, { state: NOT_RUNNING, sort: "status" })) {

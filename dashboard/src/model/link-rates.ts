@@ -1,14 +1,14 @@
-/** The present rates of a link, from its counters. What lies further back is kept by the nodes. */
+/** Computes a link's current rates from its counters. The nodes keep the history. */
 import type { MetricsReport } from "../api/types";
 import { CounterRate } from "./statistics";
 
 /** Messages per second; unknown until there are two readings. */
 export interface Rates {
-  /** Handed to the link, whether or not it can send them. */
+  /** Messages routed to the link, whether or not it can send them. */
   matched?: number | undefined;
   /** Acknowledged by the remote. */
   sent?: number | undefined;
-  /** From the remote, whether or not they are delivered. */
+  /** Messages received from the remote, whether or not they are delivered. */
   received?: number | undefined;
 }
 
@@ -18,7 +18,7 @@ export class LinkRates {
 
   next(at: number, { metrics, node_metrics }: MetricsReport): Rates {
     const answered = node_metrics.filter((row) => row.reason === undefined).map((row) => row.node).join("\n");
-    // A sum over other nodes than before is no rate.
+    // Start over if a different set of nodes responded, because the sums are not comparable.
     if (answered !== this.answered) Object.values(this.counters).forEach((counter) => counter.forget());
     this.answered = answered;
     const { matched, sent, received } = this.counters;

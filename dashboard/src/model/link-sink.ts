@@ -1,4 +1,4 @@
-/** The settings of a link to HTTP or Kafka, as texts by their path, and their way to and from JSON. */
+/** Form values of an HTTP or Kafka link, as strings keyed by setting path, and their conversion to and from JSON. */
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
 
@@ -53,13 +53,13 @@ export function sinkOf(link: Partial<Link>): Record<string, string> {
   return texts;
 }
 
-/** A line without a colon becomes a name, for the server to refuse. */
+/** Parses `Name: value` lines. A line without a colon yields an invalid header name, which the server rejects. */
 function headersOf(text: string): Record<string, string> {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
   return Object.fromEntries(lines.map((line) => /^\s*([^:]*?)\s*:\s*(.*?)\s*$/.exec(line)?.slice(1) ?? [`${line.trim().split(" ")[0]} …`, ""])) as Record<string, string>;
 }
 
-/** What is left empty takes its default; an empty key means records without keys. */
+/** Omits empty fields, so that their defaults apply. An empty Kafka key is kept: it means records without keys. */
 export function sinkJson(protocol: string, texts: Record<string, string>): Record<string, unknown> {
   const [json, section]: [Record<string, unknown>, Record<string, unknown>] = [{}, {}];
   for (const { path } of sinkFields(protocol)) {

@@ -1,7 +1,7 @@
-/** Topics and payloads as people type and read them. */
+/** Validation of topics and display of payloads. */
 import type { Key } from "../i18n";
 
-/** What is wrong with a topic name or filter, so that it can be said in the user's language. */
+/** Validates a topic name or filter, and returns the translation key of the error, if any. */
 export function topicProblem(text: string, kind: "name" | "filter"): Key | undefined {
   if (text === "") return "refusal.required_field";
   if (text.includes("\0")) return "topic.null";
@@ -12,15 +12,15 @@ export function topicProblem(text: string, kind: "name" | "filter"): Key | undef
   return levels.slice(0, -1).includes("#") ? "refusal.topic.topic_invalid_hash" : undefined;
 }
 
-/** Bytes of a payload that are drawn. */
+/** Maximum number of payload bytes displayed. */
 const SHOWN_MAX = 65_536;
 
-/** Text where it is text, otherwise hexadecimal. `size` is that of the whole payload. */
+/** Decodes a payload as text if it is printable UTF-8, or else as hex. `size` is its length before truncation. */
 export function readable(base64: string, size: number): { text: string; hex: boolean; shown: number } {
   const bytes = Uint8Array.from(atob(base64).slice(0, SHOWN_MAX), (letter) => letter.charCodeAt(0));
   const shown = bytes.length;
   try {
-    // A cut may fall inside a character.
+    // Truncation may have split the last character.
     const text = new TextDecoder("utf-8", { fatal: true }).decode(bytes, { stream: shown < size });
     if (!/[\0-\x08\x0e-\x1f]/.test(text)) return { text, hex: false, shown };
   } catch {

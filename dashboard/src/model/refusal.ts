@@ -1,15 +1,15 @@
 /**
- * R-1: the server's refusals, taken apart and put to the field that caused them, in the user's
- * language. Pure: gives keys and parameters, not texts.
+ * Parses the server's validation errors (R-1) and assigns each to a form field. Returns translation keys and
+ * parameters, not texts.
  */
 import type { Key, Params } from "../i18n";
 
 export interface Complaint {
-  /** Dotted path below the link: `server`, `ssl.certfile`, `resource_opts.start_timeout`. Empty: the whole. */
+  /** Dotted path of the link's field, such as `server` or `ssl.certfile`. Empty for an error about the whole link. */
   field: string;
   key: Key;
   params: Params;
-  /** For `topics`: the filter that it is about. */
+  /** For an error in `topics`: the offending filter. */
   filter?: string;
 }
 
@@ -17,13 +17,13 @@ type Json = Record<string, unknown>;
 const isObject = (value: unknown): value is Json =>
   typeof value === "object" && value !== null && !Array.isArray(value);
 
-/** `root.server`, `cluster.links.2.server` and `server` are one field. */
+/** Normalises an error path: `root.server` and `cluster.links.2.server` both become `server`. */
 export function fieldOf(path: unknown): string {
   if (typeof path !== "string") return "";
   return path.replace(/^root(\.|$)/, "").replace(/^cluster\.links(\.\d+)?(\.|$)/, "");
 }
 
-/** Words that name the fault completely. */
+/** Translation keys for the server's error reasons that need no parameters. */
 const WORDS: Record<string, Key> = {
   required_field: "refusal.required_field",
   cannot_be_empty: "refusal.cannot_be_empty",
@@ -118,7 +118,7 @@ function aboutExpected(field: string, expected: string): Complaint[] {
   return [{ field, key: "refusal.type", params: { expected } }];
 }
 
-/** Complaints in the order of the server; never none for a refusal. */
+/** Converts an error response to form errors, in the server's order. Always returns at least one. */
 export function complaints(code: string, message: string): Complaint[] {
   if (code === "ALREADY_EXISTS") return [{ field: "name", key: "refusal.name_taken", params: {} }];
   if (code === "PRECONDITION_FAILED") return [{ field: "", key: "refusal.changed_meanwhile", params: {} }];

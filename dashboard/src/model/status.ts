@@ -1,7 +1,7 @@
 /**
- * What a link's state is called and which colour it has. The same tables as the server's roll-up
- * (R-5, R-10): the dashboard reads the words of EMQX, which tell pool and replication apart, and
- * shows the words of the guide. The command line has these rules in api/model/src/link_summary.rs.
+ * Derives the displayed status and colour of a link, by the same rules as the server's roll-up (R-5, R-10). The input
+ * is the EMQX-style status, which has separate states for the forwarding pool and for route replication. The output is
+ * the combined status that the user guide describes. The CLI has these rules in api/model/src/link_summary.rs.
  */
 import type { Link, NodeStatus, Reason } from "../api/types";
 
@@ -28,7 +28,7 @@ const TONES: Record<string, Tone> = {
   disabled: "off",
 };
 
-/** Unknown words of a newer server are shown as they are, in the colour of "look at it". */
+/** The colour of a state. Unknown states from a newer server get the warning colour. */
 export const toneOf = (state: string | undefined): Tone => (state ? (TONES[state] ?? "warn") : "off");
 
 const REASON_TONES: Record<string, Tone> = {
@@ -38,14 +38,14 @@ const REASON_TONES: Record<string, Tone> = {
   paused: "warn",
   node_unreachable: "warn",
   backlog_not_shrinking: "warn",
-  // The next step of a setup rather than a fault.
+  // The remote has no matching link yet, which is a normal step during setup and not a fault.
   unknown_cluster: "warn",
 };
 
-/** One colour per reason, wherever it shows: tag, arrow, banner or alarm. */
+/** The colour of a reason code, the same in tags, arrows, banners and alarms. */
 export const reasonTone = (code: string): Tone => REASON_TONES[code] ?? "bad";
 
-/** A link that tries again and again is not "connecting" to the reader: its reason says what it is. */
+/** Refines a state by its reason: a link that keeps retrying shows as "waiting" or "disconnected", not "connecting". */
 export function byReason<T extends string>(state: T, reason: Reason | undefined): T | "waiting" | "disconnected" {
   if (!reason || !["connecting", "handshaking", "disconnected", "rejected"].includes(state)) return state;
   if (reason.code === "unknown_cluster") return "waiting";
@@ -89,20 +89,20 @@ export function linkWord(link: Link): GuideWord {
   const words = nodes.map((node) => nodeWord(node, link.enable, link.paused));
   const first = words[0] ?? "disconnected";
   if (words.every((one) => one === first)) return first;
-  // Only the nodes that have a backlog can be stalled.
+  // A mix of running and stalled is not inconsistent, because only nodes with a backlog can stall.
   return words.every((one) => one === "running" || one === "stalled") ? "stalled" : "inconsistent";
 }
 
-/** The nodes that answer; a silent one is told by itself, and not again with each link. */
+/** The link's status on the reachable nodes. An unreachable node is reported once elsewhere, not for each link. */
 const heard = (link: Link): NodeStatus[] => (link.node_status ?? []).filter((node) => node.reason?.code !== "node_unreachable");
 
-/** Why a link is not running, in the words of the nodes that answer. */
+/** Why a link is not running, according to the reachable nodes. */
 export function linkReason(link: Link): Reason | undefined {
   if (linkWord(link) === "running") return undefined;
   return link.reason?.code === "node_unreachable" ? heard(link).find((node) => node.reason)?.reason : link.reason;
 }
 
-/** What the nodes that answer say, if they say the same. */
+/** The state on which all reachable nodes agree, or else the cluster-wide state `whole`. */
 function agreed(link: Link, read: (node: NodeStatus) => string | undefined, whole: string | undefined): string {
   const words = new Set(heard(link).map((node) => byReason(read(node) ?? whole ?? "disconnected", node.reason)));
   const [only] = words;
@@ -114,18 +114,18 @@ export interface Answered extends Record<string, number> {
   all: number;
 }
 
-/** How many nodes told something; nothing when all did. */
+/** How many of the nodes responded. Undefined if all did. */
 export function partial(all: number, silent: number): Answered | undefined {
   return silent > 0 ? { answered: all - silent, all } : undefined;
 }
 
-/** The same for the nodes of a link. */
+/** How many nodes reported a status for this link. Undefined if all did. */
 export function partialOf(link: Link): Answered | undefined {
   const rows = link.node_status ?? [];
   return partial(rows.length, rows.filter((row) => row.reason?.code === "node_unreachable").length);
 }
 
-/** Both directions: we send over the pool; we receive what replication asked the remote for. */
+/** The status per direction: outgoing depends on the forwarding pool, and incoming on route replication. */
 export interface Directions {
   out: { state: string; tone: Tone };
   in: { state: string; tone: Tone };
@@ -135,11 +135,11 @@ export function directions(link: Link): Directions {
   if (!link.enable) {
     return { out: { state: "stopped", tone: "off" }, in: { state: "stopped", tone: "off" } };
   }
-  // Connections may be up while the remote has no link for them: nothing can be sent yet.
+  // The pool can be connected while the remote has no matching link, in which case nothing can be sent yet.
   const whole = linkWord(link);
   const out = link.paused ? "paused" : whole === "waiting" || whole === "stalled" ? whole : agreed(link, (node) => node.status, link.status);
   const inbound = agreed(link, (node) => node.replication_status, link.replication_status ?? link.status);
-  // An empty list of topics is a choice, not a fault: such a link only sends.
+  // A link without topics is send-only by design, which is not a fault.
   const receives = link.topics.length > 0;
   return {
     out: link.send?.length === 0 ? { state: "receive_only", tone: "off" } : { state: out, tone: toneOf(out) },
@@ -147,10 +147,7 @@ export function directions(link: Link): Directions {
   };
 }
 
-/**
- * How many more nodes may fail: never more than a majority of all members leaves now, whatever the
- * server says it was built for.
- */
+/** How many more nodes may fail: the server's figure `said`, capped by how many running nodes exceed a majority. */
 export function tolerates(nodes: { node_status: string }[], said: number | undefined): number | undefined {
   if (said === undefined) return undefined;
   const up = nodes.filter((node) => node.node_status === "running").length;
@@ -169,7 +166,7 @@ export interface Health {
   params: Record<string, number>;
 }
 
-/** One sentence for the whole cluster; the worst fact decides. */
+/** Summarises the cluster's health in one sentence, chosen by the most severe problem. */
 export function health(
   nodes: { node_status: string }[],
   quorum: boolean | undefined,

@@ -1,7 +1,7 @@
-/** The answer of a connection test, as the stages that everybody sees. */
+/** Converts the report of a connection test to the list of stages that the UI shows. */
 import type { Reason, TestReport } from "../api/types";
 
-/** Name and TLS are stages only where the server names them. */
+/** The stages that are always shown. DNS and TLS appear only if the server reports them. */
 export const STAGES = ["tcp", "connack", "suback", "handshake"] as const;
 
 export interface Stage {
@@ -10,7 +10,7 @@ export interface Stage {
   ms?: number;
 }
 
-/** An MQTT link has no handshake, and subscribes to its own topics. */
+/** The stages for a link's protocol. An MQTT link has no link handshake, and subscribes to its configured topics. */
 export function stages(report: TestReport | undefined, protocol?: unknown): Stage[] {
   if (protocol === "http") return allStages(report, ["tcp", "request"]);
   if (protocol === "kafka") return allStages(report, ["tcp", "login", "topic"]);
@@ -20,16 +20,16 @@ export function stages(report: TestReport | undefined, protocol?: unknown): Stag
 
 function allStages(report: TestReport | undefined, steps: readonly string[] = STAGES): Stage[] {
   if (!report) return steps.map((step) => ({ step, state: "waiting" }));
-  const told: Stage[] = report.steps.map((one) => ({
+  const reported: Stage[] = report.steps.map((one) => ({
     step: one.step,
     state: one.ok ? "done" : "failed",
     ...(one.took_ms === undefined ? {} : { ms: one.took_ms }),
   }));
-  const rest = report.ok ? [] : steps.filter((step) => !told.some((one) => one.step === step));
-  return [...told, ...rest.map((step): Stage => ({ step, state: "skipped" }))];
+  const rest = report.ok ? [] : steps.filter((step) => !reported.some((one) => one.step === step));
+  return [...reported, ...rest.map((step): Stage => ({ step, state: "skipped" }))];
 }
 
-/** `message` ends with the advice, which is told alone too. */
+/** The reason for a failed test. Strips the advice from the end of `message`, because it is shown separately. */
 export function reasonOf(report: TestReport): Reason | undefined {
   const { reason: code, message = "", advice = "" } = report;
   if (!code) return undefined;

@@ -1,4 +1,4 @@
-/** From the events of a link to what is drawn of them: spans of states, and the last errors. */
+/** Turns a link's events into timeline rows with a span for each state, and into a list of recent errors. */
 import type { LinkEvent, Reason } from "../api/types";
 import { toneOf, type Tone } from "./status";
 
@@ -6,7 +6,7 @@ export interface Span {
   from: number;
   to: number;
   tone: Tone;
-  /** The state that the lane had. */
+  /** The connection state during this span. */
   state: string;
 }
 
@@ -14,11 +14,11 @@ export interface Lane {
   part: string;
   node: string;
   spans: Span[];
-  /** How often it was up again after it had been up before. */
+  /** Number of times that the connection recovered after a loss. */
   reconnects: number;
 }
 
-/** Of several connections the worst is shown. */
+/** Colours from most to least severe. A row with several connections shows the most severe. */
 const WORST: readonly Tone[] = ["bad", "warn", "busy", "good", "off"];
 
 function worst(states: Iterable<string>): { tone: Tone; state: string } {
@@ -30,7 +30,7 @@ function worst(states: Iterable<string>): { tone: Tone; state: string } {
   return found;
 }
 
-/** One lane per part and node, oldest span first. Events in any order. */
+/** Builds one timeline row per link part and node, oldest span first. `events` may be in any order. */
 export function lanes(events: readonly LinkEvent[], now: number): Lane[] {
   const byLane = new Map<string, LinkEvent[]>();
   for (const event of events) {
@@ -57,7 +57,7 @@ function spansOf(events: LinkEvent[], now: number): { spans: Span[]; reconnects:
     if (Number.isNaN(at)) continue;
     states.set(event.who, event.state);
     const next = worst(states.values());
-    // Who synchronises anew still has its connection.
+    // A new route sync ("bootstrapping") keeps the connection, so it does not count as a loss.
     lost ||= wasUp && next.tone !== "good" && next.state !== "bootstrapping";
     if (next.tone === "good") {
       if (lost) reconnects += 1;
@@ -77,10 +77,10 @@ function spansOf(events: LinkEvent[], now: number): { spans: Span[]; reconnects:
   return { spans, reconnects };
 }
 
-/** A link that has just been made is not a dot. */
+/** Minimum time range of the timeline, so that it is readable for a new link. */
 const WINDOW_MIN_MS = 120_000;
 
-/** What is shown: from the first event, two minutes at least. */
+/** The time range shown: from the first event until now, and at least two minutes. */
 export function windowOf(all: readonly Lane[], now: number): { from: number; to: number } {
   const first = Math.min(now, ...all.flatMap((lane) => lane.spans.slice(0, 1).map((span) => span.from)));
   return { from: Math.min(first, now - WINDOW_MIN_MS), to: now };
@@ -93,7 +93,7 @@ export interface PastError {
   count: number;
 }
 
-/** The errors of the events (the oldest first, as the server tells them): the latest of each kind, newest first. */
+/** The latest error for each reason code, newest first. `events` must be oldest first, as the server sends them. */
 export function lastErrors(events: readonly LinkEvent[], most: number): PastError[] {
   const found = new Map<string, PastError>();
   for (const event of [...events].reverse()) {
@@ -107,7 +107,7 @@ export function lastErrors(events: readonly LinkEvent[], most: number): PastErro
   return [...found.values()].slice(0, most);
 }
 
-/** A state that is well keeps the reason of the one before; it explains nothing then. */
+/** The event's error, if any. A healthy state may still carry the previous state's reason, which is ignored. */
 export function errorOf(event: LinkEvent): Reason | undefined {
   if (!event.reason || !["bad", "warn"].includes(toneOf(event.state))) return undefined;
   return { code: event.reason, message: event.message ?? "", ...(event.advice ? { advice: event.advice } : {}) };

@@ -1,4 +1,4 @@
-/** Durations and sizes as the configuration writes them (docs/linking.md), and as people read them. */
+/** Parses durations and sizes in configuration syntax (docs/linking.md), and formats numbers for display. */
 
 export const DURATION_UNITS = ["ms", "s", "m", "h", "d"] as const;
 export type DurationUnit = (typeof DURATION_UNITS)[number];
@@ -16,7 +16,7 @@ export const SIZE_UNITS = ["MB", "GB", "KB", "B"] as const;
 export type SizeUnit = (typeof SIZE_UNITS)[number];
 const BYTES: Record<SizeUnit, number> = { B: 1, KB: 1024, MB: 1024 ** 2, GB: 1024 ** 3 };
 
-/** Milliseconds of `1m30s`, `1.5s`, `15000` or a number; nothing for anything else. */
+/** Parses `1m30s`, `1.5s`, `15000` or a number to milliseconds. Undefined for any other input. */
 export function parseDuration(value: unknown): number | undefined {
   if (typeof value === "number") return Number.isFinite(value) && value >= 0 ? value : undefined;
   if (typeof value !== "string") return undefined;
@@ -35,7 +35,7 @@ export interface Quantity<U extends string> {
   unit: U;
 }
 
-/** The largest unit that writes it without a fraction: 90000 → 90 s, 120000 → 2 m. */
+/** Expresses a duration in the largest unit that needs no fraction: 90000 → 90 s, 120000 → 2 m. */
 export function splitDuration(value: unknown): Quantity<DurationUnit> | undefined {
   const ms = parseDuration(value);
   if (ms === undefined) return undefined;
@@ -78,7 +78,7 @@ export function showBytes(bytes: number): string {
   return `${value.toFixed(digits)} ${units[unit]}`;
 }
 
-/** 93784000 → `1d 2h`: the two largest parts. */
+/** Formats milliseconds with the two largest units: 93784000 → `1d 2h`. */
 export function showDuration(ms: number): string {
   if (ms < 1000) return `${Math.round(ms)} ms`;
   const parts: string[] = [];
@@ -92,14 +92,14 @@ export function showDuration(ms: number): string {
   return parts.join(" ") || "0s";
 }
 
-/** Microseconds as people compare latencies: `850 µs`, `3.4 ms`, `1.20 s`. */
+/** Formats a latency given in microseconds: `850 µs`, `3.4 ms`, `1.20 s`. */
 export function showMicros(us: number): string {
   if (us < 1000) return `${Math.round(us)} µs`;
   if (us < 1_000_000) return `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms`;
   return `${(us / 1_000_000).toFixed(2)} s`;
 }
 
-/** Exact to 9,999, then three digits: `12.3k`, `4.56M`. The exact number goes into the tooltip. */
+/** Formats a count exactly up to 9,999, and with three significant digits above: `12.3k`, `4.56M`. */
 export function showCount(value: number): string {
   if (value < 10_000) return value.toLocaleString("en-US");
   for (const [unit, size] of [["G", 1e9], ["M", 1e6], ["k", 1e3]] as const) {

@@ -1,4 +1,4 @@
-/** Active alarms by cause, and those that have ended. */
+/** The alarms page: active and past alarms, grouped by cause. */
 import { api } from "../api/endpoints";
 import { t } from "../i18n";
 import { alarmReason, sayAlarm } from "../i18n/reasons";
@@ -39,7 +39,7 @@ export function Alarms() {
   );
 }
 
-/** One link leads to its page, several to the list of those with this reason. */
+/** A hyperlink to the cluster link's page or, for several cluster links, to the list filtered by reason code. */
 export function LinkNames({ first, count, code = "" }: { first: string; count: number; code?: string | undefined }) {
   const name = first.length > 32 ? `${first.slice(0, 31)}…` : first;
   if (count === 1) return <a href={linkHref(first)}>{name}</a>;

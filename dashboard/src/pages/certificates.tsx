@@ -10,7 +10,7 @@ import { Table } from "../ui/table";
 const WARN_DAYS = 30;
 const URGENT_DAYS = 7;
 
-/** The same certificate on several nodes is one row. */
+/** Merges identical certificates of several nodes into one row. */
 function grouped(all: Certificate[]) {
   const rows = new Map<string, Omit<Certificate, "node"> & { nodes: Set<string> }>();
   for (const { node, ...rest } of all) {

@@ -1,4 +1,4 @@
-/** One client: its connection, its session, what it subscribes to and what it was refused. */
+/** The detail page of a client: connection, session, subscriptions and denied actions. */
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
 import { t, word } from "../i18n";
@@ -15,7 +15,7 @@ import { BanButton } from "./access/bans";
 import { flags } from "./subscriptions";
 
 const VERSIONS: Record<number, string> = { 3: "MQTT 3.1", 4: "MQTT 3.1.1", 5: "MQTT 5.0" };
-/** More are on the page of subscriptions. */
+/** Maximum number of subscriptions listed here; the Subscriptions page has the rest. */
 const SUBSCRIPTIONS_MAX = 50;
 
 export const queued = (client: Client) => (client.mqueue_len ?? 0) + (client.spilled_cnt ?? 0);
@@ -43,7 +43,7 @@ export function KickButton({ client, done, small = false }: { client: Client; do
 
 export function ClientDetail({ id }: { id: string }) {
   const polled = usePoll((signal) => api.clients({ limit: 10, clientid: id }, { signal }), 3000, ["client", id]);
-  // During a takeover two nodes know it.
+  // During a takeover, two nodes list the same client ID.
   const known = (polled.value?.data ?? []).filter((one) => one.clientid === id);
   const client = known.find((one) => one.connected) ?? known[0];
   return (

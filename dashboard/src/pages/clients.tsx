@@ -1,4 +1,4 @@
-/** Clients and waiting sessions; those that do not keep up come first. Links' connections are a list of their own. */
+/** The list of clients and offline sessions, congested ones first. Link connections are listed separately. */
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
 import { t, word } from "../i18n";
@@ -13,7 +13,7 @@ import { usePages, type Column } from "../ui/virtual";
 import { addressOf, ClientState, KickButton, nodeOf, queued } from "./client";
 import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
 
-/** What the list can be sorted by, and the figure that a row then shows. */
+/** The sort orders, each with the value that its extra column shows. */
 const MEASURES = new Map<string, (client: Client) => string>([
   ["messages", (client) => showCount((client.recv_msg ?? 0) + (client.send_msg ?? 0))],
   ["bytes", (client) => showBytes((client.recv_oct ?? 0) + (client.send_oct ?? 0))],
@@ -73,7 +73,7 @@ export function Clients() {
   );
 }
 
-/** Their number leads to them. */
+/** The client's subscription count, as a hyperlink to the list of its subscriptions. */
 function Subscriptions({ of }: { of: Client }) {
   if (!of.subscriptions_cnt) return <>{of.subscriptions_cnt ?? "–"}</>;
   return (

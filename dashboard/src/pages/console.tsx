@@ -1,4 +1,4 @@
-/** Publish and subscribe from the page. The server limits both and records them in the audit. */
+/** The page for publishing and subscribing. The server limits both and records them in the audit log. */
 import { useEffect, useRef, useState } from "preact/hooks";
 import { stream } from "../api/client";
 import { api } from "../api/endpoints";
@@ -12,7 +12,7 @@ import { Button, Tag } from "../ui/controls";
 import { Form, optionsOf } from "../ui/form";
 import { Payload } from "../ui/payload";
 
-/** Messages on the page; the oldest make room. */
+/** Maximum number of messages shown; the oldest are dropped. */
 const KEPT = 100;
 
 export function Console() {

@@ -1,4 +1,4 @@
-/** Curves from the history that the nodes keep, and the choice of how far back they go. */
+/** Charts of the metrics history that the nodes keep, with a time range selector. */
 import { api } from "../api/endpoints";
 import type { History } from "../api/types";
 import { t } from "../i18n";
@@ -20,13 +20,13 @@ export function useHistory(of: { link?: string; node?: string }) {
 interface Props {
   title: string;
   history: History | undefined;
-  /** `color` is that of `--series-<color>`. */
+  /** `color` selects the CSS variable `--series-<color>`. */
   lines: readonly { name: string; text: string; color: string }[];
   show: (value: number) => string;
   least: number;
-  /** The lines between which is filled, upper first. */
+  /** Indices of the two lines between which the area is shaded, the upper one first. */
   band?: [number, number];
-  /** Said when time has passed and nothing was measured. */
+  /** Text shown if the time range has samples, but none of them has a value. */
   none?: string;
 }
 

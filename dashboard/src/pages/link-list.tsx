@@ -1,4 +1,4 @@
-/** The list of links (U-2): what each is, how it goes, and the switch. */
+/** The list of links (U-2), with each link's settings, status and Enable switch. */
 import { useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Link } from "../api/types";

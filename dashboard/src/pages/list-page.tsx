@@ -1,4 +1,4 @@
-/** What clients, subscriptions and routes have in common: search, count, a long table. */
+/** The shared layout of list pages such as clients and routes: search box, row count and virtual table. */
 import { useEffect, useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { NodeNumbers } from "../api/types";
@@ -17,11 +17,11 @@ export interface ListSearch {
   setText: (text: string) => void;
 }
 
-/** A choice or a text that is part of the page's address. */
+/** Like `useState`, but keeps the value in a query parameter of the URL. */
 export function useParam(name: string): [string, (value: string) => void] {
   const here = page.value;
   const [value, set] = useState(() => param(name));
-  // The menu leads to the same page without it.
+  // Read the parameter again after navigation: the menu opens the same page without it.
   useEffect(() => set(param(name)), [here, name]);
   const change = (next: string) => {
     keepParam(name, next);
@@ -35,13 +35,15 @@ export function useListSearch(): ListSearch {
   return { text, settled: useSettled(text.trim()), setText };
 }
 
-/** How many rows there are in all: told by the nodes, because pages only know what was read. */
+/**
+ * The total row count, from the nodes' statistics, because pages carry no total. Undefined if a node is unreachable.
+ */
 export function useTotal(read: (rows: NodeNumbers[]) => number | undefined): number | undefined {
   const stats = usePoll((signal) => api.stats({ signal }), 10_000, ["stats"]).value ?? [];
   return stats.some((row) => !row.reachable) ? undefined : read(stats);
 }
 
-/** Nothing while the number is unknown: a failed read is not an empty list. */
+/** The row count as text. Empty while loading or after an error, so that a failure does not look like an empty list. */
 export function countOf(rows: Paged<unknown>, counted: Key, total = 0): string {
   if (rows.loading || rows.error) return "";
   return t(counted, { count: !rows.more ? rows.known : total > rows.known ? total : `${rows.known}+` });
@@ -52,16 +54,16 @@ export function ListPage<T>(props: {
   class: string;
   search: ListSearch;
   searchLabel: string;
-  /** What is searched for, where there is a choice. */
+  /** Optional selectors shown before the search box, such as the field to search. */
   searchBy?: Children;
   none: string;
-  /** How the rows are counted: "45 clients". */
+  /** Translation key of the row count, such as "45 clients". */
   counted: Key;
   lead?: string;
   actions?: Children;
   /** Why the search cannot be run. */
   problem?: string | undefined;
-  /** Rows without a search, where it is known. */
+  /** Total number of rows without a search, if known. */
   total?: number | undefined;
   rows: Paged<T>;
   columns: readonly Column<T>[];

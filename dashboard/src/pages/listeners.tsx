@@ -1,4 +1,4 @@
-/** The MQTT listeners of all nodes, with what limits their clients. */
+/** The MQTT listeners of all nodes, with their rate limits and revocation lists. */
 import { limits, type NodeListener } from "../api/limits";
 import { t } from "../i18n";
 import { showCount } from "../model/units";

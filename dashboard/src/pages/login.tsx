@@ -1,4 +1,4 @@
-/** Login. Over a page whose login ran out it keeps that page as it is. */
+/** The login form. After a login has expired, it is shown on top of the current page, which keeps its state. */
 import { useEffect, useRef, useState } from "preact/hooks";
 import { access } from "../api/access";
 import { Refusal, Unreachable } from "../api/client";
@@ -20,7 +20,7 @@ export function Login() {
   const form = useRef<HTMLFormElement>(null);
   const [provider, setProvider] = useState({ enabled: false, label: "" });
   useEffect(() => {
-    // Without an answer the password form is all there is.
+    // If this request fails, offer only the password form.
     access.oidc().then(setProvider, () => undefined);
     document.title = `${t("login.title")} · SpanMQ`;
     form.current?.querySelector("input")?.focus();

@@ -1,4 +1,4 @@
-/** One sentence of health, then what it is made of. */
+/** The overview page: a one-sentence health summary, followed by links, traffic, alarms and nodes. */
 import { useRef } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { NodeInfo, NodeNumbers } from "../api/types";
@@ -21,10 +21,10 @@ import { Figures } from "./overview/figures";
 import { SessionHomes } from "./overview/homes";
 import { Throughput } from "./overview/throughput";
 
-/** Remotes in the picture; the list has them all. Those that need attention come first. */
+/** Maximum number of remotes in the topology diagram. Links with problems come first. */
 const SHOWN_MAX = 8;
 const EVERY_MS = 3000;
-/** Causes on this page; the alarms page has them all. */
+/** Maximum number of link problems, and of alarm causes, shown on the overview. */
 const CAUSES_MAX = 3;
 
 export function Overview() {
@@ -104,7 +104,7 @@ export function Overview() {
   );
 }
 
-/** Numbers of the links in the picture. */
+/** Polls the metrics and rates of the links in the topology diagram. */
 function useTraffic(names: readonly string[]): Map<string, Traffic> {
   const rates = useRef(new Map<string, LinkRates>());
   const polled = usePoll(

@@ -5,7 +5,7 @@ import { everywhere } from "../model/statistics";
 import { usePages, type Column } from "../ui/virtual";
 import { ListPage, useListSearch, useTotal } from "./list-page";
 
-/** Nodes with plain subscribers, then each shared group with its own. */
+/** Lists a route's destinations: nodes with ordinary subscribers, then each shared group with its nodes. */
 export function whoWants(row: Route): string {
   const groups = (row.groups ?? []).map((group) => `$share/${group.group} (${group.nodes.map((one) => one.node).join(", ")})`);
   return [...row.nodes, ...groups].join(", ") || "–";

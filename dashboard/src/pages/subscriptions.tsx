@@ -7,7 +7,7 @@ import { Cut } from "../ui/blocks";
 import { usePages, type Column } from "../ui/virtual";
 import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
 
-/** What the server can search for. */
+/** The search parameters that the server supports. */
 const BY: { by: string; text: Key }[] = [
   { by: "match_topic", text: "subscriptions.by.match" },
   { by: "topic", text: "subscriptions.by.filter" },

@@ -1,4 +1,4 @@
-/** Where a message with this topic would go, and why not elsewhere. */
+/** The topic tester: shows which subscribers and links would get a message with a given topic, and why. */
 import { useEffect, useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Explain, Route } from "../api/types";
@@ -12,9 +12,9 @@ import { Card, Empty, Failure, PageHead } from "../ui/blocks";
 import { Button, Skeleton, Tag } from "../ui/controls";
 import { Field, Input } from "../ui/fields";
 
-/** Filters whose nodes and groups are looked up; the rest is shown by name. */
+/** Maximum number of filters whose nodes and shared groups are fetched; the rest are listed by name only. */
 const LOOKED_UP_MAX = 20;
-/** Rows of one list: with a thousand links most say the same. */
+/** Maximum number of rows per list, because a cluster may have a thousand links. */
 const ROWS_MAX = 50;
 
 interface Found {
@@ -79,7 +79,7 @@ export function TopicTester({ topic }: { topic: string }) {
       </form>
       <Failure error={error} retry={() => setAgain(again + 1)} />
       {busy && !answer ? <Skeleton /> : null}
-      {answer && topic && !problem ? <Answer found={answer} /> : null}
+      {answer && topic && !problem ? <Explanation found={answer} /> : null}
     </>
   );
 }
@@ -100,10 +100,10 @@ function Rest({ all }: { all: number }) {
   return all > ROWS_MAX ? <p class="soft">{t("count.of", { shown: ROWS_MAX, all })}</p> : null;
 }
 
-function Answer({ found }: { found: Found }) {
+function Explanation({ found }: { found: Found }) {
   const { explain, routes } = found;
   const links = [...explain.links].sort((a, b) => Number(b.forwarded) - Number(a.forwarded));
-  // A filter that only groups have is told with them.
+  // Filters that only shared groups subscribe to are listed under the groups instead.
   const plain = explain.local.map((filter, index) => ({ filter, nodes: routes[index]?.nodes })).filter((one) => one.nodes?.length !== 0);
   const groups = routes.flatMap((route) => (route?.groups ?? []).map((group) => ({ ...group, filter: route?.topic ?? "" })));
   return (

@@ -1,4 +1,4 @@
-/** Name of this cluster and of the node that answers; nearly every page needs it. */
+/** Shared information about this cluster and the node that serves the UI, which nearly every page needs. */
 import { signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import { api } from "../api/endpoints";

@@ -1,8 +1,8 @@
 /**
- * One stream of server-sent events for the whole dashboard: the server tells what has changed, and
- * whoever shows it reads it again. While there is no stream, pages ask every few seconds.
+ * One stream of server-sent events for the whole dashboard. An event names the kind of data that changed, and
+ * components that show such data fetch it again. Without the stream, pages poll every few seconds.
  *
- * Read with fetch, because EventSource cannot send the token.
+ * The stream is read with fetch, because EventSource cannot send the token.
  */
 import { effect, signal } from "@preact/signals";
 import { stream } from "../api/client";
@@ -10,12 +10,12 @@ import { session } from "./session";
 
 export type Topic = "cluster" | "links" | "alarms";
 
-/** Whether the stream is there. */
+/** Whether the event stream is connected. */
 export const live = signal(false);
 
 const listeners = new Map<Topic, Set<() => void>>();
 
-/** Calls `changed` at each event of the topic; gives the way to end it. */
+/** Calls `changed` on each event of the topic. Returns a function that unsubscribes. */
 export function listen(topic: Topic, changed: () => void): () => void {
   const all = listeners.get(topic) ?? new Set();
   listeners.set(topic, all.add(changed));
@@ -24,10 +24,10 @@ export function listen(topic: Topic, changed: () => void): () => void {
 
 const RETRY_MS = 2_000;
 const RETRY_MAX_MS = 30_000;
-/** The server sends a comment every 5 s; a stream that is silent for longer is dead. */
+/** The server sends a keep-alive comment every 5 s, so a stream that is silent for this long is considered dead. */
 const SILENCE_MS = 20_000;
 
-/** The events in a piece of a stream, and what of it is not complete yet. */
+/** Parses the complete server-sent events in `text`, and returns the incomplete remainder as `rest`. */
 export function eventsOf(text: string): { events: { name: string; data: string }[]; rest: string } {
   const blocks = text.split("\n\n");
   const rest = blocks.pop() ?? "";
@@ -50,12 +50,12 @@ async function follow(stop: AbortSignal): Promise<void> {
     if (done) return;
     const { events, rest } = eventsOf(kept + value);
     kept = rest;
-    // The first ones too: what they tell may be newer than what a page has just read.
+    // Notify for a new stream's initial events too: they may be newer than the data that a page has just fetched.
     events.forEach(({ name }) => listeners.get(name as Topic)?.forEach((changed) => changed()));
   }
 }
 
-/** Follows the stream while somebody is logged in and the page is seen. */
+/** Keeps the event stream connected while a user is logged in and the tab is visible. */
 export function start(): void {
   let stop: AbortController | undefined;
   const run = async (signal: AbortSignal) => {

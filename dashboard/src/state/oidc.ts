@@ -1,4 +1,4 @@
-/** The browser's part of single sign-on. What a login needs stays in this tab, so any node can finish it. */
+/** The browser's part of single sign-on. The pending login is stored in this tab, so any node can complete it. */
 import { signal } from "@preact/signals";
 import { access } from "../api/access";
 import { t } from "../i18n";
@@ -13,7 +13,7 @@ const CALLBACK = at("/login/callback");
 interface Pending {
   state: string;
   verifier: string;
-  /** The page that was asked for. */
+  /** The URL to return to after the login. */
   back: string;
 }
 
@@ -26,25 +26,25 @@ export async function startOidc(): Promise<void> {
     const pending: Pending = { state: started.state, verifier: started.code_verifier, back: location.href };
     sessionStorage.setItem(KEY, JSON.stringify(pending));
     location.assign(started.url);
-    // Back from the provider may restore this page as it is now.
+    // Clear the busy state, because the Back button may restore this page from the browser's cache.
     sso.value = { busy: false, problem: "" };
   } catch (error) {
     sso.value = { busy: false, problem: sayError(error) };
   }
 }
 
-/** Finishes the login if the provider has just sent the browser here. */
+/** Completes the login if the identity provider has just redirected to the callback URL. */
 export async function finishOidc(): Promise<void> {
   if (location.pathname !== CALLBACK) return;
   sso.value = { busy: true, problem: "" };
   sso.value = { busy: false, problem: await redeem(new URLSearchParams(location.search)).catch(sayError) };
 }
 
-/** Gives what went wrong, or nothing. */
+/** Exchanges the authorization code for a session. Returns an error text, or an empty string on success. */
 async function redeem(answer: URLSearchParams): Promise<string> {
   const pending = JSON.parse(sessionStorage.getItem(KEY) ?? "null") as Pending | null;
   sessionStorage.removeItem(KEY);
-  // The code leaves the address bar and the history at once.
+  // Remove the authorization code from the address bar and the history immediately.
   go(pending?.back ?? root, "replace");
   if (!pending || pending.state !== answer.get("state")) return t("sso.state");
   const code = answer.get("code");

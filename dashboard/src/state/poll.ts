@@ -1,19 +1,21 @@
-/** Reads a value now and every few seconds, while the page is seen and somebody is logged in. */
+/** Fetches a value immediately and then periodically, while the tab is visible and a user is logged in. */
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 import { online, retryTick } from "../api/client";
 import { listen, live, type Topic } from "./live";
 import { session } from "./session";
 
-/** Pause between two reads of what the server would tell. */
-const TOLD_MS = 20_000;
-/** After a change it is read again once this many times what the last read took have passed: a list
- * of a thousand links that changes all the time does not keep server and browser busy. */
+/** Polling interval while the event stream announces changes to the data. */
+const LIVE_INTERVAL_MS = 20_000;
+/**
+ * After a change event, wait this multiple of the last request's duration before fetching again. This keeps a large,
+ * constantly changing list from overloading the server and the browser.
+ */
 const REST = 3;
 const REST_MAX_MS = 5_000;
 
 export interface Polled<T> {
   value: T | undefined;
-  /** The last attempt failed; `value` is what was read before. */
+  /** The error of the last request, if it failed. `value` then still holds the previous result. */
   error: unknown;
   loading: boolean;
   refresh: () => void;
@@ -23,7 +25,7 @@ export function usePoll<T>(
   read: (signal: AbortSignal) => Promise<T>,
   everyMs: number,
   keys: readonly unknown[],
-  /** What the server tells changes of: while it does, it is asked for only seldom. */
+  /** Event topics that trigger a refresh. While the event stream is connected, polling slows down. */
   topics: readonly Topic[] = [],
 ): Polled<T> {
   const [state, setState] = useState<{ value: T | undefined; error: unknown; loading: boolean }>({
@@ -39,7 +41,7 @@ export function usePoll<T>(
   const tick = retryTick.value;
   const topicsKey = topics.join();
 
-  // Other keys mean another thing: what was read for the old one must not be shown for it.
+  // Different keys identify a different resource, so discard the value fetched for the old keys.
   const key = JSON.stringify(keys);
   const shown = useRef(key);
   if (shown.current !== key) {
@@ -72,11 +74,11 @@ export function usePoll<T>(
       }
       running = false;
       rested = Date.now() + Math.min((Date.now() - began) * REST, REST_MAX_MS);
-      // One at a time: a slow answer never piles up requests. An unreachable server is asked
-      // again soon even on pages that do not poll.
-      const told = topics.length > 0 && live.peek() && everyMs > 0;
-      const usual = told ? Math.max(TOLD_MS, everyMs) : everyMs > 0 ? everyMs : online.peek() ? 0 : 5000;
-      // What changed while it was read may not be in the answer.
+      // Schedule the next request only after this one ends, so that slow responses do not pile up. An unreachable
+      // server is retried soon, even on pages that do not poll.
+      const streamed = topics.length > 0 && live.peek() && everyMs > 0;
+      const usual = streamed ? Math.max(LIVE_INTERVAL_MS, everyMs) : everyMs > 0 ? everyMs : online.peek() ? 0 : 5000;
+      // A change event during the request may not be reflected in the response, so fetch again soon.
       const pause = missed ? Math.max(rested - Date.now(), 1) : usual;
       if (!stop.signal.aborted && pause > 0) timer = setTimeout(round, pause);
     };
@@ -94,7 +96,7 @@ export function usePoll<T>(
       else void round();
     };
     const ends = topics.map((topic) => listen(topic, changed));
-    // Without the stream the next read may be too far away.
+    // Refresh when the event stream disconnects, because the next poll was scheduled at the slow interval.
     if (topics.length > 0) ends.push(live.subscribe((up) => void (up || timer === undefined || changed())));
     document.addEventListener("visibilitychange", seen);
     void round();

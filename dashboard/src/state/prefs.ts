@@ -1,4 +1,4 @@
-/** Language and colours, kept in the browser; the first visit follows the browser's settings. */
+/** Language and theme, stored in the browser. The first visit follows the browser's settings. */
 import { effect, signal } from "@preact/signals";
 import { LANGUAGES, lang, type Lang } from "../i18n";
 
@@ -17,7 +17,7 @@ function save(key: string, value: string): void {
   try {
     localStorage.setItem(key, value);
   } catch {
-    // Not kept then.
+    // Storage is unavailable, so the preference lasts only until the next reload.
   }
 }
 
@@ -26,7 +26,7 @@ const pick = <T extends string>(all: readonly T[], value: string | null): T | un
 
 export const theme = signal<Theme>(pick(THEMES, load("spanmq.theme")) ?? "auto");
 
-/** What is on the screen now: `auto` resolved. Charts redraw on it. */
+/** Whether the dark theme is in effect, with `auto` resolved. Charts redraw when it changes. */
 export const dark = signal(false);
 
 export function setLang(value: Lang): void {

@@ -1,4 +1,4 @@
-/** Who is logged in, in all tabs of this browser. The server ends a login that is not used. */
+/** The login session, shared by all tabs of this browser. The server expires idle logins. */
 import { computed, signal } from "@preact/signals";
 import type { LoginAnswer } from "../api/types";
 import { root } from "../root";
@@ -9,7 +9,7 @@ export interface Session {
   token: string;
 }
 
-// Other clusters may lie beside this one, below other paths of the same proxy.
+// Include the base path in the storage key, because one proxy may serve several clusters under different paths.
 const KEY = root === "/" ? "spanmq.session" : `spanmq.session ${root}`;
 
 function stored(): Session | null {
@@ -27,20 +27,20 @@ function keep(value?: Session | null): void {
     if (value !== undefined) localStorage.setItem(KEY, JSON.stringify(value));
     else localStorage.removeItem(KEY);
   } catch {
-    // A browser that keeps nothing still works until the next reload.
+    // Without storage, the login still works until the next reload.
   }
 }
 
 export const session = signal<Session | null>(stored());
-/** The login ran out while a page was open: the page stays behind the login form. */
+/** True if the login expired while a page was open. The page then stays behind the login form. */
 export const expired = signal(false);
-/** A viewer reads; everything else may write. The server decides, this only explains. */
+/** Only administrators may make changes. The server enforces this; the UI only disables the controls. */
 export const mayWrite = computed(() => session.value?.role === "administrator");
 
-/** Why the dialog for a new password is open, if it is. */
+/** Why the change-password dialog is open, or `null` if it is closed. */
 export const passwordDialog = signal<"generated" | "wanted" | null>(null);
 
-/** A login or logout in another tab counts here too. Expiry leaves "null" behind, a logout nothing. */
+/** Applies logins and logouts of other tabs. An expired login stores "null", whereas a logout removes the key. */
 export function followOtherTabs(): void {
   addEventListener("storage", (event) => {
     if (event.key !== KEY && event.key !== null) return;
@@ -59,7 +59,7 @@ export function startSession(answer: LoginAnswer, typedName = ""): void {
 }
 
 export function expireSession(): void {
-  // Another tab may just have logged in again.
+  // Clear the stored session only if it is this one; another tab may just have logged in again.
   if (stored()?.token === session.value?.token) keep(null);
   expired.value = session.value !== null || expired.value;
   session.value = null;

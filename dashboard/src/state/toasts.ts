@@ -9,7 +9,7 @@ export interface Toast {
 export const toasts = signal<Toast[]>([]);
 let last = 0;
 
-/** Errors stay longer: somebody has to read them. */
+/** Shows a toast. Errors stay longer, so that there is time to read them. */
 export function toast(kind: Toast["kind"], text: string): void {
   const id = ++last;
   toasts.value = [...toasts.value.slice(-3), { id, kind, text }];

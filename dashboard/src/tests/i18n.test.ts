@@ -13,40 +13,40 @@ test("both languages have the same keys, none empty", () => {
   for (const text of [...Object.values(en), ...Object.values(zh)]) expect(text.trim()).not.toBe("");
 });
 
-test("both languages fill in the same parameters", () => {
+test("both languages use the same parameters", () => {
   for (const [key, text] of Object.entries(en)) {
     const chinese = zh[key as keyof typeof zh];
-    // English may use a number twice: once shown, once to choose between one and many.
+    // English may use a parameter to choose between singular and plural (`{name:…}`) instead of showing it.
     for (const name of names(chinese)) expect(text, key).toMatch(new RegExp(`\\{${name}[:}]`));
     for (const name of names(text)) expect(chinese, key).toContain(`{${name}}`);
   }
 });
 
-test("no text is left in the other language", () => {
+test("English texts contain no Chinese characters", () => {
   for (const [key, text] of Object.entries(en)) expect(/[\u4e00-\u9fff]/.test(text), key).toBe(false);
 });
 
-test("every text has a place where it is used", () => {
+test("every translation key is used in the source", () => {
   const files = (folder: string): string[] =>
     readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
       if (entry.isDirectory()) return entry.name === "tests" ? [] : files(join(folder, entry.name));
       return /^(en|zh)(-[a-z]+)?\.ts$/.test(entry.name) ? [] : [readFileSync(join(folder, entry.name), "utf8")];
     });
   const source = files("src").join("\n");
-  // Machine words of the server, and keys that are put together.
+  // Keys that are built at run time, mostly from the server's codes, and so never appear literally in the source.
   const made = /^(state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure)\.|^budget\.(latest|live_first|exempt)$/;
   const unused = Object.keys(en).filter((key) => !made.test(key) && ![`"${key}"`, `"@${key}"`].some((text) => source.includes(text)));
   expect(unused).toEqual([]);
 });
 
-test("one and many differ in English", () => {
+test("fill chooses singular or plural and substitutes parameters", () => {
   expect(fill("{n} {n:link/links}", { n: 1 })).toBe("1 link");
   expect(fill("{n} {n:link/links}", { n: 12_000 })).toBe("12,000 links");
   expect(fill("{n:The node is/All {n} nodes are} up", { n: 3 })).toBe("All 3 nodes are up");
   expect(fill("{missing} stays", {})).toBe("{missing} stays");
 });
 
-test("the catalogue of reasons has both languages, with advice in both or in none", () => {
+test("every reason has both languages, with advice in both or neither", () => {
   for (const [code, entry] of Object.entries(REASONS)) {
     expect(entry.en[0], code).toBeTruthy();
     expect(entry.zh[0], code).toMatch(/[\u4e00-\u9fff]/);
@@ -54,35 +54,35 @@ test("the catalogue of reasons has both languages, with advice in both or in non
   }
 });
 
-test("every reason word of the server is in the catalogue", () => {
+test("every reason code of the server is in the catalogue", () => {
   const rust = readFileSync("../linking/protocol/src/reason/catalogue.rs", "utf8");
   const words = [...rust.matchAll(/^\s+\w+ = "(\w+)", "/gm)].map((match) => match[1] ?? "");
   expect(words.length).toBeGreaterThan(40);
   expect(words.filter((word) => !(word in REASONS))).toEqual([]);
 });
 
-test("a reason keeps its detail and its lines to paste in Chinese", () => {
+test("a reason in Chinese keeps its detail and the JSON to paste", () => {
   const reason = {
     code: "unknown_cluster",
     message: "The remote has no link for the name of this cluster. (seen twice)",
     advice: 'Create a link named "us" at eu; for example with this body: {"name":"us"}',
   };
-  const told = tellIn("zh", reason, { name: "eu", server: "h:1883" }, "us");
-  expect(told.sentence).toMatch(/远程集群.*\(seen twice\)$/);
-  expect(told.advice).toContain("us");
-  expect(told.paste).toBe('{"name":"us"}');
+  const translated = tellIn("zh", reason, { name: "eu", server: "h:1883" }, "us");
+  expect(translated.sentence).toMatch(/远程集群.*\(seen twice\)$/);
+  expect(translated.advice).toContain("us");
+  expect(translated.paste).toBe('{"name":"us"}');
   expect(tellIn("en", reason).sentence).toBe("The remote has no link for the name of this cluster (seen twice).");
   expect(tellIn("zh", { code: "brand_new", message: "Something new." }).sentence).toBe("Something new.");
 });
 
-test("every answer of the topic tester is translated", () => {
+test("every explanation of the topic tester is translated", () => {
   const rust = readFileSync("../api/src/handlers/links/explain.rs", "utf8");
   const said = [...rust.matchAll(/^ +\(\)(?: if [^=]+)? => "([^"]+)",/gm)].map((match) => match[1] ?? "");
   expect(said.length).toBeGreaterThan(5);
   expect(Object.keys(BECAUSE).sort()).toEqual(said.sort());
 });
 
-test("every alarm of a node is translated, and those of links by their reason", () => {
+test("every node alarm is translated, and link alarms show their reason", () => {
   const rust = ["alarms", "unreachable", "disk"].map((file) => readFileSync(`../node/src/${file}.rs`, "utf8")).join("");
   const names = [...rust.matchAll(/^(?: +name: |const NAME: &str = )"(\w+)"/gm)].map((match) => match[1] ?? "");
   expect(names.length).toBeGreaterThan(5);
@@ -98,7 +98,7 @@ test("a backlog alarm is translated and keeps its figures", () => {
   expect(said).toMatch(/^该连接积压.*2\.5 kB\/s/);
 });
 
-test("an alarm about full queues names them in each language", () => {
+test("a full-queue alarm lists the affected sessions in Chinese", () => {
   const queues = [{ node: "n1@h", sessions: ["a", "b"], count: 5 }];
   const alarm = { name: "session_queue_full", message: "queues are full", details: { queues } };
   lang.value = "zh";

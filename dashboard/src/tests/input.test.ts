@@ -7,7 +7,7 @@ import { readable, topicProblem } from "../model/messages";
 
 const link = { name: "eu", enable: true, server: "h:1", clientid: "us-", topics: [] };
 
-test("settings survive a chat program, and bring no password", () => {
+test("pasted settings tolerate chat formatting and drop the password", () => {
   const json = JSON.stringify({ ...counterpart(link, "us", "us.example:1883"), password: "file://key" }, null, 2);
   for (const text of [json, `Here you go:\r\n\`\`\`\n${json}\n\`\`\``, json.replace(/"([^"]*)"/g, "“$1”").replaceAll(" ", "\u00a0")]) {
     expect(toForm(pasted(text) ?? link)).toMatchObject({ name: "us", server: "us.example:1883", password: "", inbound: { clientidPrefix: "us-" } });
@@ -15,13 +15,13 @@ test("settings survive a chat program, and bring no password", () => {
   for (const text of ["", "null", "{", '{"name":1}', '{"name":"a","server":"b","topics":"c"}']) expect(pasted(text), text).toBeUndefined();
 });
 
-test("the other side is never told to dial a wildcard address", () => {
+test("the suggested address of this cluster is never a wildcard", () => {
   expect(ownAddress({ "ssl:a": "[::]:8883", "tcp:a": "0.0.0.0:1883" }, true, "mq.example")).toBe("mq.example:8883");
   expect(ownAddress({ "tcp:a": "10.0.0.0:1883" }, false, "mq.example")).toBe("10.0.0.0:1883");
   expect(ownAddress({}, false, "mq.example")).toBe(ADDRESS_PLACEHOLDER);
 });
 
-test("the other side is told the address of every member", () => {
+test("the suggested address of this cluster lists every member", () => {
   const announced = { tcp: ["n1:1883", "n2:1883", "n3:1883"], tls: ["n1:8883", "n2:8883"] };
   const listeners = { "ssl:a": "0.0.0.0:8883", "tcp:a": "0.0.0.0:1883" };
   expect(ownAddress(listeners, false, "mq.example", announced)).toBe("n1:1883,n2:1883,n3:1883");
@@ -32,27 +32,27 @@ test("the other side is told the address of every member", () => {
   expect(ownAddress(listeners, true, "mq.example", oneMachine)).toBe("mq.example:8883");
 });
 
-test("the advised rule is read from the advice", () => {
+test("the suggested inbound rule is parsed from the server's advice", () => {
   expect(advisedRule('Add: {"inbound":{"username":"eu"}}')).toEqual({ field: "username", value: "eu" });
   expect(advisedRule("Nothing to paste.")).toBeUndefined();
 });
 
-test("links sort as people count", () => {
+test("link names sort numerically, site-2 before site-10", () => {
   const links = ["site-10", "site-2"].map((name) => ({ ...link, name }));
   expect(arrange(links, { sort: "unheard of" }).map((one) => one.name)).toEqual(["site-2", "site-10"]);
 });
 
-test("a cut payload stays text, and bytes are hexadecimal", () => {
+test("truncated UTF-8 is shown as text, and binary payloads as hex", () => {
   expect(readable(Buffer.from("温度").subarray(0, 4).toString("base64"), 6)).toEqual({ text: "温", hex: false, shown: 4 });
   expect([readable("AAE=", 2).text, readable("/w==", 1).text]).toEqual(["00 01", "ff"]);
 });
 
-test("wildcards belong to filters, as whole levels", () => {
+test("wildcards are valid only as whole levels of a filter", () => {
   expect(["a/+/#", "/", "a/#/b", "a+"].map((text) => topicProblem(text, "filter") === undefined)).toEqual([true, true, false, false]);
   expect(topicProblem("a/+", "name")).toBe("topic.wildcard");
 });
 
-test("uneven and empty pages lose and repeat no row", async () => {
+test("repaging uneven and empty pages neither loses nor repeats rows", async () => {
   const pages = [[1], [], [2, 3, 4, 5, 6], [7]];
   const read = async (at: string) => ({ data: pages[+at] ?? [], meta: { limit: 2, hasnext: +at < 3, ...(+at < 3 ? { cursor: String(+at + 1) } : {}) } });
   const seen = [];

@@ -37,12 +37,12 @@ const stored: Link = {
   warnings: [],
 };
 
-test("an unchanged form writes back what was read, without what the server computes", () => {
+test("an unchanged form yields the stored link without read-only fields", () => {
   const { name, ps_actor_incarnation, revision, paused, status, replication_status, node_status, since, warnings, ...config } = stored;
   expect(toJson(toForm(stored), stored)).toEqual(config);
 });
 
-test("what the form does not show is carried over", () => {
+test("fields that the form does not show are preserved", () => {
   const body = toJson({ ...toForm(stored), server: "other:1883" }, stored);
   expect(body["share_client_address"]).toBe(true);
   expect(body["ssl"]).toMatchObject({ depth: 7, versions: ["tlsv1.3"] });
@@ -50,7 +50,7 @@ test("what the form does not show is carried over", () => {
   expect(body["buffer"]).toMatchObject({ memory_max_bytes: "64MB" });
 });
 
-test("a new link carries its name and no empty secrets or options", () => {
+test("a new link's body has its name and omits empty fields", () => {
   const body = toJson({ ...emptyForm(), name: " eu ", server: "h:1883", topics: [" a/# "] });
   expect(body["name"]).toBe("eu");
   expect(body["topics"]).toEqual(["a/#"]);
@@ -58,34 +58,34 @@ test("a new link carries its name and no empty secrets or options", () => {
   for (const field of ["password", "username", "clientid", "tcp_opts", "inbound"]) expect(body).not.toHaveProperty(field);
 });
 
-test("an emptied field is taken away, so that its default holds", () => {
+test("a cleared field is omitted, so that its default applies", () => {
   const body = toJson({ ...toForm(stored), username: "", password: "", clientid: "" }, stored);
   for (const field of ["username", "password", "clientid"]) expect(body).not.toHaveProperty(field);
 });
 
-test("TTL and buffer size go to both of their names", () => {
+test("TTL and buffer size are written to both of their aliases", () => {
   const form = { ...toForm(stored), requestTtl: { number: "45", unit: "s" as const }, maxBufferBytes: { number: "256", unit: "MB" as const } };
   const body = toJson(form, stored);
   expect(body["resource_opts"]).toMatchObject({ request_ttl: "45s", max_buffer_bytes: "256MB" });
   expect(body["buffer"]).toMatchObject({ max_age: "45s", disk_max_bytes: "256MB" });
 });
 
-test("TLS is verified unless somebody switched that off", () => {
+test("TLS verification is on unless explicitly disabled", () => {
   expect(toForm({ ...stored, ssl: { enable: false, verify: "verify_none" } }).ssl.verify).toBe(true);
   expect(toForm({ ...stored, ssl: { enable: true, verify: "verify_none" } }).ssl.verify).toBe(false);
   const body = toJson({ ...emptyForm(), ssl: { ...emptyForm().ssl, enable: true, sni: "eu.example" } });
   expect(body["ssl"]).toEqual({ enable: true, verify: "verify_peer", server_name_indication: "eu.example" });
 });
 
-test("the switch changes enable and nothing else", () => {
+test("the Enable switch changes no other field", () => {
   expect(withEnable(stored, false)).toEqual({ ...toJson(toForm(stored), stored), enable: false });
 });
 
-test("a number that is none is left for the server to refuse", () => {
+test("non-numeric input is sent unchanged for the server to reject", () => {
   expect(toJson({ ...emptyForm(), poolSize: "many" })["pool_size"]).toBe("many");
 });
 
-test("required fields and repeated topics are found before the server is asked", () => {
+test("client-side validation finds missing fields and repeated topics", () => {
   const form = { ...emptyForm(), topics: ["a", "", "a"], poolSize: "" };
   const found = validate(form);
   expect(found.map((one) => [one.field, one.key])).toEqual([
@@ -98,7 +98,7 @@ test("required fields and repeated topics are found before the server is asked",
   expect(validate({ ...emptyForm(), name: "eu", server: "h" })).toEqual([]);
 });
 
-test("complaints about a filter stand at its row", () => {
+test("an error about a topic filter is assigned to its row", () => {
   const bad = { field: "topics", key: "refusal.topic.topic_invalid_hash" as const, params: {}, filter: "a/#/b" };
   expect(toRows([bad], ["x", "a/#/b"])).toEqual([{ ...bad, field: "topics.1" }]);
   expect(toRows([bad], ["x"])).toEqual([bad]);
@@ -106,35 +106,35 @@ test("complaints about a filter stand at its row", () => {
   expect(toRows([twice], ["t", "t"])).toEqual([{ ...twice, field: "topics.1" }]);
 });
 
-test("the same duration in another unit is no change", () => {
+test("the same duration in another unit does not count as a change", () => {
   const form = toForm(stored);
   expect(isChanged({ ...form, retryInterval: { number: "15000", unit: "ms" } }, form)).toBe(false);
   expect(isChanged({ ...form, topics: [...form.topics, "x"] }, form)).toBe(true);
 });
 
-test("advanced fields are told from the others", () => {
+test("isAdvanced matches only fields of the advanced section", () => {
   for (const field of ["pool_size", "resource_opts.request_ttl", "tcp_opts.nodelay", "inbound.cert_cn"]) expect(isAdvanced(field)).toBe(true);
   for (const field of ["name", "server", "topics.0", "ssl.certfile", ""]) expect(isAdvanced(field)).toBe(false);
 });
 
-test("the progress of retained sync is not sent back", () => {
+test("retained sync progress is omitted from the request body", () => {
   const syncing = { ...stored, retained_sync: { state: "comparing", received: 1, repaired: 0 } };
   expect(toJson(toForm(syncing), syncing)).not.toHaveProperty("retained_sync");
 });
 
-test("the counterpart is named like this cluster and carries no secret", () => {
+test("settings for the remote use this cluster's name and omit credentials", () => {
   const other = counterpart(stored, "us-east");
   expect(other).toMatchObject({ name: "us-east", clientid: "eu-west", topics: [], ssl: { enable: true } });
   expect(JSON.stringify(other)).not.toMatch(/password|username|\*\*\*/);
 });
 
-test("what is to be pasted begins at the first brace of an advice", () => {
+test("advice is split into prose and JSON at the first brace", () => {
   expect(pasteOf('Add an inbound rule to the link: {"inbound":{}}')).toEqual({ text: "Add an inbound rule to the link:", paste: '{"inbound":{}}' });
   expect(pasteOf("Renew it.")).toEqual({ text: "Renew it.", paste: "" });
   expect(pasteOf(undefined)).toEqual({ text: "", paste: "" });
 });
 
-test("a change is made to the form as it is by then", () => {
+test("consecutive edits each apply to the latest form state", () => {
   const drawn = emptyForm();
   const typed = edited(drawn, { username: "clink" });
   const both = edited(typed, (now) => ({ ssl: { ...now.ssl, certfile: "PEM" }, topics: [...now.topics, "a/#"] }));

@@ -19,7 +19,7 @@ const report = (sum: LinkMetrics, nodes: [string, LinkMetrics, typeof SILENT?][]
   node_metrics: nodes.map(([node, one, reason]) => ({ node, metrics: one, ...(reason ? { reason } : {}) })),
 });
 
-test("what is only buffered is not sent, and a node that goes or comes makes no rate", () => {
+test("buffered messages do not count as sent, and node changes reset rates", () => {
   const rates = new LinkRates();
   const both = (at: number, a: number, b: number) => rates.next(at, report(metrics(a + b, a + b), [["a", metrics(a)], ["b", metrics(b)]]));
   both(0, 10, 1000);
@@ -29,7 +29,7 @@ test("what is only buffered is not sent, and a node that goes or comes makes no 
   expect(both(4000, 50, 1040).matched).toBe(20);
 });
 
-test("a node that did not answer has no numbers", () => {
+test("an unreachable node has no metrics", () => {
   const one = report(metrics(30), [["a", metrics(30)], ["b", metrics(0), SILENT]]);
   expect(chosen(one, "")?.forwarding.matched).toBe(30);
   expect(chosen(one, "a")?.forwarding.matched).toBe(30);

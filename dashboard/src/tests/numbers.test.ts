@@ -8,7 +8,7 @@ const forwarding = (part: Partial<Forwarding>): Forwarding => ({
   matched: 0, success: 0, failed: 0, dropped: 0, retried: 0, queuing: 0, inflight: 0, rate: 0, rate_last5m: 0, rate_max: 0, ...part,
 });
 
-test("the ring is whole, and small parts stay visible", () => {
+test("ring slices add up to one, and small slices stay visible", () => {
   const parts = slices(forwarding({ success: 1_000_000, failed: 1, queuing: 2, inflight: 3 }));
   expect(parts.map((part) => part.value)).toEqual([1_000_000, 5, 1, 0]);
   expect(parts.reduce((sum, part) => sum + part.share, 0)).toBeCloseTo(1);
@@ -17,7 +17,7 @@ test("the ring is whole, and small parts stay visible", () => {
   expect(slices(forwarding({})).every((part) => part.share === 0)).toBe(true);
 });
 
-test("a counter that falls was reset and gives no rate", () => {
+test("a decreasing counter counts as a reset and gives no rate", () => {
   const rate = new CounterRate();
   expect(rate.next(0, 100)).toBeUndefined();
   expect(rate.next(2000, 300)).toBe(100);
@@ -25,7 +25,7 @@ test("a counter that falls was reset and gives no rate", () => {
   expect(rate.next(5000, 7)).toBe(7);
 });
 
-test("a test shows what was reached, what failed and what was not tried", () => {
+test("connection test stages are marked done, failed or skipped", () => {
   const failed = {
     ok: false,
     reached: "connack",
@@ -46,7 +46,7 @@ test("a test shows what was reached, what failed and what was not tried", () => 
   expect(stages(undefined).every((stage) => stage.state === "waiting")).toBe(true);
 });
 
-test("sentence, detail and advice of a failed test are told apart", () => {
+test("a failed connection test's advice is split from its message", () => {
   const message = 'The name is another one. (only valid for DnsName("x").) Set SNI.';
   const report = { ok: false, steps: [], reason: "tls_name_mismatch", message, advice: "Set SNI." };
   expect(reasonOf(report)).toEqual({ code: report.reason, message: message.slice(0, -9), advice: "Set SNI." });
@@ -54,7 +54,7 @@ test("sentence, detail and advice of a failed test are told apart", () => {
   expect(reasonOf({ ok: true, steps: [] })).toBeUndefined();
 });
 
-test("every link has an address, even one that is called create", () => {
+test("link URLs round-trip, even for a link named create", () => {
   for (const name of ["eu-west", "create", "link", "a b", "ü"]) {
     for (const tab of ["overview", "settings"] as const) {
       const url = new URL(linkHref(name, tab), "http://x");
@@ -68,7 +68,7 @@ test("every link has an address, even one that is called create", () => {
   expect(parse("/nowhere", "").page).toBe("unknown");
 });
 
-test("numbers of nodes are summed, those of the whole cluster are not", () => {
+test("per-node metrics are summed, and replicated ones use the maximum", () => {
   const rows = [
     { node: "a", reachable: true, clients: 3, routes: 7 },
     { node: "b", reachable: true, clients: 4, routes: 8 },

@@ -1,12 +1,14 @@
 import { expect, test } from "vitest";
 import { complaints, fieldOf } from "../model/refusal";
 
-/** The rows of R-1, as the server writes them. */
+/**
+ * Encodes violations in the server's error format (R-1), and returns the resulting field and translation key of each.
+ */
 const said = (...violations: object[]) =>
   complaints("BAD_REQUEST", JSON.stringify(violations.length === 1 ? violations[0] : violations)).map(({ field, key }) => [field, key]);
 const at = (path: string, more: object) => ({ kind: "validation_error", path, ...more });
 
-test("the three kinds of paths name one field", () => {
+test("all three error path formats normalise to the same field", () => {
   expect(fieldOf("root.ssl.certfile")).toBe("ssl.certfile");
   expect(fieldOf("ssl.certfile")).toBe("ssl.certfile");
   expect(fieldOf("cluster.links.2.server")).toBe("server");
@@ -14,7 +16,7 @@ test("the three kinds of paths name one field", () => {
   expect(fieldOf(undefined)).toBe("");
 });
 
-test("each refusal of the contract comes to its field", () => {
+test("each documented validation error maps to its form field", () => {
   const table: [object, string, string][] = [
     [at("root.server", { reason: "required_field" }), "server", "refusal.required_field"],
     [at("cluster.links.1", { reason: "unknown_fields", unknown: "foo" }), "", "refusal.unknown_fields"],
@@ -46,7 +48,7 @@ test("each refusal of the contract comes to its field", () => {
   for (const [violation, field, key] of table) expect(said(violation), JSON.stringify(violation)).toEqual([[field, key]]);
 });
 
-test("every filter that is covered or wrong is named on its own", () => {
+test("each redundant or invalid topic filter gets its own error", () => {
   const redundant = complaints("BAD_REQUEST", JSON.stringify(at("topics", { reason: { reason: "redundant_topics", topics: ["t/1", "t/2"] } })));
   expect(redundant.map((one) => one.filter)).toEqual(["t/1", "t/2"]);
   const invalid = complaints(
@@ -66,7 +68,7 @@ test("every filter that is covered or wrong is named on its own", () => {
   ]);
 });
 
-test("several violations of a POST all come through", () => {
+test("all violations in one response are reported", () => {
   expect(said(at("root.name", { reason: "cluster_link_to_self" }), at("root.server", { reason: "required_field" }), at("root.topics", { reason: "required_field" }))).toEqual([
     ["name", "refusal.cluster_link_to_self"],
     ["server", "refusal.required_field"],
@@ -74,7 +76,7 @@ test("several violations of a POST all come through", () => {
   ]);
 });
 
-test("refusals without a schema violation are sentences of their own", () => {
+test("errors other than schema violations map to their own texts", () => {
   const key = (code: string, message = "") => complaints(code, message)[0]?.key;
   expect(key("ALREADY_EXISTS", "Cluster link already exists")).toBe("refusal.name_taken");
   expect(key("PRECONDITION_FAILED")).toBe("refusal.changed_meanwhile");

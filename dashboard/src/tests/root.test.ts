@@ -1,8 +1,8 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { expect, test } from "vitest";
 
-// A page that is named from "/" is missing below the path of a proxy.
-test("every address of a page is named from the root of the dashboard", () => {
+// A URL that starts with a literal "/" breaks when a proxy serves the dashboard under a path prefix.
+test("no page URL bypasses the dashboard's base path", () => {
   const all = readdirSync("src", { recursive: true, encoding: "utf8" });
   const files = all.filter((file) => /\.tsx?$/.test(file) && !file.startsWith("tests"));
   expect(files.length).toBeGreaterThan(40);

@@ -18,7 +18,7 @@ const node = (status: string, replication_status?: string) => ({
   ...(replication_status ? { replication_status } : {}),
 });
 
-test("running means pool and replication, as the server rolls it up", () => {
+test("a link is running only if both its pool and replication are up", () => {
   const table: [string, string, string][] = [
     ["connected", "online", "running"],
     ["connected", "bootstrapping", "connecting"],
@@ -35,14 +35,14 @@ test("running means pool and replication, as the server rolls it up", () => {
   expect(nodeWord(node("inconsistent"), false)).toBe("inconsistent");
 });
 
-test("nodes that differ make the link inconsistent", () => {
+test("different states on different nodes make the link inconsistent", () => {
   expect(linkWord(link({ node_status: [node("connected", "online"), node("connected", "online")] }))).toBe("running");
   expect(linkWord(link({ node_status: [node("connected", "online"), node("disconnected", "online")] }))).toBe("inconsistent");
   expect(linkWord(link({ enable: false, node_status: [node("disconnected", "disabled")] }))).toBe("stopped");
   expect(linkWord(link({}))).toBe("running");
 });
 
-test("one stalled node makes the link stalled, in the sending direction", () => {
+test("one stalled node marks the link's outgoing direction as stalled", () => {
   const stalled = { ...node("connected", "online"), reason: { code: "backlog_stalled", message: "" } };
   const stuck = link({ node_status: [node("connected", "online"), stalled] });
   expect(linkWord(stuck)).toBe("stalled");
@@ -52,17 +52,17 @@ test("one stalled node makes the link stalled, in the sending direction", () => 
   expect(linkWord(link({ node_status: [stalled, node("disconnected", "online")] }))).toBe("inconsistent");
 });
 
-test("backlog alarms name their link, and differ only in the detail", () => {
+test("a link's backlog alarms are grouped despite different details", () => {
   const alarm = (node: string, count: number) => ({ name: "cluster_link_backlog:eu", node, message: `The backlog of the link does not shrink. (${count} messages)` });
   expect(causes([alarm("n1", 5), alarm("n2", 7)])).toMatchObject([{ links: ["eu"], nodes: ["n1", "n2"] }]);
 });
 
-test("each direction has its own state, and a link without topics only sends", () => {
+test("each direction has its own state, and no topics means send-only", () => {
   expect(directions(link({ replication_status: "rejected" }))).toEqual({
     out: { state: "connected", tone: "good" },
     in: { state: "rejected", tone: "bad" },
   });
-  // A node that is away says nothing about the directions of the others.
+  // An unreachable node does not affect the directions reported by the other nodes.
   const silent = { node: "n2", status: "inconsistent", reason: { code: "node_unreachable", message: "" } };
   const partly = link({ status: "inconsistent", replication_status: "inconsistent", node_status: [node("connected", "online"), silent] });
   expect([directions(partly).out.state, directions(partly).in.state]).toEqual(["connected", "online"]);
@@ -73,12 +73,12 @@ test("each direction has its own state, and a link without topics only sends", (
   expect(directions(link({ enable: false })).out.tone).toBe("off");
 });
 
-test("a state of a newer server asks for attention instead of looking well", () => {
+test("an unknown state from a newer server gets the warning colour", () => {
   expect(toneOf("quarantined")).toBe("warn");
   expect(toneOf(undefined)).toBe("off");
 });
 
-test("nodes that are down already count against further failures", () => {
+test("nodes that are down reduce the number of tolerated failures", () => {
   const up = { node_status: "running" };
   const down = { node_status: "stopped" };
   expect(tolerates([up, up, up], 1)).toBe(1);
@@ -88,7 +88,7 @@ test("nodes that are down already count against further failures", () => {
   expect(tolerates([up], undefined)).toBeUndefined();
 });
 
-test("the worst fact decides the sentence of health", () => {
+test("the most severe problem determines the health summary", () => {
   const up = { node_status: "running" };
   const down = { node_status: "stopped" };
   const bad = link({ status: "disconnected" });
@@ -99,16 +99,16 @@ test("the worst fact decides the sentence of health", () => {
   expect(health([up], true, [link({ status: "connecting" })])).toMatchObject({ key: "health.links", tone: "busy" });
   expect(health([up, down], true, [bad])).toMatchObject({ key: "health.both", tone: "bad" });
   expect(health([up, down, down], false, [])).toMatchObject({ key: "health.noquorum", tone: "bad" });
-  // A silent node is told once, and not as a fault of each link that runs on the others.
+  // An unreachable node counts once as a node failure, and not as a fault of each link.
   const silent = { node: "n2", status: "inconsistent", reason: { code: "node_unreachable", message: "" } };
   const partly = link({ node_status: [node("connected", "online"), silent] });
   expect(linkWord(partly)).toBe("running");
   expect(health([up, up, down], true, [partly])).toMatchObject({ key: "health.nodes", params: { down: 1, ill: 0 } });
-  // A disabled link is a choice.
+  // A disabled link is not a fault.
   expect(health([up], true, [link({ enable: false, status: "disconnected" })]).tone).toBe("good");
 });
 
-test("one cause is one alarm, on however many nodes and parts of a link it shows", () => {
+test("alarms with one cause are grouped across nodes and link parts", () => {
   const alarm = (name: string, node: string, activate_at: string, message = "m") => ({ name, node, activate_at, message });
   const all = causes([
     alarm("cluster_link:eu", "n2", "2"),
@@ -124,7 +124,7 @@ test("one cause is one alarm, on however many nodes and parts of a link it shows
   ]);
 });
 
-test("the reason decides word and colour of a link that keeps trying", () => {
+test("the reason code determines the colour of a retrying link", () => {
   const trying = (code: string) => link({ node_status: [{ ...node("connecting", "connecting"), reason: { code, message: "" } }] });
   for (const [code, tone] of [["login_refused", "bad"], ["unknown_cluster", "warn"], ["starting", "busy"]] as const) {
     const one = trying(code);
@@ -132,12 +132,12 @@ test("the reason decides word and colour of a link that keeps trying", () => {
   }
 });
 
-test("fifty links with one cause are one alarm, whatever the details", () => {
+test("alarms of fifty links with one cause form one group", () => {
   const all = causes(Array.from({ length: 50 }, (_, n) => ({ name: `cluster_link:l${n}`, message: `It is down. (host ${n})` })));
   expect(all.map((one) => one.links.length)).toEqual([50]);
 });
 
-test("alarms that overlap are one outage, and a later one is another", () => {
+test("overlapping alarms merge into one outage, and later ones do not", () => {
   const time = (ms: number) => new Date(ms).toISOString();
   const past = (from: number, to: number) => ({ name: "a", activate_at: time(from), deactivate_at: time(to), duration: to - from });
   expect(causes([past(0, 10), past(50, 55), past(5, 20)]).map((one) => one.alarm.duration)).toEqual([5, 20]);

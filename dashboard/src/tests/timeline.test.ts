@@ -7,7 +7,7 @@ const event = (second: number, state: string, more: Partial<LinkEvent> = {}): Li
   node: "n1", at: at(second), part: "forwarding", who: "1", state, ...more,
 });
 
-test("a lane has spans of states, ends now and counts reconnects", () => {
+test("a timeline row has state spans up to now and counts reconnects", () => {
   const [lane] = lanes([event(30, "connected"), event(10, "connecting"), event(20, "disconnected"), event(11, "connected")], 40_000);
   expect(lane?.spans.map((span) => [span.from, span.to, span.tone])).toEqual([
     [10_000, 11_000, "busy"],
@@ -18,29 +18,29 @@ test("a lane has spans of states, ends now and counts reconnects", () => {
   expect(lane?.reconnects).toBe(1);
 });
 
-test("a connection that synchronises again was not lost", () => {
+test("a repeated route sync does not count as a reconnect", () => {
   const states = ["handshaking", "online", "bootstrapping", "online", "disconnected", "bootstrapping", "online"];
   const [lane] = lanes(states.map((state, index) => event(index, state)), 9_000);
   expect(lane?.reconnects).toBe(1);
 });
 
-test("of several connections the worst is shown", () => {
+test("a row with several connections shows the most severe state", () => {
   const [lane] = lanes([event(1, "connected"), event(2, "connected", { who: "2" }), event(3, "disconnected", { who: "2" }), event(5, "connected", { who: "2" })], 9_000);
   expect(lane?.spans.map((span) => span.tone)).toEqual(["good", "bad", "good"]);
 });
 
-test("each part of each node has a lane, route replication first", () => {
+test("each link part on each node gets a row, route replication first", () => {
   const found = lanes([event(1, "connected"), event(1, "connected", { node: "n2" }), event(1, "online", { part: "replication", who: "n1" })], 2_000);
   expect(found.map((lane) => `${lane.part} ${lane.node}`)).toEqual(["replication n1", "forwarding n1", "forwarding n2"]);
 });
 
-test("the window begins at the first event, and is two minutes at least", () => {
+test("the time range starts at the first event and covers at least two minutes", () => {
   expect(windowOf(lanes([event(1000, "connected")], 1_010_000), 1_010_000)).toEqual({ from: 890_000, to: 1_010_000 });
   expect(windowOf(lanes([event(0, "connected")], 9_000_000), 9_000_000).from).toBe(0);
   expect(windowOf([], 700_000)).toEqual({ from: 580_000, to: 700_000 });
 });
 
-test("the last errors are the newest of each kind, with the fix; what is well has none", () => {
+test("recent errors list the newest per reason and ignore healthy states", () => {
   const found = lastErrors(
     [
       event(1, "disconnected", { reason: "connect_failed", message: "old" }),

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import { parseDuration, parseSize, showBytes, showCount, showDuration, showMicros, showRate, splitDuration, splitSize } from "../model/units";
 
-test("durations are read as the configuration writes them", () => {
+test("durations are parsed in configuration syntax", () => {
   expect(parseDuration("15s")).toBe(15_000);
   expect(parseDuration("1m30s")).toBe(90_000);
   expect(parseDuration("1.5s")).toBe(1500);
@@ -22,7 +22,7 @@ test("a duration is split into the largest unit without a fraction", () => {
   expect(splitDuration("infinity")).toBeUndefined();
 });
 
-test("sizes are 1024-based, without fraction or space", () => {
+test("sizes are 1024-based and allow no fractions or spaces", () => {
   expect(parseSize("256MB")).toBe(256 * 1024 * 1024);
   expect(parseSize("1gb")).toBe(1024 ** 3);
   expect(parseSize(77)).toBe(77);
@@ -33,7 +33,7 @@ test("sizes are 1024-based, without fraction or space", () => {
   expect(splitSize(1025)).toEqual({ number: "1025", unit: "B" });
 });
 
-test("numbers are shown short and exact where they are small", () => {
+test("large numbers are abbreviated, and small ones are shown exactly", () => {
   expect(showCount(9999)).toBe("9,999");
   expect(showCount(10_240)).toBe("10.2k");
   expect(showCount(4_560_000)).toBe("4.56M");

@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 import { fill } from "../i18n";
 import { visible } from "../model/visible";
 
-test("hidden characters are shown by their code, and ordinary text stays", () => {
+test("hidden characters become code points, and ordinary text is unchanged", () => {
   expect(visible("a\u202eb\u0000\u2068c\u2069")).toBe("a<U+202E>b<U+0000><U+2068>c<U+2069>");
   expect(visible("温度 é\n\tשלום 👩\u200d🔧")).toBe("温度 é\n\tשלום 👩\u200d🔧");
 });

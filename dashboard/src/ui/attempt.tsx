@@ -1,4 +1,4 @@
-/** Actions whose outcome is a toast. */
+/** Helpers that run an action and show its result as a toast. */
 import { t, type Key } from "../i18n";
 import { toast } from "../state/toasts";
 import { Button } from "./controls";
@@ -16,7 +16,7 @@ export async function attempt(action: () => Promise<unknown>, done: string): Pro
   }
 }
 
-/** Asks first; `question` names what is lost. */
+/** A delete button that asks for confirmation. `question` is the key of the text that explains the consequences. */
 export function DeleteButton({ name, question, remove, done }: { name: string; question: Key; remove: (name: string) => Promise<void>; done: () => void }) {
   const ask = async () => {
     if (!(await confirm(t("delete.title"), t(question, { name }), t("delete"), true))) return;

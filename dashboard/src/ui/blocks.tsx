@@ -1,4 +1,4 @@
-/** The larger pieces that pages are made of. */
+/** Building blocks of pages: headers, cards, notices and lists of facts. */
 import { useId } from "preact/hooks";
 import { online, Refusal, Unreachable } from "../api/client";
 import { t } from "../i18n";
@@ -44,7 +44,7 @@ export function Card(props: { title?: string; actions?: Children; children: Chil
   );
 }
 
-/** Partial data is marked beside the title. */
+/** Card props that show "N of M nodes responded" beside the title if the data is incomplete. */
 export function noteOf(partial: Answered | undefined): { note?: string } {
   return partial ? { note: t("partial.nodes", partial) } : {};
 }
@@ -58,10 +58,10 @@ export function Empty({ title, children }: { title: string; children?: Children 
   );
 }
 
-/** What was asked for could not be read. What was read before stays on the page beside it. */
+/** The notice for a failed request. Data that was loaded earlier stays on the page. */
 export function Failure({ error, retry }: { error: unknown; retry?: () => void }) {
   if (error === undefined || error === null) return null;
-  // The banner at the top already says that nothing answers.
+  // The offline banner already reports that the server is unreachable.
   if (error instanceof Unreachable && !error.slow && !online.value) return null;
   const missing = error instanceof Refusal && error.status === 404;
   return (
@@ -86,20 +86,20 @@ export function Notice({ tone, children }: { tone: Tone; children: Children }) {
   );
 }
 
-/** A reason with what to do, and the lines to paste at the other side. */
+/** A notice with a reason, its advice, and any JSON to paste into a link's settings. */
 export function ReasonNotice(props: { reason: Reason; tone: Tone; link?: Link; local?: string; who?: Children }) {
-  const told = tell(props.reason, props.link, props.local);
+  const translated = tell(props.reason, props.link, props.local);
   return (
     <Notice tone={props.tone}>
       <p class="reason">
         {props.who ? <strong>{props.who}: </strong> : null}
-        {told.sentence} <code class="reason-code">{props.reason.code}</code>
+        {translated.sentence} <code class="reason-code">{props.reason.code}</code>
       </p>
-      {told.advice ? <p class="advice">{told.advice}</p> : null}
-      {told.paste ? (
+      {translated.advice ? <p class="advice">{translated.advice}</p> : null}
+      {translated.paste ? (
         <div class="paste">
-          <pre>{told.paste}</pre>
-          <CopyButton text={told.paste} />
+          <pre>{translated.paste}</pre>
+          <CopyButton text={translated.paste} />
         </div>
       ) : null}
     </Notice>
@@ -133,7 +133,7 @@ export function When({ at }: { at: string | undefined }) {
   );
 }
 
-/** One line of somebody's text; the tooltip has all of it. */
+/** User-supplied text truncated to one line, with the full text in a tooltip. */
 export function Cut({ text, href, mono }: { text: string | null | undefined; href?: string; mono?: boolean }) {
   const props = { class: mono ? "mono cut" : "cut", title: text ?? "", children: text || "–" };
   return href ? <a href={href} {...props} /> : <span {...props} />;

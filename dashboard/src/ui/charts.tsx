@@ -1,4 +1,4 @@
-/** Ring, bars and the throughput chart. Each has its numbers as text beside it. */
+/** Ring, bar and line charts. Each is accompanied by its values as text. */
 import { useEffect, useRef } from "preact/hooks";
 import UPlot from "uplot";
 import { t } from "../i18n";
@@ -39,7 +39,7 @@ export function Ring({ slices, total, label }: { slices: Slice[]; total: number;
   );
 }
 
-/** The last minute: the newest is at the right. */
+/** A bar chart of the last minute, with the newest value on the right. */
 export function Bars({ values, slots, label }: { values: number[]; slots: number; label: string }) {
   const most = Math.max(...values, 0);
   const from = slots - values.length;
@@ -62,7 +62,7 @@ export interface Series {
   color: string;
   values: (number | null)[];
   thin?: boolean;
-  /** Filled down to zero. */
+  /** Whether to shade the area below the line. Defaults to true. */
   fill?: boolean;
 }
 
@@ -71,11 +71,11 @@ interface ChartProps {
   series: Series[];
   label: string;
   height?: number;
-  /** Positions of two series between which is filled, the upper first. */
+  /** Indices of the two series between which the area is shaded, the upper one first. */
   band?: readonly [number, number];
-  /** A value as the axis writes it. */
+  /** Formats a value for the y axis. */
   show?: (value: number) => string;
-  /** The axis goes up to this at least. */
+  /** Minimum upper bound of the y axis. */
   least?: number;
 }
 
@@ -118,10 +118,10 @@ function data(props: { times: number[]; series: Series[] }): UPlot.AlignedData {
   return [props.times.map((ms) => ms / 1000), ...props.series.map((one) => one.values)] as UPlot.AlignedData;
 }
 
-/** The axis shows a minute at least: the first readings are a line, and not a point. */
+/** Minimum range of the time axis, so that the first few readings are drawn at a sensible scale. */
 const WINDOW_MIN_S = 60;
 
-/** Not from what uPlot proposes, which is a whole day for a single point. */
+/** The range of the time axis. Replaces uPlot's default, which is a whole day for a single point. */
 function lately(plot: UPlot): [number, number] {
   const times = plot.data?.[0] ?? [];
   const end = times[times.length - 1] ?? Date.now() / 1000;

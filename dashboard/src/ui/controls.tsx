@@ -1,4 +1,4 @@
-/** Buttons, switches, tags. A control that the role forbids stays focusable and says why. */
+/** Buttons, switches and tags. A control that the user's role may not use stays focusable and explains why. */
 import { useState } from "preact/hooks";
 import { t } from "../i18n";
 import { mayWrite } from "../state/session";
@@ -13,7 +13,7 @@ interface ButtonProps {
   small?: boolean;
   type?: "button" | "submit";
   busy?: boolean;
-  /** Changes something: needs the right to write. */
+  /** Marks a button that changes data, which is disabled for read-only users. */
   writes?: boolean;
   label?: string;
   onClick?: () => void;
@@ -103,13 +103,13 @@ export function CopyButton({ text, label, small = true }: { text: string; label?
   );
 }
 
-/** Plain HTTP on another host than localhost has no clipboard API; the old way works there. */
+/** Falls back to `execCommand`, because the Clipboard API is unavailable over plain HTTP except on localhost. */
 async function copyText(text: string): Promise<void> {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   const area = document.createElement("textarea");
   area.value = text;
   area.className = "sr-only";
-  // Inside an open dialog everything outside is inert and cannot be selected.
+  // While a modal dialog is open, elements outside it are inert and cannot be selected.
   (document.querySelector("dialog[open]") ?? document.body).append(area);
   area.select();
   const done = document.execCommand("copy");
@@ -117,7 +117,7 @@ async function copyText(text: string): Promise<void> {
   if (!done) throw new Error("copy refused");
 }
 
-/** Holds the place of what is being loaded. */
+/** A placeholder shown while data is loading. */
 export function Skeleton() {
   return (
     <div class="loading" role="status">
@@ -151,7 +151,7 @@ export function Segmented<T extends string>(props: {
   );
 }
 
-/** A small select among the tools of a list or a card. */
+/** A compact select for the toolbar of a list or card. */
 export function Choice(props: { label: string; value: string; options: readonly { value: string; text: string }[]; onChange: (value: string) => void }) {
   return (
     <select class="input compact" aria-label={props.label} value={props.value} onChange={(event) => props.onChange(event.currentTarget.value)}>

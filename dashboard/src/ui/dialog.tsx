@@ -1,4 +1,4 @@
-/** Questions before something is lost. The native dialog keeps the focus inside and obeys Esc. */
+/** Modal dialogs and confirmations. The native `<dialog>` traps the focus and closes on Esc. */
 import { signal } from "@preact/signals";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
 import { t } from "../i18n";
@@ -12,14 +12,14 @@ interface DialogProps {
   onClose: () => void;
   actions?: Children;
   wide?: boolean;
-  /** A stray click beside it does not close it: something would be lost. */
+  /** Ignore clicks on the backdrop, for dialogs whose content would be lost on closing. */
   sticky?: boolean;
 }
 
 export function Dialog({ title, children, onClose, actions, wide, sticky }: DialogProps) {
   const box = useRef<HTMLDialogElement>(null);
   const id = useId();
-  // A modal dialog would lock the login form out; it comes back after the login.
+  // Hide the dialog while logged out, because it would block the login form. It reopens after the login.
   const shown = session.value !== null;
   useLayoutEffect(() => {
     if (!shown) return undefined;

@@ -1,4 +1,4 @@
-/** Form fields: label, required mark at the right, hint, complaints tied to the input. */
+/** Form fields with a label, a required mark, a hint, and errors tied to the input by ARIA attributes. */
 import { useId, useState } from "preact/hooks";
 import { t, type Key } from "../i18n";
 import { say } from "./say";
@@ -71,7 +71,7 @@ interface InputProps {
   type?: "text" | "password" | "search" | "date";
   mode?: "numeric" | "text";
   autocomplete?: string;
-  /** For an input without a label element. */
+  /** The accessible name, for an input without a label element. */
   label?: string;
 }
 
@@ -126,7 +126,7 @@ export function Select<T extends string>(props: {
   );
 }
 
-/** A number and its unit. */
+/** An input for a number with a unit selector. */
 export function QuantityInput<U extends string>(props: {
   wiring: Wiring;
   value: Quantity<U>;
@@ -156,7 +156,7 @@ export function QuantityInput<U extends string>(props: {
   );
 }
 
-/** PEM text, typed or from a file; the server keeps it and answers with a path. */
+/** An input for PEM text, typed or loaded from a file. The server stores the text and returns a path in its place. */
 export function PemInput({ wiring, value, onInput }: InputProps) {
   const id = `${wiring.id}f`;
   const read = async (files: FileList | null) => {

@@ -1,4 +1,4 @@
-/** Short forms from a list of fields, on a page or in a dialog. */
+/** Simple forms generated from a list of fields, on a page or in a dialog. */
 import { useState } from "preact/hooks";
 import { t, word, type Key } from "../i18n";
 import type { Complaint } from "../model/refusal";
@@ -18,22 +18,22 @@ export interface Spec<N extends string> {
   options?: readonly { value: string; text: string }[];
   required?: boolean;
   locked?: boolean;
-  /** Whether the field applies; always when absent. */
+  /** Shows the field only if this returns true. By default it is always shown. */
   when?: (all: Record<string, string>) => boolean;
   check?: (value: string, all: Record<string, string>) => Key | undefined;
 }
 
-/** Options whose texts are `prefix.value`. */
+/** Builds select options, each labelled with the translation of `prefix.value`. */
 export const optionsOf = (prefix: string, values: readonly string[]) => values.map((value) => ({ value, text: word(prefix, value) }));
 
 interface Props<N extends string> {
   fields: readonly Spec<N>[];
   submit: string;
-  /** What it throws is shown below the fields. */
+  /** Errors thrown by this handler are shown below the fields. */
   onSubmit: (values: Record<N, string>) => Promise<unknown> | void;
   onEdit?: () => void;
   writes?: boolean;
-  /** Other buttons. */
+  /** Additional buttons, shown before the submit button. */
   children?: Children;
 }
 
@@ -100,7 +100,7 @@ function Control({ spec, ...props }: { spec: Spec<string>; wiring: Wiring; value
   return <Secret {...props} autocomplete={spec.kind} />;
 }
 
-/** Closes when `onSubmit` has succeeded. */
+/** A form in a dialog, which closes when `onSubmit` succeeds. */
 export function FormDialog<N extends string>({ title, lead, cancel, wide = false, onClose, ...form }: Props<N> & { title: string; lead?: string; cancel?: string; wide?: boolean; onClose: () => void }) {
   const [edited, setEdited] = useState(false);
   useLeaving(edited);

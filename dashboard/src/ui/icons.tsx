@@ -1,4 +1,4 @@
-/** Line icons, 20 × 20, in the colour of the text around them. Decoration: never the only label. */
+/** Line icons, 20 × 20, in the colour of the surrounding text. They are decorative, so controls need a label too. */
 import type { ComponentChildren } from "preact";
 
 const PATHS = {

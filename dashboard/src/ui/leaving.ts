@@ -3,10 +3,10 @@ import { t } from "../i18n";
 import { guardLeaving } from "../router";
 import { confirm } from "./dialog";
 
-/** Forms with changes; one may be in a dialog above another. */
+/** Number of forms with unsaved changes. There can be several, because a dialog may open above a form. */
 let forms = 0;
 
-/** Asks before typed changes are lost, by a link, by Back or by closing the tab. */
+/** Asks for confirmation before navigation, the Back button or closing the tab discards unsaved changes. */
 export function useLeaving(changed: boolean): void {
   useLayoutEffect(() => {
     if (!changed) return undefined;

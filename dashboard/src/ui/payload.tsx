@@ -3,7 +3,7 @@ import { t } from "../i18n";
 import { readable } from "../model/messages";
 import { showBytes } from "../model/units";
 
-/** A message's bytes, never interpreted as markup. */
+/** Shows a message payload as text or hex, never as markup. */
 export function Payload({ base64, size }: { base64: string; size: number }) {
   const { text, hex, shown } = useMemo(() => readable(base64, size), [base64, size]);
   const notes = [hex ? t("payload.hex") : "", shown < size ? t("payload.cut", { shown: showBytes(shown), all: showBytes(size) }) : ""].filter(Boolean);

@@ -1,10 +1,10 @@
-/** Complaints and errors as sentences in the user's language. */
+/** Turns form errors and failed requests into sentences in the user's language. */
 import { Refusal, Unreachable } from "../api/client";
 import { isKey, t, type Key, type Params } from "../i18n";
 import { tell } from "../i18n/reasons";
 import { complaints, type Complaint } from "../model/refusal";
 
-/** A parameter that begins with `@` is itself a text. */
+/** Translates a form error. A parameter that begins with `@` is a translation key and is translated too. */
 export function say(complaint: Complaint): string {
   const params: Params = {};
   for (const [name, value] of Object.entries(complaint.params)) {
@@ -14,7 +14,7 @@ export function say(complaint: Complaint): string {
   return t(complaint.key, params);
 }
 
-/** Refusals that mean the same whatever was asked for. */
+/** Error codes whose text does not depend on the request. */
 const CODES: Record<string, Key> = {
   ALREADY_EXISTS: "error.exists",
   PRECONDITION_FAILED: "error.changed",
@@ -26,7 +26,10 @@ const CODES: Record<string, Key> = {
   OIDC_NO_ROLE: "sso.no_role",
 };
 
-/** The message is a reason code, a colon and the English text. Only that text names the hub's address. */
+/**
+ * Explains a rejected invitation, given `code: English text`. Only `invitation_*` codes are translated, because for
+ * other codes the server's text is the only one that names the hub's address.
+ */
 function notAccepted(text: string): string {
   const [, code = "", message = text] = /^(\w+): (.*)$/s.exec(text) ?? [];
   if (!code.startsWith("invitation_")) return message;

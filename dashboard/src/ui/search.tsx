@@ -1,4 +1,4 @@
-/** Search boxes; those that ask the server wait until the typing pauses. */
+/** The search box, and a hook that delays server-side searches until typing pauses. */
 import { useEffect, useState } from "preact/hooks";
 import { t } from "../i18n";
 import { Button } from "./controls";

@@ -1,16 +1,16 @@
-/** A table of rows that are all in memory and whose cells wrap. Long lists of the server use `VirtualTable`. */
+/** A table with wrapping cells, for rows that are all in memory. Long, paged lists use `VirtualTable`. */
 import { useState } from "preact/hooks";
 import { t } from "../i18n";
 import { Empty, Failure } from "./blocks";
 import { Button, Skeleton } from "./controls";
 import type { Children } from "./icons";
 
-/** Rows drawn at first, and added by each click. */
+/** Number of rows shown at first, and added by each click on "Show more". */
 const PORTION = 50;
 
 interface Props<T> {
   label: string;
-  /** Undefined until they are loaded. */
+  /** Undefined while loading. */
   rows: readonly T[] | undefined;
   source?: { error: unknown; refresh: () => void };
   none?: string;

@@ -1,6 +1,6 @@
 /**
- * This cluster and its remotes, with one arrow per direction. The picture has a list of the same
- * facts behind it for those who do not see it.
+ * A diagram of this cluster and its remotes, with one arrow per direction. A hidden list gives the same information to
+ * screen readers.
  */
 import type { Link, LinkMetrics } from "../api/types";
 import { t, word } from "../i18n";
@@ -72,7 +72,7 @@ export function Topology(props: { local: string; links: Link[]; traffic: Map<str
           const way = directions(link);
           const says = texts(link, props.traffic.get(link.name) ?? {}, way);
           const state = linkWord(link);
-          // From the box of this cluster to the row of the remote, then straight.
+          // Each arrow curves from this cluster's box to the remote's row, and then runs straight.
           const bend = boxWidth + (phone ? 22 : 70);
           const start = middle + (links.length > 1 ? ((index / (links.length - 1)) * 2 - 1) * (own / 2 - 16) : 0);
           const curve = (up: number) =>
@@ -127,7 +127,7 @@ export function Topology(props: { local: string; links: Link[]; traffic: Map<str
   );
 }
 
-/** Both directions of one link, larger and with words (U-6). */
+/** The large diagram of one link's two directions, with their states as text (U-6). */
 export function DirectionsPicture({ link, local, traffic }: { link: Link; local: string; traffic: Traffic }) {
   const way = directions(link);
   const says = texts(link, traffic, way);

@@ -1,6 +1,6 @@
 /**
- * A table that draws only the rows in sight, over data that the server gives in pages: 100,000
- * clients are one scroll bar and never more than some thousand rows in memory.
+ * A table that renders only the visible rows of a paged list. Even 100,000 clients share one scroll bar, with at most a
+ * few thousand rows in memory.
  */
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Page } from "../api/types";
@@ -11,18 +11,18 @@ import type { Children } from "./icons";
 export interface Rows<T> {
   count: number;
   at: (index: number) => T | undefined;
-  /** Called with the range in sight. */
+  /** Called with the range of visible rows, so that their pages can be loaded. */
   see: (from: number, to: number) => void;
 }
 
 export const PAGE_ROWS = 200;
-/** Pages kept: what was scrolled past is read again when it comes back. */
+/** Maximum number of cached pages. An evicted page is fetched again when it scrolls back into view. */
 const PAGES_MAX = 20;
-/** Empty rows at the end while more is to come. */
+/** Number of placeholder rows at the end while there are more pages. */
 const MORE_ROWS = 12;
 
 export interface Paged<T> extends Rows<T> {
-  /** Rows known to be there, and whether there are more. */
+  /** Number of rows seen so far; `more` says whether further pages exist. */
   known: number;
   more: boolean;
   error: unknown;
@@ -32,9 +32,9 @@ export interface Paged<T> extends Rows<T> {
   missing: string[];
 }
 
-interface Book<T> {
+interface PageCache<T> {
   pages: Map<number, T[]>;
-  /** Where each page begins; the first begins without a cursor. */
+  /** The cursor of each page, by page index. The first page has none. */
   cursors: Map<number, string | undefined>;
   known: number;
   more: boolean;
@@ -43,11 +43,11 @@ interface Book<T> {
   error: unknown;
 }
 
-function blank<T>(): Book<T> {
+function blank<T>(): PageCache<T> {
   return { pages: new Map(), cursors: new Map([[0, undefined]]), known: 0, more: false, asked: new Set(), missing: [], error: undefined };
 }
 
-/** What a reader is asked for: a cursor, or for those without cursors the page's number from 1. */
+/** The page to fetch: by cursor or, for endpoints without cursors, by page number starting at 1. */
 export interface Wanted {
   page: number;
   cursor: string | undefined;
@@ -55,7 +55,7 @@ export interface Wanted {
 }
 
 export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promise<Page<T>>, key: string): Paged<T> {
-  const book = useRef<Book<T>>(blank());
+  const cache = useRef<PageCache<T>>(blank());
   const [, draw] = useState(0);
   const stop = useRef<AbortController>(new AbortController());
   const reader = useRef(read);
@@ -63,7 +63,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   const token = session.value?.token;
   const tick = retryTick.value;
 
-  const load = useCallback(async (number: number, into = book.current) => {
+  const load = useCallback(async (number: number, into = cache.current) => {
     if (into.asked.has(number) || !into.cursors.has(number)) return;
     into.asked.add(number);
     const signal = stop.current.signal;
@@ -99,19 +99,19 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   const restart = useCallback(() => {
     stop.current.abort();
     stop.current = new AbortController();
-    book.current = blank();
+    cache.current = blank();
     draw((n) => n + 1);
     void load(0);
   }, [load]);
 
-  /** What is shown stays until the new first page is here. */
+  /** Reloads the list, but keeps showing the old rows until the new first page arrives. */
   const refresh = useCallback(() => {
     stop.current.abort();
     const mine = (stop.current = new AbortController());
     const next = blank<T>();
     void load(0, next).then(() => {
       if (mine.signal.aborted) return;
-      book.current = next;
+      cache.current = next;
       draw((n) => n + 1);
     });
   }, [load]);
@@ -123,7 +123,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
 
   const see = useCallback(
     (from: number, to: number) => {
-      if (book.current.error) return;
+      if (cache.current.error) return;
       for (let page = Math.floor(from / PAGE_ROWS); page <= Math.floor(Math.max(to - 1, 0) / PAGE_ROWS); page += 1) {
         void load(page);
       }
@@ -131,12 +131,12 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
     [load],
   );
 
-  const current = book.current;
+  const current = cache.current;
   return {
     count: current.known + (current.more ? MORE_ROWS : 0),
     known: current.known,
     more: current.more,
-    at: (index) => book.current.pages.get(Math.floor(index / PAGE_ROWS))?.[index % PAGE_ROWS],
+    at: (index) => cache.current.pages.get(Math.floor(index / PAGE_ROWS))?.[index % PAGE_ROWS],
     see,
     error: current.error,
     loading: current.pages.size === 0 && current.error === undefined,
@@ -145,7 +145,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   };
 }
 
-/** Rows that are already here. */
+/** Wraps an in-memory list as `Rows`. */
 export function listRows<T>(list: readonly T[]): Rows<T> {
   return { count: list.length, at: (index) => list[index], see: () => undefined };
 }
@@ -154,7 +154,7 @@ export interface Column<T> {
   name: string;
   title: string;
   cell: (row: T) => Children;
-  /** Class of head and cells; gives the width in CSS. */
+  /** Right-aligns the column's header and cells. */
   end?: boolean;
 }
 

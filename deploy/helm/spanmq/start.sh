@@ -2,7 +2,7 @@
 set -eu
 umask 077
 secret=/run/spanmq/secret
-# The root of the volume is not ours, and may hold lost+found.
+# Use a subfolder, because the volume's root belongs to another user and may hold lost+found.
 data=/var/lib/spanmq/data
 
 cat >/tmp/api-keys <<END
@@ -10,8 +10,8 @@ $SPANMQ_API_KEY:$SPANMQ_API_SECRET:administrator
 $(cat $secret/metrics-key):$(cat $secret/metrics-secret):viewer
 END
 
-# `cluster init` succeeds only when every pod answers that it has no cluster, so a first pod that has
-# lost its volume does not found a second one.
+# Pod 0 bootstraps the cluster. `cluster init` succeeds only when every pod reports that it has no
+# cluster, so pod 0 does not create a second cluster after losing its volume.
 if [ "${POD_NAME##*-}" = 0 ]; then
   until [ -e $data/addresses.json ]; do
     sleep 2
@@ -19,7 +19,7 @@ if [ "${POD_NAME##*-}" = 0 ]; then
   done &
 fi
 
-# The kubelet replaces a renewed certificate in place, and SIGHUP makes the node read it.
+# The kubelet replaces a renewed certificate in place. Send SIGHUP so that the node reloads it.
 certificate=/run/spanmq/tls/tls.crt
 if [ -e $certificate ]; then
   served=$(cat $certificate)

@@ -1,16 +1,17 @@
 image:
-  # Required: where you pushed the image of deploy/docker/Dockerfile.
+  # Required: the repository to which you pushed the image built from deploy/docker/Dockerfile.
   repository: ""
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Three tolerate one failure, five tolerate two. Before lowering it, read docs/kubernetes.md.
+# Three replicas tolerate one failure, and five tolerate two. Read docs/kubernetes.md before you
+# scale down.
 replicas: 3
 
-# The first start fixes both in the volumes. Linked clusters know this one by clusterName, which
-# defaults to the name of the release.
+# Neither of these can be changed after the first start. Linked clusters know this cluster by
+# clusterName, which defaults to the name of the release.
 clusterName: ""
 clusterDomain: cluster.local
 
@@ -21,18 +22,18 @@ existingSecret: ""
 
 # Appended to spanmq.conf (HOCON). Changing config or files restarts the pods one by one.
 config: ""
-# Files beside spanmq.conf, by name, such as acl.conf. They are stored in a ConfigMap.
+# Extra files next to spanmq.conf, keyed by name, such as acl.conf. They are stored in a ConfigMap.
 files: {}
 
 tls:
-  # A kubernetes.io/tls secret; opens MQTT over TLS on 8883.
+  # Name of a kubernetes.io/tls secret. Setting it enables MQTT over TLS on port 8883.
   secretName: ""
 
 # The service for MQTT clients. The API has its own, which is always of type ClusterIP.
 service:
   type: ClusterIP
   annotations: {}
-  # Whether it offers 1883, without TLS.
+  # Whether the service exposes port 1883, without TLS.
   plaintext: true
 
 # The web UI and the API.
@@ -40,8 +41,8 @@ ingress:
   enabled: false
   className: ""
   host: ""
-  # The controller has to strip any path other than /. The chart sets that up for these two;
-  # with `other`, do it in annotations.
+  # The ingress controller must strip any path other than /. The chart configures this for nginx and
+  # traefik; with `other`, use annotations.
   path: /
   controller: nginx # nginx, traefik or other
   annotations: {}
@@ -66,7 +67,7 @@ resources:
   requests: { cpu: 250m, memory: 256Mi }
   limits: { memory: 1Gi }
 
-# On OpenShift, set the three IDs to null.
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001
@@ -78,7 +79,7 @@ podSecurityContext:
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
-# Default: prefer different machines.
+# By default, the pods prefer to run on different machines.
 affinity: {}
 extraEnv: []
 extraVolumes: []

@@ -1,4 +1,4 @@
-/** Who changed what, or tried to. Read on demand: rows that move cannot be studied. */
+/** The audit log page. It refreshes only on demand, so that rows do not move while they are being read. */
 import { access, type AuditEntry } from "../../api/access";
 import { t } from "../../i18n";
 import { usePoll } from "../../state/poll";

@@ -1,4 +1,4 @@
-/** Clients that may not connect. */
+/** The page of banned clients. */
 import { useState } from "preact/hooks";
 import { limits, type Ban } from "../../api/limits";
 import { t, word } from "../../i18n";

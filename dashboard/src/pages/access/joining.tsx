@@ -1,4 +1,4 @@
-/** Join tokens and the cluster secret. Each is shown once, when it is made. */
+/** The page for join tokens and the cluster secret. Each is shown only once, on creation. */
 import { useState } from "preact/hooks";
 import { limits } from "../../api/limits";
 import { t, type Key } from "../../i18n";

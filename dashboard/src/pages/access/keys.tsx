@@ -1,4 +1,4 @@
-/** API keys. A secret is shown once, when its key is made. */
+/** The API keys page. A secret is shown only once, when its key is created. */
 import { useState } from "preact/hooks";
 import { access, type ApiKey } from "../../api/access";
 import { t, word } from "../../i18n";
@@ -56,7 +56,7 @@ export function ApiKeys() {
 
 function KeyForm({ stored, onSaved, onClose }: { stored: Partial<ApiKey>; onSaved: (made?: ApiKey) => void; onClose: () => void }) {
   const { expired_at: before = "infinity" } = stored;
-  // Swedish dates are those of ISO 8601, in local time.
+  // The Swedish locale formats the local date as ISO 8601.
   const lastDay = before === "infinity" ? "" : new Date(before).toLocaleDateString("sv");
   const endOf = (day: string) => new Date(`${day}T23:59:59`);
   return (

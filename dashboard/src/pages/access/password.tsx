@@ -1,4 +1,4 @@
-/** Change my password. The server ends all logins of the user, so this browser logs in again. */
+/** The dialog for changing one's own password. The server ends all the user's logins, so the dialog logs in again. */
 import { access } from "../../api/access";
 import { api } from "../../api/endpoints";
 import { t, type Key } from "../../i18n";

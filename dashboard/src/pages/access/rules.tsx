@@ -1,4 +1,4 @@
-/** Access rules: ask what they decide, edit those of the cluster, read those of the nodes' files. */
+/** The access rules page: check a request, edit the cluster's rules, and view the nodes' rule files. */
 import { useState } from "preact/hooks";
 import { access, type Decision, type NodeRules } from "../../api/access";
 import { t, word } from "../../i18n";
@@ -12,12 +12,12 @@ import { Button, Skeleton } from "../../ui/controls";
 import { Form, optionsOf } from "../../ui/form";
 import { useLeaving } from "../../ui/leaving";
 
-/** Stands where other rules have their file. */
+/** The file name under which the API lists the cluster's rules. */
 const CLUSTER = "cluster";
 
 const textOf = (node: NodeRules | undefined, file: string | undefined) => node?.files.find((one) => one.file === file)?.text ?? "";
 
-/** The cluster's rules as the node knows them that is furthest. */
+/** The cluster's rules, taken from the node with the highest revision. */
 function stored(nodes: NodeRules[]) {
   const revision = Math.max(0, ...nodes.map((node) => node.cluster_revision ?? 0));
   return { revision, text: textOf(nodes.find((node) => node.cluster_revision === revision), CLUSTER) };
@@ -38,7 +38,7 @@ export function Rules() {
 function Check({ nodes }: { nodes: NodeRules[] }) {
   const [answer, setAnswer] = useState<Decision & { revision: number }>();
   const { revision } = stored(nodes);
-  // Nodes may have different files of one name, and any of them may have answered.
+  // Any node may have answered, and files of the same name can differ, so collect the matching line from all nodes.
   const lines = [...new Set(nodes.map((node) => textOf(node, answer?.file).split("\n")[(answer?.line ?? 0) - 1]))];
   return (
     <Card title={t("check.title")} note={t("cause.superuser")}>
@@ -72,7 +72,7 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
 }
 
 function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void }) {
-  // What the editing began with: saving is refused if somebody else has saved since.
+  // The text and revision when editing began. Saving is rejected if someone else has saved since.
   const [base, setBase] = useState<ReturnType<typeof stored>>();
   const [saved, setSaved] = useState<{ over: NodeRules[]; nodes: NodeRules[] }>();
   const [round, setRound] = useState(0);
@@ -104,7 +104,7 @@ function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void })
   );
 }
 
-/** Nodes with the same files are shown once. */
+/** Lists the rule files, grouping nodes whose files are identical. */
 function Files({ nodes }: { nodes: NodeRules[] }) {
   const groups = new Map<string, NodeRules>();
   for (const { node, no_match, files: all } of nodes) {

@@ -1,4 +1,4 @@
-/** Who may log in to the web UI with a password. */
+/** The page of web UI users, who log in with a password. */
 import { useState } from "preact/hooks";
 import { access, type User } from "../../api/access";
 import { t, word } from "../../i18n";

@@ -1,4 +1,4 @@
-/** What can be done to a link from the list and from its page; questions and toasts of U-2. */
+/** Actions on a link, with their confirmations and toasts (U-2). Used by the list and the detail page. */
 import { api } from "../../api/endpoints";
 import type { Link } from "../../api/types";
 import { t } from "../../i18n";
@@ -6,10 +6,10 @@ import { withEnable } from "../../model/link-form";
 import { attempt } from "../../ui/attempt";
 import { confirm } from "../../ui/dialog";
 
-/** Disabling asks; enabling does not. */
+/** Enables or disables a link. Only disabling asks for confirmation. */
 export async function switchLink(link: Link, on: boolean): Promise<boolean> {
   if (!on && !(await confirm(t("disable.title"), t("disable.text", { name: link.name }), t("disable")))) return false;
-  // The list may be some seconds old: what is written back is what is stored now.
+  // The list may be several seconds old, so read the link again before writing it back.
   return attempt(async () => {
     const now = await api.link(link.name);
     await api.updateLink(link.name, withEnable(now, on), now.revision);
@@ -21,7 +21,7 @@ export async function removeLink(name: string): Promise<boolean> {
   return attempt(() => api.deleteLink(name), t("toast.deleted"));
 }
 
-/** Adds an inbound rule to the link as it is stored now. */
+/** Adds an inbound rule to the link's latest stored settings. */
 export function bindLink(name: string, field: string, value: string): Promise<boolean> {
   return attempt(async () => {
     const now = await api.link(name);

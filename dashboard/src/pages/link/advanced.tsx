@@ -1,4 +1,4 @@
-/** Advanced settings: those of U-4 in its order, then ours. */
+/** The advanced settings of a link: first those required by U-4, in its order, then SpanMQ's own. */
 import { t, word, type Key } from "../../i18n";
 import type { Choice, Duration, LinkForm, Size } from "../../model/link-form";
 import { DURATION_UNITS, SIZE_UNITS, type DurationUnit } from "../../model/units";
@@ -90,7 +90,7 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
   );
 }
 
-/** A duration, or for ever. */
+/** Input for a TTL: a duration or infinity. */
 function Ttl({ wiring, value, onChange }: { wiring: Wiring; value: Duration | null; onChange: (value: Duration | null) => void }) {
   const { id, ...rest } = wiring;
   return (

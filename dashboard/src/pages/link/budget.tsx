@@ -1,4 +1,4 @@
-/** The traffic classes and the cap of a link: their fields in the form, and their numbers. */
+/** Form fields and statistics for a link's traffic classes and bandwidth cap. */
 import type { BufferMetrics, ClassMetrics, Link, LinkMetrics } from "../../api/types";
 import { t, type Key } from "../../i18n";
 import { CLASSES_MAX, classForm, type ClassForm } from "../../model/link-budget";
@@ -42,7 +42,7 @@ export function BudgetFields(props: PartProps) {
 }
 
 function ClassFields({ set, complaints, locked, one, index }: PartProps & { one: ClassForm; index: number }) {
-  // The server counts from 1.
+  // Field paths in the server's errors number the classes from 1.
   const number = index + 1;
   const write = (part: Partial<ClassForm>) => set((now) => ({ classes: now.classes.map((old, at) => (at === index ? { ...old, ...part } : old)) }));
   const field = (name: keyof ClassForm, label: Key) => ({ field: `classes.${number}.${name}`, label, complaints, locked });
@@ -88,7 +88,7 @@ export function showDrain({ messages, drain_s }: BufferMetrics): string {
 
 export const showRatio = (ratio: number | undefined) => (ratio === undefined ? "–" : `${ratio.toFixed(1)}:1`);
 
-/** Nothing for a link without classes and without a cap. */
+/** The statistics card for traffic classes and the cap. Renders nothing if the link has neither. */
 export function Budget({ link, metrics }: { link: Link; metrics: LinkMetrics | undefined }) {
   const { classes, volume } = metrics ?? {};
   if (!classes && !link.cap) return null;

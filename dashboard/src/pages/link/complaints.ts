@@ -1,15 +1,15 @@
-/** Complaints of a form; one goes away as soon as its field is edited. */
+/** The validation errors of a form. An error is cleared as soon as its field is edited. */
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Complaint } from "../../model/refusal";
 
 export interface Complaints {
   wrong: Complaint[];
   setWrong: (wrong: Complaint[]) => void;
-  /** For the form element: input events of all fields arrive there. */
+  /** Attach this to the form element, to which the input events of all fields bubble. */
   onInput: (event: Event) => void;
 }
 
-/** With the number of topics: when a row goes, others take its place and its complaint. */
+/** `topics` is the number of topic rows. Removing a row shifts the others, so it clears all topic errors. */
 export function useComplaints(topics: number): Complaints {
   const [wrong, setWrong] = useState<Complaint[]>([]);
   const forget = (isGone: (field: string) => boolean) =>

@@ -1,4 +1,4 @@
-/** How the connections of a link went: a lane per node and part, and the last errors with the fix. */
+/** A link's connection timeline, with a row per node and part, and its recent errors with advice. */
 import type { Link, LinkEvent } from "../../api/types";
 import { t, word } from "../../i18n";
 import { lanes, lastErrors, windowOf, type Lane } from "../../model/timeline";
@@ -7,7 +7,7 @@ import { showDuration } from "../../model/units";
 import { Card, ReasonNotice, When } from "../../ui/blocks";
 
 const ERRORS_MAX = 5;
-/** The picture is so many units wide; a shorter span is drawn this wide, so that it is seen. */
+/** Width of the timeline in SVG units. `LEAST` is the minimum width of a span, which keeps short ones visible. */
 const WIDTH = 1000;
 const LEAST = 3;
 
@@ -57,7 +57,7 @@ function LaneRow({ lane, from, to }: { lane: Lane; from: number; to: number }) {
   );
 }
 
-/** What went wrong lately; what is over is folded. */
+/** The link's recent errors. Those that are no longer current are collapsed. */
 export function LastErrors({ events, link, local }: { events: readonly LinkEvent[]; link: Link; local: string }) {
   const current = new Set([linkReason(link)?.code, ...(link.warnings ?? []).map((warning) => warning.code)]);
   const errors = lastErrors(events, ERRORS_MAX);

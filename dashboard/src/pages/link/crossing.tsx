@@ -1,4 +1,4 @@
-/** The kind of a link, what happens to messages that cross it, and the session of an MQTT link. */
+/** Form fields and details for a link's type, prefixes, retained sync, transit, compression and MQTT session. */
 import type { Link, LinkSession } from "../../api/types";
 import { t, word, type Key } from "../../i18n";
 import type { LinkForm } from "../../model/link-form";
@@ -61,7 +61,7 @@ export function MqttFields(props: PartProps) {
   );
 }
 
-/** Only what differs from a plain cluster link. */
+/** A card with the settings that differ from a plain cluster link; nothing if there are none. */
 export function CrossingFacts({ link }: { link: Link }) {
   const all: [Key, string | false | undefined][] = [
     ["form.send", link.send?.join(" ")],

@@ -1,4 +1,4 @@
-/** One link (U-6): how it goes, and what it is set to. */
+/** The detail page of a link (U-6): status, statistics and settings. */
 import { useMemo, useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
@@ -102,7 +102,7 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
 }
 
 function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }) {
-  // A rate from before the link was switched says nothing about it now.
+  // Start the rates over when the link is enabled or disabled, because earlier readings no longer apply.
   const rates = useMemo(() => new LinkRates(), [link.enable]);
   const read = async (signal: AbortSignal) => {
     const report = await api.linkMetrics(link.name, { signal });

@@ -1,4 +1,4 @@
-/** The last state changes, newest first. */
+/** A link's recent state changes, newest first. */
 import { useState } from "preact/hooks";
 import type { LinkEvent } from "../../api/types";
 import { t, word } from "../../i18n";
@@ -14,7 +14,7 @@ const FIRST = 6;
 
 export function Events({ polled, silent }: { polled: Polled<LinkEvent[]>; silent: Answered | undefined }) {
   const [all, setAll] = useState(false);
-  // The server tells the oldest first; of the same moment too.
+  // The server sends the oldest first. Reversing, unlike sorting, also orders events with equal timestamps.
   const events = [...(polled.value ?? [])].reverse();
   const many = (cluster.value?.nodes.length ?? 1) > 1;
   const shown = all ? events : events.slice(0, FIRST);
@@ -47,7 +47,7 @@ export function Events({ polled, silent }: { polled: Polled<LinkEvent[]>; silent
   );
 }
 
-/** An actor is called like its node; a connection of the pool has a number. */
+/** Describes an event's source. `who` is the node name for a replication actor, or the number of a pool connection. */
 function where(event: LinkEvent, many: boolean): string {
   const who = event.who === event.node ? "" : /^\d+$/.test(event.who) ? t("events.connection", { number: event.who }) : event.who;
   return [word("part", event.part), who, many || who === "" ? (event.node ?? "") : ""].filter(Boolean).join(" · ");

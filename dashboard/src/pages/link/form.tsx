@@ -1,4 +1,4 @@
-/** The fields of U-3, in its order; the advanced ones are in their own file. */
+/** The link form's fields, in the order of U-3. The advanced settings are in advanced.tsx. */
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
 import { isAdvanced, type Edit, type LinkForm } from "../../model/link-form";
@@ -22,7 +22,7 @@ export interface FormProps {
   editing: boolean;
 }
 
-/** Moves to the first field with a complaint, after it has been drawn; not away from whoever types elsewhere by then. */
+/** After the next render, focuses the first invalid field, unless the user has moved to another input by then. */
 export function focusFirst(complaints: Complaint[]): void {
   const before = document.activeElement;
   requestAnimationFrame(() =>
@@ -56,7 +56,7 @@ const SHOWN = new Set([
   "ssl.cacertfile",
 ]);
 
-/** Complaints for which the form has no field stand above it: none is lost. */
+/** The errors that have no visible field. They are shown above the form. */
 function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   return complaints.filter(({ field }) => {
     if (field.startsWith("ssl.") && !form.ssl.enable) return true;
@@ -177,10 +177,10 @@ const LISTS = {
   send: { title: "form.send", hint: "form.send.hint", number: "form.send.number", remove: "form.send.remove", add: "form.send.add" },
 } as const;
 
-/** Rows with delete and plus; each row has its own complaint. */
+/** An editable list of topic filters, with a remove button and an error message for each row. */
 function Topics({ form, set, complaints, locked, list }: PartProps & { list: keyof typeof LISTS }) {
   const [topics, words] = [form[list], LISTS[list]];
-  // A new row gets the focus as it is drawn. Any later, it could take the focus from the field that the user has moved to.
+  // Focus a new row while it is rendered. Doing so later could steal the focus from a field that the user has moved to.
   const added = useRef<number | null>(null);
   useLayoutEffect(() => {
     if (added.current !== null) document.querySelector<HTMLElement>(`[data-field="${list}.${added.current}"]`)?.focus();

@@ -1,4 +1,4 @@
-/** The link on each node: states with their reasons, and counters. One that did not answer is marked. */
+/** A table of the link's status, reason and counters on each node. Unreachable nodes are marked. */
 import type { Link, MetricsReport } from "../../api/types";
 import { t, word } from "../../i18n";
 import { tell } from "../../i18n/reasons";

@@ -1,4 +1,4 @@
-/** What stands above a link's numbers: why it is not running, and what to do next. */
+/** The notices above a link's statistics: why it is not running, and what to do next. */
 import { useState } from "preact/hooks";
 import type { Link, Reason } from "../../api/types";
 import { isKey, t } from "../../i18n";
@@ -33,14 +33,14 @@ export function Notices(props: Props) {
   );
 }
 
-/** The nodes that the reason is about, unless it is about all that answer. */
+/** The names of the nodes that report this reason; empty if all reachable nodes do. */
 function whose(link: Link, reason: Reason): string {
   const rows = (link.node_status ?? []).filter((row) => row.reason?.code !== "node_unreachable");
   const named = rows.filter((row) => row.reason?.code === reason.code);
   return named.length < rows.length ? named.map((row) => row.node).join(", ") : "";
 }
 
-/** The one thing to copy; "Paste settings" on the other side takes it. */
+/** Shows the settings of the remote's matching link, for "Paste settings" on the remote cluster. */
 export function OtherHalf({ link }: { link: Link }) {
   const server = ownAddress(about.value?.listeners ?? {}, link.ssl?.enable === true, location.hostname, cluster.value?.mqtt_addresses);
   const json = JSON.stringify(counterpart(link, cluster.value?.name ?? "", server));

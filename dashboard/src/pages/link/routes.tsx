@@ -1,4 +1,4 @@
-/** Routes of a link: what the remote's clients want from us, and what we tell it that ours want. */
+/** The routes of a link: topic filters learnt from the remote, and those announced to it. */
 import { useEffect, useRef, useState } from "preact/hooks";
 import { api } from "../../api/endpoints";
 import type { LearntRoute, Page, SentRoute } from "../../api/types";
@@ -38,14 +38,14 @@ export function RouteBrowser({ name, learnt, first }: { name: string; first: Sid
     async ({ page, limit }, signal): Promise<Page<Row>> => {
       const answer = await api.linkRoutes(name, { page, limit, filter: filter || undefined }, { signal });
       const data = side === "learnt" ? answer.learnt.map(ofLearnt) : answer.sent.map(ofSent);
-      // `hasnext` is about both lists; a short page is the last of this one.
+      // `hasnext` covers both lists, so `usePages` detects the end of this list by a short page.
       return { data, meta: { limit, hasnext: answer.meta.hasnext } };
     },
     `${name}\n${side}\n${filter}`,
   );
   const refresh = useRef<(() => void) | undefined>(undefined);
   useEffect(() => {
-    // The first time it is being read already.
+    // Refresh when the route count changes. The first run does nothing, because the list is already loading.
     refresh.current?.();
     refresh.current = rows.refresh;
   }, [learnt]);

@@ -1,4 +1,4 @@
-/** The settings tab: the same form, the revision, and the counterpart for the other side. */
+/** A link's Settings tab: the form, the revision, and the settings to copy to the remote cluster. */
 import { useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
@@ -17,13 +17,14 @@ import { OtherHalf } from "./notices";
 import { TestConnection } from "./test";
 
 export function Settings({ link, onSaved }: { link: Link; onSaved: () => void }) {
-  // What the form began with; polls bring newer links, but must not overwrite what is typed.
+  // The link as it was when editing began. Polling brings newer versions, which must not overwrite the user's input.
   const [base, setBase] = useState(link);
   const [form, setForm] = useState(() => toForm(link));
   const { wrong, setWrong, onInput } = useComplaints(form.topics.length + form.send.length);
   const [busy, setBusy] = useState(false);
   const changed = isChanged(form, toForm(base));
-  // Our own save is announced before it is answered, and the poll may lag behind the answer.
+  // Whether someone else has saved. Ignored during this form's own save, whose change event arrives before the
+  // response. The comparison is `>` because the polled link may lag behind that response.
   const older = !busy && (link.revision ?? 0) > (base.revision ?? 0);
   useLeaving(changed);
   if (older && !changed) {

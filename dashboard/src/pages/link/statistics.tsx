@@ -1,4 +1,4 @@
-/** Ring, rates and the rest of U-6, for the cluster or one node. */
+/** A link's statistics card (U-6): ring chart, rates and other counters, for the cluster or one node. */
 import { useState } from "preact/hooks";
 import { api } from "../../api/endpoints";
 import type { Link, MetricsReport } from "../../api/types";
@@ -14,7 +14,7 @@ import { resetStatistics } from "./actions";
 import { showDrain, showRatio } from "./budget";
 import { NodeChoice } from "./over-time";
 
-/** A minute of samples. */
+/** Number of bars in the rate chart: one minute of samples. */
 const BARS = 12;
 
 interface Props {

@@ -1,4 +1,4 @@
-/** Test connection: every stage with its tick and milliseconds; nothing is stored. */
+/** The "Test Connection" card, with the result and duration of each stage. The test saves nothing. */
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
@@ -16,7 +16,7 @@ const INCOMPLETE = Symbol("no server address");
 
 interface Props {
   body: () => Record<string, unknown>;
-  /** There is enough to try. */
+  /** Whether the form is complete enough to run the test. */
   ready: boolean;
 }
 
@@ -27,7 +27,7 @@ export function TestConnection({ body, ready }: Props) {
   const stop = useRef<AbortController | undefined>(undefined);
   useEffect(() => () => stop.current?.abort(), []);
   const outcome = useRef<HTMLDivElement>(null);
-  // The form's buttons stick to the bottom of the screen, where the result would appear.
+  // Scroll the result into view, because the form's sticky buttons would otherwise cover it.
   useLayoutEffect(() => {
     if (report || error) outcome.current?.scrollIntoView({ block: "center" });
   }, [report, error]);

@@ -1,4 +1,4 @@
-/** What the cluster holds now, in a few large numbers; each leads to its list. */
+/** The cluster's headline figures, such as connected clients. Each is a hyperlink to its list. */
 import type { NodeNumbers } from "../../api/types";
 import { t, type Key } from "../../i18n";
 import { everywhere, filtersOfClients, ofClients } from "../../model/statistics";

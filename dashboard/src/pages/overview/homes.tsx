@@ -1,4 +1,4 @@
-/** Where the persistent sessions of each node are served and copied. Hidden where there are none. */
+/** The table of session homes, with each home's primary and copies. Hidden if there are no homes. */
 import { useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";

@@ -1,4 +1,4 @@
-/** An invitation is issued at the hub, shown once, and accepted at the site. */
+/** Dialogs to issue an invitation at the hub, show its token once, and accept it at the site. */
 import { sites, type Issued, type Site } from "../../api/sites";
 import { t } from "../../i18n";
 import { isPrefix } from "../../model/link-form";

@@ -1,4 +1,4 @@
-/** The sites of this hub: which are connected, since when, and what waits for them. */
+/** The list of this hub's sites, with connection status and queued messages. */
 import { useState } from "preact/hooks";
 import { sites, type Issued, type Site } from "../../api/sites";
 import { t } from "../../i18n";
@@ -15,7 +15,7 @@ import { listRows, VirtualTable, type Column } from "../../ui/virtual";
 import { useParam } from "../list-page";
 import { InviteDialog, TokenDialog } from "./invitation";
 
-/** A hub has no more. */
+/** The maximum number of sites of a hub, so one request returns them all. */
 const SITES_MAX = 10_000;
 const TONES = { connected: "good", disconnected: "bad", invited: "busy", expired: "off" } as const;
 

@@ -1,8 +1,8 @@
-{{/* At most 52 characters: Kubernetes appends a hash to it for a label of each pod. */}}
+{{/* The name is limited to 52 characters, because Kubernetes appends a hash to it for a pod label. */}}
 {{- define "spanmq.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-spanmq" .Release.Name) (contains "spanmq" .Release.Name) -}}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) -}}
-{{- fail (printf "%q cannot name pods and services; choose a release name of at most 45 letters, digits and dashes that starts with a letter" $name) -}}
+{{- fail (printf "%q is not a valid name for pods and services; choose a release name of at most 45 letters, digits and dashes that starts with a letter" $name) -}}
 {{- end -}}
 {{- $name -}}
 {{- end }}
@@ -42,7 +42,7 @@ spanmq-secret-{{ print $content $sum | b64enc | replace "+" "-" | replace "/" "_
 
 {{- define "spanmq.config" -}}
 cluster.name = {{ .Values.clusterName | default .Release.Name | quote }}
-# Other pods may wait long for a machine or a volume.
+# Other pods may take a long time to get a machine or a volume.
 cluster.join.timeout = 1h
 # The kubelet, Prometheus and the ingress controller use HTTP on the pod network.
 insecure = true

@@ -5,7 +5,7 @@ metadata:
   name: {{ include "spanmq.name" . }}
   {{- include "spanmq.metadata" . | nindent 2 }}
 spec:
-  # Also in larger clusters: a session has three copies and needs two.
+  # One pod at a time, even in larger clusters: a session has three copies and needs two of them.
   maxUnavailable: 1
   selector:
     matchLabels:

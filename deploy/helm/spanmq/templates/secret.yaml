@@ -9,7 +9,7 @@ metadata:
   name: {{ include "spanmq.name" . }}
   {{- include "spanmq.metadata" . | nindent 2 }}
   annotations:
-    # It belongs with the volumes, which also outlive the release.
+    # Keep the secret on uninstall, because the data volumes are kept too and depend on it.
     helm.sh/resource-policy: keep
 data:
   cluster-secret: {{ get $kept "cluster-secret" | default (include "spanmq.newClusterSecret" . | b64enc) }}

@@ -1,5 +1,5 @@
 {{- if not (or .Values.service.plaintext .Values.tls.secretName) }}
-{{- fail "service.plaintext is false, which leaves clients no port; set tls.secretName" }}
+{{- fail "service.plaintext is false, so clients have no port to connect to; set tls.secretName" }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/component: members
 spec:
   clusterIP: None
-  # Members need each other to become ready.
+  # Pods must be able to reach each other before they can become ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "spanmq.selector" . | nindent 4 }}

@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "spanmq.name" . }}-headless
-  # No pod is ready without a majority. Updates still go one by one.
+  # Start all pods at once, because none becomes ready without a majority. Updates remain rolling.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -23,7 +23,8 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
-      # A service called spanmq would add SPANMQ_PORT and the like to the node's settings.
+      # Otherwise a service named spanmq would inject variables such as SPANMQ_PORT, which the node
+      # would read as settings.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .Values.drainSeconds 60 }}
       securityContext: {{ toJson .Values.podSecurityContext }}
@@ -54,7 +55,7 @@ spec:
                 fieldRef: { fieldPath: metadata.name }
             - name: POD_DOMAIN
               value: {{ include "spanmq.domain" . }}
-            # For the drain below, and for `kubectl exec`.
+            # Credentials for the preStop drain, and for commands run with `kubectl exec`.
             - name: SPANMQ_API_KEY
               value: pod
             - name: SPANMQ_API_SECRET
@@ -70,7 +71,7 @@ spec:
             {{- end }}
             - { name: api, containerPort: 18083 }
             - { name: cluster, containerPort: 5370 }
-          # Ten minutes, for a large journal.
+          # Allow ten minutes for startup, because loading a large journal takes time.
           startupProbe:
             httpGet: { path: /api/v5/livez, port: api }
             periodSeconds: 2
@@ -88,7 +89,8 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Kubernetes takes a terminating pod out of its services at once, without waiting for probes.
+                # Kubernetes removes a terminating pod from its services without waiting for probes,
+                # so a short --wait-health-check is enough.
                 command: [spanmq, cluster, drain, --wait-health-check, 5s, --timeout, {{ .Values.drainSeconds }}s]
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.resources }}
@@ -115,7 +117,7 @@ spec:
         - name: secret
           secret:
             secretName: {{ include "spanmq.secret" . }}
-            # Listed, so that Kubernetes names a missing key.
+            # The keys are listed so that Kubernetes reports a missing one by name.
             items:
               {{- range list "cluster-secret" "admin-password" "metrics-key" "metrics-secret" }}
               - { key: {{ . }}, path: {{ . }} }
@@ -127,7 +129,7 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  # Immutable, so nothing in here may depend on a version.
+  # This section is immutable, so nothing in it may depend on a version.
   volumeClaimTemplates:
     - metadata:
         name: data
