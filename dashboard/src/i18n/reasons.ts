@@ -1,7 +1,7 @@
 /**
- * The catalogue of reasons (linking/protocol/src/reason): sentence and what to do, per machine
- * word. English comes from the server, which knows the details; these texts serve 中文, and
- * English where the server sent the word alone.
+ * The description and advice for each reason code of linking/protocol/src/reason. The English UI
+ * shows the server's text, which has more detail. It uses these texts only if the server sent just
+ * the code; the Chinese UI always uses them.
  */
 import type { Alarm, Link, Reason } from "../api/types";
 import { pasteOf } from "../model/counterpart";
@@ -13,7 +13,7 @@ type Entry = { en: readonly [string, string?]; zh: readonly [string, string?] };
 export const REASONS: Record<string, Entry> = {
   ...SINK_REASONS,
   name_not_found: {
-    en: ["The host name of the remote cluster cannot be resolved.", "Check the host in the server address and the name service of this node."],
+    en: ["The host name of the remote cluster cannot be resolved.", "Check the host in the server address and the DNS configuration of this node."],
     zh: ["无法解析远程集群的主机名。", "请检查服务器地址 {server} 中的主机名，以及本节点的域名解析。"],
   },
   connection_refused: {
@@ -28,7 +28,7 @@ export const REASONS: Record<string, Entry> = {
     en: ["There is no network path to the remote host.", "Check routes and firewalls between this node and {server}."],
     zh: ["没有到远程主机的网络路径。", "请检查本节点到 {server} 之间的路由和防火墙。"],
   },
-  connection_lost: { en: ["The connection to the remote broke."], zh: ["与远程集群的连接中断，正在自动重连。"] },
+  connection_lost: { en: ["The connection to the remote was lost."], zh: ["与远程集群的连接中断，正在自动重连。"] },
   keep_alive_timeout: { en: ["The remote stopped answering pings."], zh: ["远程集群不再响应心跳，正在自动重连。"] },
   tls_untrusted: {
     en: ["The certificate of the remote is not signed by a trusted authority.", "Set the CA certificate that signed the remote's certificate."],
@@ -39,11 +39,11 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群的证书属于另一个主机名。", "请把 SNI 设为证书中的名称，或在服务器地址中使用该名称。"],
   },
   tls_version_1: {
-    en: ["The certificate of the remote is of X.509 version 1, which cannot be verified.", "Make the remote's certificate again with extensions: openssl x509 -req … -extfile FILE."],
+    en: ["The certificate of the remote uses X.509 version 1, which cannot be verified.", "Reissue the remote's certificate with extensions: openssl x509 -req … -extfile FILE."],
     zh: ["远程集群的证书是 X.509 第 1 版，无法验证。", "请重新签发带扩展的远程证书：openssl x509 -req … -extfile FILE，FILE 中写明 subjectAltName=DNS:主机名。"],
   },
   tls_no_names: {
-    en: ["The certificate of the remote names no host: it has no subjectAltName.", "Make the remote's certificate again with subjectAltName, or set SNI to disable."],
+    en: ["The certificate of the remote names no host: it has no subjectAltName.", "Reissue the remote's certificate with subjectAltName, or set SNI to disable."],
     zh: ["远程集群的证书没有写明主机名（缺少 subjectAltName）。", "请重新签发带 subjectAltName 的远程证书，或把 SNI 设为 disable，只验证签发机构。"],
   },
   tls_expired: {
@@ -96,7 +96,7 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群的访问规则禁止了集群连接的控制主题。", "请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
   },
   resp_subscription_denied: {
-    en: ["The remote refuses the subscription to the answer topic.", "Add an allow rule to the remote's acl.conf:"],
+    en: ["The remote refuses the subscription to the link's response topic.", "Add an allow rule to the remote's acl.conf:"],
     zh: ["远程集群拒绝订阅应答主题。", "请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
   },
   unknown_cluster: {
@@ -104,7 +104,7 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群没有以本集群名称命名的连接。", "请在 {remote} 上创建名为 {local} 的连接，例如使用以下内容："],
   },
   bad_remote_cluster_link_name: {
-    en: ["The remote cluster has another name than this link.", "Name this link exactly like the remote's cluster.name."],
+    en: ["The name of the remote cluster differs from the name of this link.", "Name this link exactly like the remote's cluster.name."],
     zh: ["远程集群的名称与该连接的名称不同。", "连接名称必须与远程集群的 cluster.name 完全一致；或把服务器地址改为正确的集群。"],
   },
   cluster_link_disabled: {
@@ -113,8 +113,8 @@ export const REASONS: Record<string, Entry> = {
   },
   remote_silent: {
     en: [
-      "The remote accepts this cluster, but none of its nodes comes here: it sends nothing, and does not tell what it wants.",
-      "Look at the status of the link {local} at the remote: it says why that does not get through.",
+      "The remote accepts this link, but none of its nodes connects back to this cluster, so no messages or routes arrive from it.",
+      "Check the status of the link {local} at the remote; it shows why that link cannot connect.",
     ],
     zh: [
       "远程集群接受本集群，但它的节点没有一个连到这里：它不发送消息，也不告知自己需要什么。",
@@ -130,11 +130,11 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群未在 5 秒内响应连接握手，正在自动重试。"],
   },
   protocol_error: {
-    en: ["The remote sent something that is not the link protocol.", "Check that the remote is a compatible version."],
+    en: ["The remote sent data that violates the link protocol.", "Check that the remote is a compatible version."],
     zh: ["远程集群发送了不符合连接协议的数据。", "请确认远程集群版本兼容，并查看两侧日志。"],
   },
   remote_protocol_error: {
-    en: ["The remote closed the connection for a link protocol error.", "Check that the remote is a compatible version."],
+    en: ["The remote closed the connection because of a link protocol error.", "Check that the remote is a compatible version."],
     zh: ["远程集群因连接协议错误关闭了连接。", "请确认远程集群版本兼容，并查看两侧日志。"],
   },
   batch_refused: {
@@ -162,40 +162,40 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群长时间未确认转发的消息，正在自动重连。"],
   },
   buffer_full: {
-    en: ["The buffer of the link is full.", "Raise the buffer limit, or find out why the remote takes so long."],
+    en: ["The buffer of the link is full.", "Raise the buffer limit, or find out why the remote is slow or unreachable."],
     zh: ["该连接的缓存已满。", "请提高缓存上限，或查明远程集群处理缓慢的原因。"],
   },
   backlog_not_shrinking: {
-    en: ["The backlog of the link does not shrink.", "See the detail for the cause. Send less over this link, or remove what limits it; otherwise the buffer fills up."],
+    en: ["The backlog of the link does not shrink.", "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up."],
     zh: ["该连接积压的消息没有减少。", "原因见详情。请减少经该连接发送的消息，或消除瓶颈，否则缓存将被占满。"],
   },
   backlog_stalled: {
-    en: ["The link is connected, but the messages that wait do not move.", "Check the load, the disks and the log of the remote, and any proxy on the way."],
+    en: ["The link is connected, but its queued messages do not move.", "Check the remote's load, disks and log, and any proxy between this node and the remote."],
     zh: ["连接已建立，但等待中的消息没有发出。", "请检查远程的负载、磁盘和日志，以及途经的代理。"],
   },
   volume_used_up: {
-    en: ["The link has used up the volume of its cap. Only exempt classes are sent; the rest waits.", "Wait for the next period, or raise cap.volume."],
+    en: ["The link has used up its data volume (cap.volume). Only exempt classes are sent; other messages stay queued.", "Wait until the volume resets with the next period, or raise cap.volume."],
     zh: ["该连接已用完流量限额。只发送豁免的类别，其余消息等待。", "请等待下一个周期，或提高流量限额。"],
   },
   single_address: {
-    en: ["The link has one address of a remote with several nodes, so it is down whenever that node is.", "List the addresses of all its nodes in server, separated by commas. If {server} is a load balancer, nothing needs to be done."],
+    en: ["The link has only one address of a remote with several nodes, so it fails whenever that node is down.", "List the addresses of all the remote's nodes in the link's server setting, separated by commas. If {server} is a load balancer, no action is needed."],
     zh: ["远程有多个节点，而该连接只有其中一个地址；该节点停机时连接就会中断。", "请在服务器地址中列出远程所有节点的地址，以逗号分隔。若 {server} 是负载均衡器，则无需处理。"],
   },
   buffer_unusable: {
-    en: ["The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.", "See the detail: mend or move away the folder that it names; the link tries again every second."],
+    en: ["The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.", "Repair the folder named in the status message, or move it away. The link retries every second."],
     zh: ["本节点无法打开该连接的缓存，发往该连接的 QoS 1 和 2 消息会被拒绝。", "请根据详情修复或移走其中提到的目录，连接每秒会重试一次。"],
   },
   clock_skew: {
-    en: ["The clocks of this node and of the remote differ.", "Run a time service on the nodes of both clusters: message expiry across the link counts by both clocks."],
+    en: ["The clocks of this node and of the remote differ.", "Synchronize the clocks of both clusters, for example with NTP. Message expiry across the link depends on both clocks."],
     zh: ["本节点与远程集群的时钟不一致。", "请在两个集群的节点上启用时间同步服务：跨集群消息的过期时间按双方时钟计算。"],
   },
   session_ended: { en: ["The remote ended the connection."], zh: ["远程集群结束了连接，正在自动重连。"] },
   peer_not_bound: {
-    en: ["The remote's identity is not fixed: the first client that spoke for it holds its name.", "Add an inbound rule to the link:"],
+    en: ["The link has no inbound rule, so the first client that claimed to be the remote is trusted as the remote.", "Add an inbound rule to the link:"],
     zh: ["远程集群的身份未固定：最先以其名义接入的客户端占用了该名称。", "请为该连接添加入站规则："],
   },
   identity_mismatch: {
-    en: ["A client without the right to it speaks for the remote's name.", "Find out who this client is. If it is right, name it in the link's inbound rule."],
+    en: ["An unauthorized client claims to be the remote cluster.", "Identify the client in the status message. If it is legitimate, allow it in the link's inbound rule."],
     zh: ["有未授权的客户端冒用远程集群的名称。", "请查明该客户端身份；若属正常，请在该连接的入站规则中写明它。"],
   },
   tls_verify_none: {
@@ -203,15 +203,15 @@ export const REASONS: Record<string, Entry> = {
     zh: ["未验证远程集群的证书。", "请开启“验证服务器证书”并填写 CA 证书。"],
   },
   sync_overflow: {
-    en: ["Too many route changes piled up while the remote was away; starting over."],
+    en: ["Too many route changes accumulated while the remote was unreachable; all routes are sent again."],
     zh: ["远程集群离线期间路由变更积压过多，正在重新同步。"],
   },
   no_quorum: {
-    en: ["This cluster has no quorum and cannot store what the remote sends.", "Bring back enough nodes of this cluster."],
+    en: ["This cluster has no quorum and cannot store what the remote sends.", "Restart or reconnect nodes of this cluster until a majority of its voting members is available."],
     zh: ["本集群没有多数派，无法保存远程集群发来的内容。", "请恢复足够多的节点。"],
   },
   node_unreachable: {
-    en: ["This node did not answer.", "Check this node and the cluster port."],
+    en: ["This node did not answer.", "Check that this node is running and that its cluster port is reachable."],
     zh: ["该节点没有应答。", "请检查该节点及其集群端口。"],
   },
   disabled: { en: ["The link is disabled here.", "Enable the link."], zh: ["该连接在本集群已停用。", "请启用该连接。"] },
@@ -224,35 +224,35 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程端口不接受该连接可用的任何 MQTT 版本。", "请检查端口、MQTT 版本，以及监听器是否要求 TLS 或 WebSocket。"],
   },
   websocket_refused: {
-    en: ["The remote refuses the WebSocket upgrade.", "Check mqtt.websocket_path, ssl.enable, and that server names a WebSocket listener."],
+    en: ["The remote refuses the WebSocket upgrade.", "Check mqtt.websocket_path and ssl.enable, and that the link's server setting points to a WebSocket listener."],
     zh: ["远程拒绝了 WebSocket 升级。", "请检查 WebSocket 路径和 TLS 设置，并确认该地址是 WebSocket 监听器。"],
   },
   loop_risk: {
-    en: ["The remote supports neither MQTT 5 nor the bridge bit, so it would send the link's own messages back.", "Change topics or send so that no topic matches both."],
+    en: ["The remote supports neither MQTT 5 nor the bridge bit, so it would send the link's own messages back.", "Change the link's `topics` or `send` filters so that no topic matches both."],
     zh: ["远程既不支持 MQTT 5，也不支持桥接标志，会把该连接发出的消息再发回来。", "请修改接收或发送主题，使两者互不重叠。"],
   },
   publish_refused: {
-    en: ["The remote refuses a message.", "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false."],
+    en: ["The remote refuses a message.", "Check that the remote's access rules allow the topics in `send`, and check its quotas and message size limit. If it does not support retained messages, set mqtt.retain = false."],
     zh: ["远程拒绝了消息。", "请检查远程的访问规则、配额和报文大小限制。若远程不支持保留消息，请关闭“发送保留标志”。"],
   },
   publish_unacknowledged: {
-    en: ["The remote has received a message, and does not acknowledge it.", "Check the remote's access rules and limits for this topic: some brokers drop a message that they refuse without an answer."],
+    en: ["The remote has received a message but does not acknowledge it.", "Check the remote's access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it."],
     zh: ["远程已收到一条消息，但始终未确认。", "请检查远程对该主题的访问规则和限制：有些 Broker 会直接丢弃被拒绝的消息而不作应答。"],
   },
   remote_echoes: {
-    en: ["The remote accepts the bridge bit, but sends the link's own messages back. The link drops these copies.", "Use mqtt.version = 5.0 if the remote has it, or change topics or send so that no topic matches both."],
+    en: ["The remote accepts the bridge bit, but sends the link's own messages back. The link drops these copies.", "Set mqtt.version = 5.0 if the remote supports it, or change the link's `topics` or `send` filters so that no topic matches both."],
     zh: ["远程接受了桥接标志，却仍回传该连接发出的消息。连接会丢弃这些副本。", "若远程支持，请将 MQTT 版本设为 5.0；或修改接收或发送主题，使两者互不重叠。"],
   },
   inbound_unusable: {
-    en: ["A message from the remote was too large or malformed, and was dropped.", "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote."],
+    en: ["A message from the remote was too large or malformed, and was dropped.", "Raise mqtt.max_packet_size in this cluster, or fix the client that publishes the message at the remote."],
     zh: ["来自远程的消息过大或格式错误，已丢弃。", "请调大本集群的 mqtt.max_packet_size，或修正远程的发布者。"],
   },
   subscription_denied: {
-    en: ["The remote refuses a subscription, so its messages do not arrive.", "Allow it in the remote's access rules, or narrow topics. If the remote limits subscriptions, lower mqtt.max_subscriptions."],
+    en: ["The remote refuses a subscription, so its messages do not arrive.", "Allow the subscription in the remote's access rules, or narrow the link's `topics` filters. If the remote limits the number of subscriptions, lower mqtt.max_subscriptions."],
     zh: ["远程拒绝了订阅，相应消息无法到达。", "请在远程的访问规则中放行，或缩小主题范围。若远程限制订阅数，请调低“最大订阅数”。"],
   },
   subscriptions_widened: {
-    en: ["The link may not subscribe to each filter that is wanted. It uses whole filters of topics instead, so unwanted messages cross too.", "If that traffic matters, narrow topics. Or see the detail, and raise mqtt.max_subscriptions and the remote's limit, or allow the filter there."],
+    en: ["The link cannot subscribe to each needed filter at the remote. It uses the broader filters of its topics setting instead, so it also receives unwanted messages.", "If the extra traffic matters, narrow the link's `topics` filters. Or fix the cause in the status message: raise mqtt.max_subscriptions and the remote's subscription limit, or allow the refused filter at the remote."],
     zh: ["该连接无法逐个订阅所需的过滤器，改为订阅完整的主题过滤器，无人需要的消息也会传来。", "若在意这部分流量，请缩小主题范围；或根据详情调高“最大订阅数”及远程的限制，或在远程放行该过滤器。"],
   },
   qos_downgraded: {
@@ -260,35 +260,35 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程只允许 QoS 0，连接中断时消息可能丢失。", "请在远程允许 QoS 1。"],
   },
   retain_unavailable: {
-    en: ["The remote keeps no retained messages, so messages go there without the retain flag.", "Enable retained messages at the remote, or accept this with mqtt.retain = false."],
+    en: ["The remote does not support retained messages, so messages are sent to it without the retain flag.", "Enable retained messages at the remote, or set mqtt.retain = false to accept this and clear the warning."],
     zh: ["远程不支持保留消息，发送时将去掉保留标志。", "请在远程启用保留消息，或关闭“发送保留标志”。"],
   },
   session_shortened: {
-    en: ["The remote keeps the session for less time than mqtt.session_expiry. A longer outage loses what is published there meanwhile.", "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match."],
+    en: ["The remote keeps the session for less time than mqtt.session_expiry. Messages published there during a longer outage are lost.", "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match."],
     zh: ["远程保存会话的时间短于所设的会话过期时间，更长的中断会丢失期间在远程发布的消息。", "请调高远程的会话过期上限，或相应调低本连接的设置。"],
   },
   session_lost: {
-    en: ["The remote did not keep the session. What was published there while the link was down is lost.", "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry)."],
+    en: ["The remote did not keep the session. Messages published there while the link was down are lost.", "Enable session persistence at the remote, and set mqtt.session_expiry to longer than the outages that you expect."],
     zh: ["远程未保存会话，连接中断期间在远程发布的消息已丢失。", "请在远程启用持久化，并使会话过期时间长于可能的中断。"],
   },
   clientid_shared: {
-    en: ["The remote has one session for this login, whatever the client id, so a second connection displaces the link.", "For retained = sync and a full link test, let the remote use the client id that it is sent (mosquitto: use_username_as_clientid false)."],
+    en: ["The remote allows one session per login, regardless of the client id, so a second connection disconnects the link.", "To use retained = sync or run a full link test, configure the remote to use the client ID that each client sends (mosquitto: use_username_as_clientid false)."],
     zh: ["无论客户端 ID 是什么，远程只为该登录保留一个会话，第二个连接会挤掉本连接。", "若要同步保留消息或完整测试连接，请让远程使用客户端发送的 ID（mosquitto：use_username_as_clientid false）。"],
   },
   retained_sync_failed: {
-    en: ["The retained messages could not be compared with the remote's.", "See the detail. If the remote refuses the login or a subscription, let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."],
+    en: ["The retained messages could not be compared with the remote's.", "The status message names the cause. If the remote refuses the login or a subscription, allow the link's user to connect with the client ID {clientid}:retained and to subscribe to the link's `topics` filters."],
     zh: ["无法与远程比对保留消息。", "请查看详情。若远程拒绝登录或订阅，请允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
   },
   retained_sync_incomplete: {
-    en: ["The remote has left out some of its retained messages, so values may be missing here.", "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split topics into narrower filters."],
+    en: ["The remote has left out some of its retained messages, so values may be missing here.", "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split the link's `topics` into narrower filters."],
     zh: ["远程遗漏了部分保留消息，本集群可能缺少一些值。", "请将远程的队列上限调到高于其保留消息数（mosquitto：max_queued_messages），或把主题拆分为范围更小的过滤器。"],
   },
   retained_wildcards_ignored: {
-    en: ["The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.", "List the retained topics in topics by name."],
+    en: ["The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.", "Add each retained topic to the link's `topics` by its full name, without wildcards."],
     zh: ["远程不为含通配符的过滤器发送保留消息，因此只同步本集群已知的主题。", "请在接收主题中逐个列出保留消息的主题名。"],
   },
   retained_sync_limited: {
-    en: ["The remote does not mark live messages as retained, so retained messages follow only at each comparison.", "Use a remote with MQTT 5, or lower links.resync_interval."],
+    en: ["The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.", "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often."],
     zh: ["远程不给实时消息加保留标志，保留消息只在每次比对时更新。", "请使用支持 MQTT 5 的远程，或调低 links.resync_interval。"],
   },
   invitation_expired: {
@@ -304,7 +304,7 @@ export const REASONS: Record<string, Entry> = {
     zh: ["中心已撤销或更换该邀请。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
   },
   invitation_of_other_cluster: {
-    en: ["The invitation was issued by another cluster than the one at this address.", "Check the address. If the hub was rebuilt, restore its backup or invite this site again."],
+    en: ["The invitation was not issued by the cluster at this address.", "Check the hub's address. If the hub was rebuilt, restore its backup or invite this site again."],
     zh: ["该邀请不是由此地址上的集群签发的。", "请检查地址。若中心已重建，请恢复其备份或重新邀请本站点。"],
   },
   topic_has_comma: {
@@ -330,7 +330,7 @@ export const REASONS: Record<string, Entry> = {
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
 
-/** Alarms of nodes (node/src/alarms.rs, unreachable.rs); the server tells them in English. */
+/** Translations of node alarms, which the server reports in English. */
 export const ALARMS: Record<string, string> = {
   session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，或 mqtt.max_mqueue_len、limits.session_stored_* 过小。",
   cluster_link_site_absent: "有站点长时间未连接：请在“站点”页面查看，并检查其线路和供电。",
@@ -349,7 +349,7 @@ export const ALARMS: Record<string, string> = {
   memory_high: "内存超过 limits.memory_high_percent：新的连接和发布会被拒绝。",
 };
 
-/** Whose queues are full, of an alarm that names some of them. */
+/** Extracts the client IDs that an alarm about full queues lists. */
 function fullQueues(details: Record<string, unknown> | undefined): string {
   const queues = details?.["queues"];
   if (!Array.isArray(queues)) return "";
@@ -374,10 +374,10 @@ export function sayAlarm(alarm: Alarm): string {
   const [kind = "", site] = alarm.name.split(":");
   if (lang.value === "zh" && kind === "cluster_link_site_absent") return `${ALARMS[kind]}（${site}）`;
   const code = alarmReason(alarm);
-  return code ? tell({ code, message }).sentence : message;
+  return code ? describe({ code, message }).sentence : message;
 }
 
-/** What the topic tester's answer says about each link, word by word. */
+/** Translations of the topic tester's explanation for each link. */
 export const BECAUSE: Record<string, string> = {
   "of the topics that begin with $ only $SYS/ can leave the cluster": "以 $ 开头的主题中，只有 $SYS/ 可以离开本集群。",
   "topics under $SYS/brokers/ stay in their cluster": "$SYS/brokers/ 下的主题不会离开本集群。",
@@ -402,23 +402,23 @@ export function because(text: string): string {
   return lang.value === "zh" ? chinese : `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
-export interface Told {
+export interface Description {
   sentence: string;
   advice: string;
   paste: string;
 }
 
 /** What to show for a reason, in the user's language. */
-export function tell(reason: Reason, link?: Pick<Link, "name" | "server" | "clientid">, local = ""): Told {
-  return tellIn(lang.value, reason, link, local);
+export function describe(reason: Reason, link?: Pick<Link, "name" | "server" | "clientid">, local = ""): Description {
+  return describeIn(lang.value, reason, link, local);
 }
 
-export function tellIn(
+export function describeIn(
   language: Lang,
   reason: Reason,
   link?: Pick<Link, "name" | "server" | "clientid">,
   local = "",
-): Told {
+): Description {
   const { text, paste } = pasteOf(reason.advice);
   const entry = REASONS[reason.code];
   const own = entry?.[language];
@@ -430,7 +430,7 @@ export function tellIn(
   };
   if (!own || (language === "en" && reason.message)) {
     const advice = text || (own?.[1] && !reason.advice ? fill(own[1], params) : "");
-    // The server writes the detail behind the full stop.
+    // The server appends the detail after the first sentence.
     const message = reason.message.replace(/\. \((.*)\)$/, " ($1).");
     return { sentence: message || own?.[0] || reason.code, advice, paste };
   }

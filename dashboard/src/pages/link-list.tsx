@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Link } from "../api/types";
 import { t, word } from "../i18n";
-import { tell } from "../i18n/reasons";
+import { describe } from "../i18n/reasons";
 import { arrange, NOT_RUNNING, SORTS, WORST_FIRST } from "../model/link-list";
 import { linkReason, linkWord, nodeWord, partialOf, toneOf } from "../model/status";
 import { showCount } from "../model/units";
@@ -139,12 +139,12 @@ function Topics({ topics }: { topics: string[] }) {
 function Status({ link }: { link: Link }) {
   const state = linkWord(link);
   const nodes = (link.node_status ?? []).map((node) => {
-    const why = node.reason ? ` – ${tell(node.reason, link).sentence}` : "";
+    const why = node.reason ? ` – ${describe(node.reason, link).sentence}` : "";
     return `${node.node}: ${word("state", nodeWord(node, link.enable, link.paused))}${why}`;
   });
   const partial = partialOf(link);
   const why = link.enable ? linkReason(link) : undefined;
-  const reason = why ? tell(why, link).sentence : partial ? t("partial.nodes", partial) : "";
+  const reason = why ? describe(why, link).sentence : partial ? t("partial.nodes", partial) : "";
   return (
     <span class="stack">
       <Tag tone={toneOf(state)} tip={nodes.join("\n")}>

@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Explain, Route } from "../api/types";
 import { t, word } from "../i18n";
-import { because, tell } from "../i18n/reasons";
+import { because, describe } from "../i18n/reasons";
 import { topicProblem } from "../model/messages";
 import { toneOf } from "../model/status";
 import { at } from "../root";
@@ -141,7 +141,7 @@ function Explanation({ found }: { found: Found }) {
               </p>
               <p class="soft">{because(row.because)}</p>
               {row.class ? <p class="soft">{t("budget.explained", { name: row.class.name, priority: row.class.priority })}</p> : null}
-              {row.reason ? <p class="soft">{tell(row.reason).sentence}</p> : null}
+              {row.reason ? <p class="soft">{describe(row.reason).sentence}</p> : null}
               <Filters filters={row.matching} />
             </li>
           ))}

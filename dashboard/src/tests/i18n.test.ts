@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { expect, test } from "vitest";
 import { en } from "../i18n/en";
 import { fill, lang } from "../i18n";
-import { ALARMS, BECAUSE, REASONS, sayAlarm, tellIn } from "../i18n/reasons";
+import { ALARMS, BECAUSE, REASONS, sayAlarm, describeIn } from "../i18n/reasons";
 import { zh } from "../i18n/zh";
 
 const names = (text: string) => [...new Set([...text.matchAll(/\{(\w+)\}/g)].map((match) => match[1] ?? ""))];
@@ -67,12 +67,12 @@ test("a reason in Chinese keeps its detail and the JSON to paste", () => {
     message: "The remote has no link for the name of this cluster. (seen twice)",
     advice: 'Create a link named "us" at eu; for example with this body: {"name":"us"}',
   };
-  const translated = tellIn("zh", reason, { name: "eu", server: "h:1883" }, "us");
+  const translated = describeIn("zh", reason, { name: "eu", server: "h:1883" }, "us");
   expect(translated.sentence).toMatch(/远程集群.*\(seen twice\)$/);
   expect(translated.advice).toContain("us");
   expect(translated.paste).toBe('{"name":"us"}');
-  expect(tellIn("en", reason).sentence).toBe("The remote has no link for the name of this cluster (seen twice).");
-  expect(tellIn("zh", { code: "brand_new", message: "Something new." }).sentence).toBe("Something new.");
+  expect(describeIn("en", reason).sentence).toBe("The remote has no link for the name of this cluster (seen twice).");
+  expect(describeIn("zh", { code: "brand_new", message: "Something new." }).sentence).toBe("Something new.");
 });
 
 test("every explanation of the topic tester is translated", () => {

@@ -2,7 +2,7 @@
 import { useId } from "preact/hooks";
 import { online, Refusal, Unreachable } from "../api/client";
 import { t } from "../i18n";
-import { tell } from "../i18n/reasons";
+import { describe } from "../i18n/reasons";
 import type { Link, Reason } from "../api/types";
 import type { Answered, Tone } from "../model/status";
 import { Button, CopyButton } from "./controls";
@@ -88,7 +88,7 @@ export function Notice({ tone, children }: { tone: Tone; children: Children }) {
 
 /** A notice with a reason, its advice, and any JSON to paste into a link's settings. */
 export function ReasonNotice(props: { reason: Reason; tone: Tone; link?: Link; local?: string; who?: Children }) {
-  const translated = tell(props.reason, props.link, props.local);
+  const translated = describe(props.reason, props.link, props.local);
   return (
     <Notice tone={props.tone}>
       <p class="reason">

@@ -1,7 +1,7 @@
 /** Turns form errors and failed requests into sentences in the user's language. */
 import { Refusal, Unreachable } from "../api/client";
 import { isKey, t, type Key, type Params } from "../i18n";
-import { tell } from "../i18n/reasons";
+import { describe } from "../i18n/reasons";
 import { complaints, type Complaint } from "../model/refusal";
 
 /** Translates a form error. A parameter that begins with `@` is a translation key and is translated too. */
@@ -33,7 +33,7 @@ const CODES: Record<string, Key> = {
 function notAccepted(text: string): string {
   const [, code = "", message = text] = /^(\w+): (.*)$/s.exec(text) ?? [];
   if (!code.startsWith("invitation_")) return message;
-  const { sentence, advice } = tell({ code, message: "" });
+  const { sentence, advice } = describe({ code, message: "" });
   return `${sentence} ${advice}`;
 }
 

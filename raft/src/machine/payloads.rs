@@ -114,7 +114,7 @@ impl PayloadStore {
         let mut recent = self.recent.lock();
         recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
         recent.payloads.extend(payloads);
-        // The margin makes transactions large.
+        // Wait for an eighth more than the budget, so that one transaction writes many payloads.
         if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
             let _ = self.wake_writer.try_send(());
         }

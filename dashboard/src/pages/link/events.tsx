@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import type { LinkEvent } from "../../api/types";
 import { t, word } from "../../i18n";
-import { tell } from "../../i18n/reasons";
+import { describe } from "../../i18n/reasons";
 import { toneOf, type Answered } from "../../model/status";
 import { errorOf } from "../../model/timeline";
 import { cluster } from "../../state/cluster";
@@ -30,7 +30,7 @@ export function Events({ polled, silent }: { polled: Polled<LinkEvent[]>; silent
               <p>
                 <strong>{word("state", event.state)}</strong> <span class="soft">{where(event, many)}</span>
               </p>
-              {reason ? <p>{tell(reason).sentence}</p> : null}
+              {reason ? <p>{describe(reason).sentence}</p> : null}
               <p class="soft">
                 <When at={event.at} />
               </p>

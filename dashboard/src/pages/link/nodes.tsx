@@ -1,7 +1,7 @@
 /** A table of the link's status, reason and counters on each node. Unreachable nodes are marked. */
 import type { Link, MetricsReport } from "../../api/types";
 import { t, word } from "../../i18n";
-import { tell } from "../../i18n/reasons";
+import { describe } from "../../i18n/reasons";
 import { byReason, linkReason, nodeWord, partial, toneOf } from "../../model/status";
 import { showCount, showRate } from "../../model/units";
 import { Card, noteOf } from "../../ui/blocks";
@@ -36,7 +36,7 @@ export function NodeStatusTable({ link, report, local }: { link: Link; report: M
               const unheard = status?.reason?.code === "node_unreachable";
               const row = unheard ? undefined : metrics.get(node);
               const state = status ? nodeWord(status, link.enable, link.paused) : "unreachable";
-              const why = status?.reason ? tell(status.reason, link, local) : undefined;
+              const why = status?.reason ? describe(status.reason, link, local) : undefined;
               const number = (value: number | undefined) => (
                 <td class="end" title={value === undefined ? undefined : String(value)}>
                   {value === undefined ? "–" : showCount(value)}

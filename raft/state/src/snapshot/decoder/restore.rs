@@ -92,10 +92,7 @@ impl Restore {
                 self.links(record)
             }
             Record::Retained { topic, message, expiry_at_ms, revision } => {
-                spanmq_topic::check_name(&topic).map_err(|_| "retained topic")?;
-                let message = RetainedMessage::new(&topic, message, expiry_at_ms, revision);
-                self.payloads.extend(message.message.downgrade());
-                fresh(self.state.retained.put(&topic, message), "retained topic twice")
+                self.retained(&topic, RetainedMessage::new(&topic, message, expiry_at_ms, revision))
             }
             Record::Access { kind, name, record } => {
                 self.state.access.put((kind, name), record);
@@ -108,6 +105,12 @@ impl Restore {
             }
             of_a_remote => self.remotes(of_a_remote),
         }
+    }
+
+    fn retained(&mut self, topic: &Arc<str>, message: RetainedMessage) -> Checked {
+        spanmq_topic::check_name(topic).map_err(|_| "retained topic")?;
+        self.payloads.extend(message.message.downgrade());
+        fresh(self.state.retained.put(topic, message), "retained topic twice")
     }
 
     fn stamp(&mut self, topic: &Arc<str>, stamp: crate::Stamp) -> Checked {
