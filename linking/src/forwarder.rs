@@ -288,7 +288,9 @@ impl ForwardActor {
         let mut done = Vec::new();
         for command in commands {
             let Command::Settle { seq, outcome } = command else { continue };
-            if let Outcome::Refused(code @ 0x80..) = outcome {
+            if let Outcome::Refused(code) = outcome
+                && code.is_failure()
+            {
                 let word = match *code {
                     UNACKNOWLEDGED => ReasonWord::PublishUnacknowledged,
                     code => ReasonWord::from_ack(code),
@@ -431,7 +433,7 @@ impl Connected for ForwardActor {
             for (place, (seq, at)) in sent.into_iter().enumerate() {
                 let code = codes.as_ref().and_then(|codes| codes.get(place)).unwrap_or(&code);
                 acks.push((seq, *code));
-                if *code < 0x80 {
+                if !code.is_failure() {
                     latencies.push(now.saturating_duration_since(at));
                 }
             }

@@ -19,8 +19,8 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_link_protocol::upstream::code;
 use spanmq_queue::{Gather, Outcome};
+use spanmq_reason_code::ReasonCode;
 
 use crate::heartbeats::Heartbeats;
 use crate::log_limit::LogLimit;
@@ -57,14 +57,14 @@ pub struct ControlPublish {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlReply {
     /// PUBACK or PUBREC with this code.
-    Ack(u8),
+    Ack(ReasonCode),
     /// PUBACK for a bundle whose messages have different results, listed in the user property
     /// [`CODES`].
     ///
     /// [`CODES`]: spanmq_link_protocol::message::CODES
     AckEach(String),
     /// DISCONNECT with this code and no acknowledgement.
-    Disconnect(u8),
+    Disconnect(ReasonCode),
 }
 
 /// A callback that receives one reply for each PUBLISH of a batch.
@@ -212,16 +212,16 @@ impl Caller {
                 // The link is not running on this node yet. Disconnect, as a refusal would be
                 // final.
                 None if self.shared.ports.leader.has_link(cluster) => {
-                    return ControlReply::Disconnect(code::SERVER_BUSY);
+                    return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
                 }
                 None => {
                     self.log_drop(cluster, &DropCause::UnknownLink);
-                    return ControlReply::Ack(code::NOT_AUTHORIZED);
+                    return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
                 }
             },
         };
         let Some(delivery) = deliveries.get_mut(index) else {
-            return ControlReply::Ack(code::NOT_AUTHORIZED);
+            return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
         };
         let counters = &delivery.link.status.inbound;
         delivery.received.0 += 1;
@@ -245,7 +245,7 @@ impl Caller {
                 delivery.places.push(place);
                 delivery.ids.push(may_repeat.then_some(record.id));
                 delivery.records.push(record);
-                ControlReply::Ack(code::SUCCESS)
+                ControlReply::Ack(ReasonCode::SUCCESS)
             }
             Err(Dropped { code, why }) => {
                 counters.dropped(&why);
@@ -262,7 +262,7 @@ impl Caller {
     ) -> Result<MessageRecord, Dropped> {
         if !link.prefixes.is_empty() || !record.properties.user_properties.is_empty() {
             let entered = crossing::enter(link, &mut record, &self.shared.registry.signature);
-            entered.map_err(|why| Dropped { code: code::NO_MATCHING_SUBSCRIBERS, why })?;
+            entered.map_err(|why| Dropped { code: ReasonCode::NO_MATCHING_SUBSCRIBERS, why })?;
         }
         Ok(record)
     }
@@ -375,7 +375,7 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlRepl
     let mut verdicts = verdicts.into_iter();
     let one = |count: &usize| {
         let each: Vec<ControlReply> = verdicts.by_ref().take(*count).collect();
-        let first = each.first().cloned().unwrap_or(ControlReply::Ack(code::SUCCESS));
+        let first = each.first().cloned().unwrap_or(ControlReply::Ack(ReasonCode::SUCCESS));
         if each.iter().all(|verdict| *verdict == first) {
             return first;
         }
@@ -407,7 +407,7 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
 fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
         // Disconnect so that the remote resends: an acknowledgement is final, whatever its code.
-        return ControlReply::Disconnect(code::SERVER_BUSY);
+        return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
     }
     ControlReply::Ack(match delivered.for_publisher() {
         Outcome::Held => delivered_code(true),
@@ -423,13 +423,17 @@ mod tests {
     #[test]
     fn bundle_gets_one_ack_with_per_message_codes_if_results_differ() {
         use ControlReply::{Ack, AckEach, Disconnect};
-        let verdicts = |codes: &[u8]| codes.iter().map(|code| Ack(*code)).collect::<Vec<_>>();
+        let verdicts =
+            |codes: &[u8]| codes.iter().map(|&code| Ack(code.into())).collect::<Vec<_>>();
         let all = verdicts(&[0, 0x10, 0x10, 0, 0, 0x97, 0]);
         let answers = of_bundles(&[1, 2, 3, 1], all);
-        assert_eq!(answers, [Ack(0), Ack(0x10), AckEach("0*2,151".into()), Ack(0)]);
+        assert_eq!(
+            answers,
+            [Ack(0.into()), Ack(0x10.into()), AckEach("0*2,151".into()), Ack(0.into())]
+        );
         // A temporary refusal of one message disconnects, so that the whole bundle is resent.
         let mut all = verdicts(&[0, 0, 0]);
-        all[1] = Disconnect(0x89);
-        assert_eq!(of_bundles(&[3], all), [Disconnect(0x89)]);
+        all[1] = Disconnect(0x89.into());
+        assert_eq!(of_bundles(&[3], all), [Disconnect(0x89.into())]);
     }
 }

@@ -12,6 +12,7 @@ use spanmq_link_protocol::mqtt::Remote;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
+use spanmq_reason_code::ReasonCode;
 
 use crate::client::{Connection, Failed, Login, Opened, Packet, Purpose, Stage, millis, open};
 
@@ -115,7 +116,8 @@ async fn ask(
     loop {
         match connection.receive(1).await?.pop() {
             Some(Packet::SubAck { codes, .. }) => {
-                if let code @ 0x80.. = codes.first().copied().unwrap_or(0x80) {
+                let code = codes.first().copied().unwrap_or(ReasonCode::UNSPECIFIED_ERROR);
+                if code.is_failure() {
                     let detail = format!("reason code {code:#04x}");
                     return Err(Reason::with_detail(ReasonWord::RespSubscriptionDenied, &detail));
                 }
@@ -123,7 +125,9 @@ async fn ask(
                 *step = (Stage::Handshake, Instant::now());
                 send_handshake(link, cluster, actor, connection, (&answers, &correlation))?;
             }
-            Some(Packet::PubAck { code: 0x80.., .. }) => return Err(ReasonWord::AclDenied.into()),
+            Some(Packet::PubAck { code, .. }) if code.is_failure() => {
+                return Err(ReasonWord::AclDenied.into());
+            }
             Some(Packet::Publish(Ok(message), _))
                 if message.properties.correlation_data.as_deref()
                     == Some(correlation.as_bytes()) =>

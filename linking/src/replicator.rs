@@ -20,6 +20,7 @@ use spanmq_link_protocol::replication::{
     Command, Event, Packet, PacketToken, Phase, Replication, ReplicationCounters,
     ReplicationSettings,
 };
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::Subscription;
 
 use crate::client::{self, Connected, Login, OpenInfo, Purpose, Wire};
@@ -309,7 +310,8 @@ impl Connected for Replicator {
                     self.waiting.remove(&id).map(|token| Event::PubAck { token, code })
                 }
                 client::Packet::SubAck { codes, .. } => {
-                    Some(Event::SubAck { code: codes.first().copied().unwrap_or(0x80) })
+                    let code = codes.first().copied().unwrap_or(ReasonCode::UNSPECIFIED_ERROR);
+                    Some(Event::SubAck { code })
                 }
                 client::Packet::Publish(message, acknowledgement) => {
                     acknowledgement.into_iter().for_each(|it| connection.acknowledge(it));

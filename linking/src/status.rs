@@ -13,7 +13,7 @@ use spanmq_link_protocol::line::{BacklogFinding, LineReport};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::status::LineMetrics;
-use spanmq_link_protocol::upstream::code;
+use spanmq_reason_code::ReasonCode;
 
 use crate::buffer::BufferStats;
 use crate::client::Server;
@@ -332,13 +332,13 @@ impl Status {
     }
 
     /// Counts the reason codes with which the remote has acknowledged forwarded messages.
-    pub(crate) fn answered(&self, codes: impl Iterator<Item = u8>) {
+    pub(crate) fn answered(&self, codes: impl Iterator<Item = ReasonCode>) {
         let mut answers = self.answers.lock();
         for code in codes {
             match code {
-                code::SUCCESS => answers.taken += 1,
-                code::NO_MATCHING_SUBSCRIBERS => answers.unwanted += 1,
-                code::NOT_AUTHORIZED => answers.forbidden += 1,
+                ReasonCode::SUCCESS => answers.taken += 1,
+                ReasonCode::NO_MATCHING_SUBSCRIBERS => answers.unwanted += 1,
+                ReasonCode::NOT_AUTHORIZED => answers.forbidden += 1,
                 _ => {}
             }
         }

@@ -12,8 +12,9 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::upstream::{
     ActorKey, Command, Event, InitOutcome, LinkFacts, Note, PublishToken, RoutePublish,
-    RoutesOutcome, UpstreamConnection, code,
+    RoutesOutcome, UpstreamConnection,
 };
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::command::{RemoteCommand, RemoteOp, RemoteReply};
 use spanmq_state::{Command as StateCommand, Reply, portions};
 use tokio::runtime::Handle;
@@ -99,7 +100,7 @@ impl Upstream {
         });
         if let Err(refused) = sender.try_send(Batch { publishes, answer }) {
             let batch = refused.into_inner();
-            let busy = ControlReply::Disconnect(code::SERVER_BUSY);
+            let busy = ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
             (batch.answer)(vec![busy; batch.publishes.len()]);
         }
     }
@@ -156,7 +157,7 @@ impl Connection {
         if publishes.is_empty() {
             return Vec::new();
         }
-        let refused = vec![ControlReply::Disconnect(code::SERVER_BUSY); publishes.len()];
+        let refused = vec![ControlReply::Disconnect(ReasonCode::SERVER_BUSY); publishes.len()];
         let (sender, receiver) = oneshot::channel();
         // Ignore a send error: the receiver is dropped only when the node stops.
         let answer = Box::new(move |verdicts| drop(sender.send(verdicts)));
@@ -168,7 +169,7 @@ impl Connection {
         self.next_token += 1;
         let link = self.shared.registry.get(&publish.cluster);
         if link.is_none() && self.shared.ports.leader.has_link(&publish.cluster) {
-            return ControlReply::Disconnect(code::SERVER_BUSY);
+            return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
@@ -187,14 +188,16 @@ impl Connection {
             response_topic: publish.response_topic,
             correlation_data: publish.correlation_data,
         });
-        let mut verdict = ControlReply::Ack(code::SUCCESS);
+        let mut verdict = ControlReply::Ack(ReasonCode::SUCCESS);
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             for command in self.machine.handle(event) {
                 match command {
                     Command::Ack { code, .. } => verdict = ControlReply::Ack(code),
                     Command::Disconnect { code, cause } => {
-                        if let Some(link) = link.as_ref().filter(|_| code != code::SERVER_BUSY) {
+                        if let Some(link) =
+                            link.as_ref().filter(|_| code != ReasonCode::SERVER_BUSY)
+                        {
                             link.refuses(Reason::with_detail(ReasonWord::ProtocolError, &cause));
                         }
                         self.log_disconnect(&cause);
@@ -206,7 +209,7 @@ impl Connection {
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {
                         self.log_disconnect("received a heartbeat from an expired actor");
-                        return ControlReply::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
+                        return ControlReply::Disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR);
                     }
                     other => events.extend(self.perform(other, link.as_ref()).await),
                 }

@@ -2,14 +2,9 @@
 
 use std::sync::Arc;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Properties, QoS};
 use spanmq_topic::Subscription;
-
-const CLIENT_ID_INVALID: u8 = 0x85;
-const RETAIN_NOT_SUPPORTED: u8 = 0x9A;
-const QOS_NOT_SUPPORTED: u8 = 0x9B;
-const SHARED_NOT_SUPPORTED: u8 = 0x9E;
-const WILDCARDS_NOT_SUPPORTED: u8 = 0xA2;
 
 /// Rules for all clients of a node. They are advertised to 5.0 clients in CONNACK.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,16 +67,20 @@ impl Default for ClientRules {
 }
 
 impl ClientRules {
-    pub(crate) fn check_client_id(&self, id: &str) -> Result<(), u8> {
-        if id.len() > self.client_id_bytes_max { Err(CLIENT_ID_INVALID) } else { Ok(()) }
+    pub(crate) fn check_client_id(&self, id: &str) -> Result<(), ReasonCode> {
+        if id.len() > self.client_id_bytes_max {
+            Err(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks QoS and retain flag of a PUBLISH, or of the will of a CONNECT [MQTT-3.2.2-12].
-    pub(crate) fn check_message(&self, qos: QoS, retain: bool) -> Result<(), u8> {
+    pub(crate) fn check_message(&self, qos: QoS, retain: bool) -> Result<(), ReasonCode> {
         if qos > self.qos_max {
-            Err(QOS_NOT_SUPPORTED)
+            Err(ReasonCode::QOS_NOT_SUPPORTED)
         } else if retain && !self.retain {
-            Err(RETAIN_NOT_SUPPORTED)
+            Err(ReasonCode::RETAIN_NOT_SUPPORTED)
         } else {
             Ok(())
         }
@@ -89,11 +88,11 @@ impl ClientRules {
 
     /// Checks one filter of a SUBSCRIBE. An error is the SUBACK code for this filter and does not
     /// close the connection, because the other filters may be valid.
-    pub(crate) fn check_filter(&self, subscription: &Subscription) -> Result<(), u8> {
+    pub(crate) fn check_filter(&self, subscription: &Subscription) -> Result<(), ReasonCode> {
         if !self.shared && matches!(subscription, Subscription::Shared(_)) {
-            Err(SHARED_NOT_SUPPORTED)
+            Err(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED)
         } else if !self.wildcards && subscription.filter().contains(['+', '#']) {
-            Err(WILDCARDS_NOT_SUPPORTED)
+            Err(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED)
         } else {
             Ok(())
         }
@@ -121,15 +120,15 @@ mod tests {
             ..ClientRules::default()
         };
         assert_eq!(rules.check_message(QoS::AtLeastOnce, false), Ok(()));
-        assert_eq!(rules.check_message(QoS::ExactlyOnce, false), Err(0x9B));
-        assert_eq!(rules.check_message(QoS::AtMostOnce, true), Err(0x9A));
+        assert_eq!(rules.check_message(QoS::ExactlyOnce, false), Err(0x9B.into()));
+        assert_eq!(rules.check_message(QoS::AtMostOnce, true), Err(0x9A.into()));
         let filter = |text: &str| rules.check_filter(&text.parse().unwrap());
         assert_eq!(filter("a/b"), Ok(()));
-        assert_eq!(filter("a/+"), Err(0xA2));
-        assert_eq!(filter("#"), Err(0xA2));
-        assert_eq!(filter("$share/g/a"), Err(0x9E));
+        assert_eq!(filter("a/+"), Err(0xA2.into()));
+        assert_eq!(filter("#"), Err(0xA2.into()));
+        assert_eq!(filter("$share/g/a"), Err(0x9E.into()));
         assert_eq!(rules.check_client_id(&"x".repeat(23)), Ok(()));
-        assert_eq!(rules.check_client_id(&"x".repeat(24)), Err(0x85));
+        assert_eq!(rules.check_client_id(&"x".repeat(24)), Err(0x85.into()));
     }
 
     #[test]

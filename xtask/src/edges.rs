@@ -20,31 +20,32 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-text", 0),
     ("spanmq-tls", 0),
     ("spanmq-topic", 0),
-    ("spanmq-queue", 0),
+    ("spanmq-reason-code", 0),
     ("spanmq-compress", 0),
-    ("spanmq-session", 1),
-    ("spanmq-access", 1),
-    ("spanmq-membership", 1),
-    ("spanmq-state", 1),
-    ("spanmq-link-protocol", 1),
-    ("spanmq-api-model", 1),
-    ("spanmq-segment", 1),
-    ("spanmq-port", 1),
-    ("spanmq-config", 2),
-    ("spanmq-forward", 2),
-    ("spanmq-replica", 2),
-    ("spanmq-sites", 2),
-    ("spanmq-mqtt", 3),
-    ("spanmq-raft", 3),
-    ("spanmq-linking", 3),
-    ("spanmq-api", 4),
-    ("spanmq-cli", 4),
-    ("spanmq-demo", 5),
-    ("spanmq", 6),
-    ("cluster-tests", 7),
-    ("spanmq-bench", 7),
-    ("spanmq-cost", 7),
-    ("xtask", 8),
+    ("spanmq-queue", 1),
+    ("spanmq-session", 2),
+    ("spanmq-access", 2),
+    ("spanmq-membership", 2),
+    ("spanmq-state", 2),
+    ("spanmq-link-protocol", 2),
+    ("spanmq-api-model", 2),
+    ("spanmq-segment", 2),
+    ("spanmq-port", 2),
+    ("spanmq-config", 3),
+    ("spanmq-forward", 3),
+    ("spanmq-replica", 3),
+    ("spanmq-sites", 3),
+    ("spanmq-mqtt", 4),
+    ("spanmq-raft", 4),
+    ("spanmq-linking", 4),
+    ("spanmq-api", 5),
+    ("spanmq-cli", 5),
+    ("spanmq-demo", 6),
+    ("spanmq", 7),
+    ("cluster-tests", 8),
+    ("spanmq-bench", 8),
+    ("spanmq-cost", 8),
+    ("xtask", 9),
 ];
 
 /// Pure crates: no runtime, no sockets, no TLS.
@@ -61,6 +62,7 @@ const PURE: &[&str] = &[
     "spanmq-replica",
     "spanmq-sites",
     "spanmq-queue",
+    "spanmq-reason-code",
     "spanmq-compress",
     "spanmq-http",
 ];
@@ -128,15 +130,15 @@ mod tests {
     #[test]
     fn dependency_within_the_same_layer_is_rejected() {
         let layers = LAYERS.iter().copied().collect();
-        assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-raft").is_some());
-        assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-topic").is_none());
+        assert!(violation(&layers, "spanmq-mqtt", 4, "spanmq-raft").is_some());
+        assert!(violation(&layers, "spanmq-mqtt", 4, "spanmq-topic").is_none());
     }
 
     #[test]
     fn pure_crate_must_not_depend_on_a_runtime() {
         let layers = LAYERS.iter().copied().collect();
-        assert!(violation(&layers, "spanmq-state", 1, "tokio").is_some());
-        assert!(violation(&layers, "spanmq-session", 1, "ntex-io").is_some());
-        assert!(violation(&layers, "spanmq-session", 1, "bytes").is_none());
+        assert!(violation(&layers, "spanmq-state", 2, "tokio").is_some());
+        assert!(violation(&layers, "spanmq-session", 2, "ntex-io").is_some());
+        assert!(violation(&layers, "spanmq-session", 2, "bytes").is_none());
     }
 }

@@ -8,6 +8,7 @@ use spanmq_api_model::{
     EndedSubscription, MonitorCurrent, NewSubscription, PageQuery, RetainedMessage,
     RetainedTopicQuery, Subscription, TopicRoute, TopicsQuery,
 };
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::State;
 use spanmq_topic::check_filter;
 
@@ -161,19 +162,21 @@ async fn ask_owner(
     shared: &Shared,
     client_id: &str,
     question: Question,
-) -> ApiResult<(String, u8)> {
-    let (rows, unreachable) = gather::<Option<u8>>(&*shared.node, &question, None).await;
+) -> ApiResult<(String, ReasonCode)> {
+    let (rows, unreachable) = gather::<Option<ReasonCode>>(&*shared.node, &question, None).await;
     let found = rows.into_iter().find_map(|(node, code)| Some((node, code?)));
     match found.ok_or_else(|| absent(shared, client_id, &unreachable))? {
-        answer @ (_, ..0x80) => Ok(answer),
-        (_, 0x87) => Err(ApiError::new(
+        (node, code) if !code.is_failure() => Ok((node, code)),
+        (_, ReasonCode::NOT_AUTHORIZED) => Err(ApiError::new(
             403,
             "FORBIDDEN",
             "The access rules deny this client that subscription",
         )),
-        (_, 0x80 | 0x88) => Err(ApiError::unavailable(
-            "The session is moving, or the cluster has no majority; try again",
-        )),
+        (_, ReasonCode::UNSPECIFIED_ERROR | ReasonCode::SERVER_UNAVAILABLE) => {
+            Err(ApiError::unavailable(
+                "The session is moving, or the cluster has no majority; try again",
+            ))
+        }
         (_, code) => Err(ApiError::bad_request(format!(
             "topic: the filter is invalid or exceeds a limit (reason code {code:#04x})"
         ))),
@@ -193,14 +196,14 @@ async fn subscribe(
             "Use 0 to 2 for qos and rh, 0 or 1 for nl and rap, and no nl in a shared subscription",
         ));
     }
-    let (node, qos) =
+    let (node, granted) =
         ask_owner(&shared, &id, Question::Subscribe(id.to_string(), new.clone())).await?;
     let NewSubscription { topic, nl, rap, .. } = new;
     Ok(HttpResponse::Ok().json(Subscription {
         clientid: id.into_inner(),
         node,
         topic,
-        qos,
+        qos: granted.into(),
         nl,
         rap,
         subid: None,

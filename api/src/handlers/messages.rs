@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use spanmq_api_model::{PayloadEncoding, PublishProperties, PublishRequest, PublishResult};
 use spanmq_clock::Instant;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use spanmq_topic::TopicName;
 
@@ -24,8 +25,6 @@ use crate::time::now_ms;
 const BULK_MAX: usize = 10_000;
 /// Longest wait for every destination to accept a published message.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
-/// MQTT 5 reason code: no matching subscribers.
-const NO_SUBSCRIBERS: u8 = 0x10;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.post(
@@ -102,12 +101,12 @@ fn result(id: MessageId, outcome: Outcome) -> PublishResult {
         Outcome::Held => PublishResult { id, reason_code: None, message: None },
         Outcome::NoSubscribers => PublishResult {
             id,
-            reason_code: Some(NO_SUBSCRIBERS),
+            reason_code: Some(ReasonCode::NO_MATCHING_SUBSCRIBERS.into()),
             message: Some("no_matching_subscribers".to_owned()),
         },
         Outcome::Refused(code) => PublishResult {
             id: None,
-            reason_code: Some(code),
+            reason_code: Some(code.into()),
             message: Some("refused; try again".to_owned()),
         },
     }

@@ -7,6 +7,7 @@ use spanmq_api_model::{Client, ClientSort, DeniedAction, NewSubscription, Subscr
 use spanmq_mqtt::query::{
     self, ClientInfo, ClientQuery, Congestion, Ranking, SubscriptionInfo, SubscriptionQuery,
 };
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
 
 use crate::ports::Node;
@@ -211,7 +212,7 @@ pub(super) async fn subscribe(
     node: &dyn Node,
     client_id: &str,
     new: &NewSubscription,
-) -> Option<u8> {
+) -> Option<ReasonCode> {
     let options = SubscriptionOptions {
         qos: QoS::from_u8(new.qos)?,
         no_local: new.nl == 1,

@@ -159,7 +159,7 @@ impl LinkOut for BrokerPort {
 
 impl LinkIn for BrokerPort {
     fn receive(&self, _: Arc<LinkClient>, batch: Vec<ControlPublish>, done: Done<Vec<Verdict>>) {
-        done.answer(vec![Verdict::Ack(0x10); batch.len()]);
+        done.answer(vec![Verdict::Ack(0x10.into()); batch.len()]);
     }
 
     fn closed(&self, _: u64) {}

@@ -398,7 +398,7 @@ fn link_forward(rounds: usize) {
         });
         let sent = forwarder.handle(now, Event::Fetched(items.collect()));
         let acks = sent.iter().filter_map(|command| match command {
-            Command::Publish { item, .. } => Some((item.seq, 0)),
+            Command::Publish { item, .. } => Some((item.seq, 0.into())),
             _ => None,
         });
         let acks = acks.collect();

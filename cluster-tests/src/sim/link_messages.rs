@@ -223,7 +223,7 @@ impl World {
             Due::Frame { wire, item } if alive(wire) => self.arrives(wire, &item),
             Due::Ack { wire, seq, code } if alive(wire) => {
                 self.open.remove(&seq);
-                self.event(Event::Acks(vec![(seq, code)]))
+                self.event(Event::Acks(vec![(seq, code.into())]))
             }
             _ => Ok(()),
         }
@@ -298,9 +298,9 @@ impl World {
                     return Err(format!("message {} was delivered twice to one node", item.seq));
                 }
                 self.delivered.push(item.seq);
-                Ok(delivered_code(true))
+                Ok(delivered_code(true).into())
             }
-            Err(Dropped { code, why: DropCause::Duplicate }) => Ok(code),
+            Err(Dropped { code, why: DropCause::Duplicate }) => Ok(code.into()),
             Err(Dropped { why, .. }) => Err(format!("message {} was dropped: {why:?}", item.seq)),
         }
     }

@@ -257,7 +257,7 @@ impl World {
             }
             C::Ack { token, code } => {
                 if let Some(token) = self.pending.remove(&token) {
-                    self.to_actor.push_back(ToActor::PubAck(token, code));
+                    self.to_actor.push_back(ToActor::PubAck(token, code.into()));
                 }
             }
             C::Answer { correlation_data, payload, .. } => {
@@ -297,8 +297,8 @@ impl World {
             Some(ToActor::Connected) => {
                 E::Connected { maximum_packet_size: Some(2048), round_trip: Duration::ZERO }
             }
-            Some(ToActor::SubAck(code)) => E::SubAck { code },
-            Some(ToActor::PubAck(token, code)) => E::PubAck { token, code },
+            Some(ToActor::SubAck(code)) => E::SubAck { code: code.into() },
+            Some(ToActor::PubAck(token, code)) => E::PubAck { token, code: code.into() },
         };
         self.feed(event);
     }

@@ -21,7 +21,7 @@ use std::hash::Hasher;
 pub use classes::{ClassAdmission, ClassUsage, admit_to_class};
 pub use gather::Gather;
 pub use outcome::{
-    BUSY, EXPIRED, NOT_RETAINED, Outcome, Outcomes, REJECTED, TOO_LARGE, UNREACHABLE,
+    BUSY, EXPIRED, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
 };
 pub use overflow::{Admission, Overflow};
 pub use queue::{Queue, Queued, Tier, Usage};

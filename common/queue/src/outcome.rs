@@ -1,30 +1,29 @@
 //! The delivery result of a message at each destination, and the reason code for its publisher.
 
 use serde::{Deserialize, Serialize};
-
-const QUOTA_EXCEEDED: u8 = 0x97;
+use spanmq_reason_code::ReasonCode;
 
 /// The node is unreachable and has certainly not received the message (0x88, Server unavailable).
 /// Used only for messages that another node could take instead; never sent to a publisher.
-pub const UNREACHABLE: u8 = 0x88;
+pub const UNREACHABLE: ReasonCode = ReasonCode::SERVER_UNAVAILABLE;
 
 /// Temporary refusal (0x89, Server busy): a disk is full, or a worker is overloaded. Other nodes
 /// and links keep the message and retry; a publisher gets the code from [`Outcome::for_publisher`].
-pub const BUSY: u8 = 0x89;
+pub const BUSY: ReasonCode = ReasonCode::SERVER_BUSY;
 
 /// Refused by a link whose buffer is full and configured to reject new messages (0x96). Unlike a
 /// full session queue, this is always reported to the publisher.
-pub const REJECTED: u8 = 0x96;
+pub const REJECTED: ReasonCode = ReasonCode::MESSAGE_RATE_TOO_HIGH;
 
 /// The message was delivered to subscribers but could not be retained (0x9A, Retain not supported).
-pub const NOT_RETAINED: u8 = 0x9A;
+pub const NOT_RETAINED: ReasonCode = ReasonCode::RETAIN_NOT_SUPPORTED;
 
-/// Larger than the destination accepts (0x95, Packet too large).
-pub const TOO_LARGE: u8 = 0x95;
+/// Temporary refusal by a node that has no lease or cannot reach a majority (0x83).
+pub const NO_MAJORITY: ReasonCode = ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR;
 
 /// The message expired in a link's queue. This is not an MQTT reason code: it is never sent, and a
 /// remote cannot return it.
-pub const EXPIRED: u8 = 0x7F;
+pub const EXPIRED: ReasonCode = ReasonCode::new(0x7F);
 
 /// The delivery result of one message at one destination. The order of the variants is part of the
 /// wire format between nodes.
@@ -36,7 +35,7 @@ pub enum Outcome {
     NoSubscribers,
     /// Refused with this reason code, which is reported to the publisher: 0x97 if a subscriber's
     /// queue is full, [`BUSY`], [`NOT_RETAINED`] and others.
-    Refused(u8),
+    Refused(ReasonCode),
 }
 
 impl Outcome {
@@ -46,8 +45,18 @@ impl Outcome {
     #[must_use]
     #[inline]
     pub fn is_final(self) -> bool {
-        let is_temporary = |code| !matches!(code, 0x95..=0x97 | 0x99 | NOT_RETAINED | EXPIRED);
-        !matches!(self, Self::Refused(code) if is_temporary(code))
+        match self {
+            Self::Held | Self::NoSubscribers => true,
+            Self::Refused(code) => matches!(
+                code,
+                EXPIRED
+                    | ReasonCode::PACKET_TOO_LARGE
+                    | ReasonCode::QUOTA_EXCEEDED
+                    | ReasonCode::PAYLOAD_FORMAT_INVALID
+                    | REJECTED
+                    | NOT_RETAINED
+            ),
+        }
     }
 
     /// Maps [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`], which PUBACK lacks, to Quota exceeded.
@@ -55,7 +64,9 @@ impl Outcome {
     #[inline]
     pub fn for_publisher(self) -> Self {
         match self {
-            Self::Refused(BUSY | REJECTED | NOT_RETAINED) => Self::Refused(QUOTA_EXCEEDED),
+            Self::Refused(BUSY | REJECTED | NOT_RETAINED) => {
+                Self::Refused(ReasonCode::QUOTA_EXCEEDED)
+            }
             other => other,
         }
     }
@@ -77,7 +88,9 @@ impl Outcomes {
     pub fn get(&self, index: usize) -> Outcome {
         match self {
             Self::All(outcome) => *outcome,
-            Self::Each(each) => each.get(index).copied().unwrap_or(Outcome::Refused(0x80)),
+            Self::Each(each) => {
+                each.get(index).copied().unwrap_or(Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR))
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) mod window;
 
 pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
-pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
+pub use spanmq_queue::{EXPIRED, Outcome};
 
 use crate::config::DEFAULT_PRIORITY;
 use crate::line::Progress;
@@ -25,6 +25,7 @@ use crate::message::Qos;
 use crate::reason::Reason;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use spanmq_reason_code::ReasonCode;
 use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
 
@@ -37,7 +38,7 @@ pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);
 pub const SILENCES_MAX: u32 = 2;
 /// The code in [`Outcome::Refused`] for a message that the remote never acknowledged. It is not an
 /// MQTT reason code.
-pub const UNACKNOWLEDGED: u8 = 0xFD;
+pub const UNACKNOWLEDGED: ReasonCode = ReasonCode::new(0xFD);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardSettings {
@@ -110,7 +111,7 @@ pub enum Event {
     /// The items read for [`Command::Fetch`], in order; empty if the buffer has no more.
     Fetched(Vec<Item>),
     /// PUBACKs or PUBRECs that arrived together, as (sequence number, reason code).
-    Acks(Vec<(u64, u8)>),
+    Acks(Vec<(u64, ReasonCode)>),
     Progress(Progress),
     /// TCP has acknowledged the bytes of this many more QoS 0 messages.
     Departed(usize),

@@ -6,12 +6,13 @@
 #[cfg(test)]
 mod tests;
 
+use spanmq_reason_code::ReasonCode;
+
 use crate::binding::{ClientIdentity, InboundRule, Principal, may_act_as};
 use crate::config::TopicList;
 use crate::dedup::DedupWindow;
 use crate::message::{MessageError, MessageRecord, Received};
 use crate::topics::may_cross;
-use crate::upstream::code;
 
 /// The settings of the link that the incoming PUBLISH names in its topic.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +27,7 @@ pub struct InboundLink<'a> {
 /// A dropped message: the reason code to acknowledge it with, and the cause to count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dropped {
-    pub code: u8,
+    pub code: ReasonCode,
     pub why: DropCause,
 }
 
@@ -49,8 +50,8 @@ pub enum DropCause {
 }
 
 /// PUBACK code after a delivery (W-24).
-pub const fn delivered_code(found_subscriber: bool) -> u8 {
-    if found_subscriber { code::SUCCESS } else { code::NO_MATCHING_SUBSCRIBERS }
+pub const fn delivered_code(found_subscriber: bool) -> ReasonCode {
+    if found_subscriber { ReasonCode::SUCCESS } else { ReasonCode::NO_MATCHING_SUBSCRIBERS }
 }
 
 /// Authorizes the client before the payload is decoded. On `Err`, the message is dropped unread.
@@ -63,13 +64,13 @@ pub fn admit<'a>(
 ) -> Result<InboundLink<'a>, Dropped> {
     let refused = |code, why| Err(Dropped { code, why });
     let Some(link) = link else {
-        return refused(code::NOT_AUTHORIZED, DropCause::UnknownLink);
+        return refused(ReasonCode::NOT_AUTHORIZED, DropCause::UnknownLink);
     };
     if !may_act_as(client, link.rule, link.holder) {
-        return refused(code::NOT_AUTHORIZED, DropCause::IdentityMismatch);
+        return refused(ReasonCode::NOT_AUTHORIZED, DropCause::IdentityMismatch);
     }
     if !link.enabled {
-        return refused(code::NO_MATCHING_SUBSCRIBERS, DropCause::LinkDisabled);
+        return refused(ReasonCode::NO_MATCHING_SUBSCRIBERS, DropCause::LinkDisabled);
     }
     Ok(link)
 }
@@ -86,7 +87,7 @@ pub fn decide(
     decoded: Result<Received<MessageRecord>, MessageError>,
     seen: Option<&DedupWindow>,
 ) -> Result<MessageRecord, Dropped> {
-    let ignored = |why| Err(Dropped { code: code::NO_MATCHING_SUBSCRIBERS, why });
+    let ignored = |why| Err(Dropped { code: ReasonCode::NO_MATCHING_SUBSCRIBERS, why });
     let record = match decoded {
         Ok(received) => received.message,
         Err(error) => return ignored(DropCause::BadPayload(error)),
@@ -99,7 +100,7 @@ pub fn decide(
         return ignored(DropCause::Filtered);
     }
     if seen.is_some_and(|seen| seen.contains(&record.id)) {
-        return Err(Dropped { code: code::SUCCESS, why: DropCause::Duplicate });
+        return Err(Dropped { code: ReasonCode::SUCCESS, why: DropCause::Duplicate });
     }
     Ok(record)
 }

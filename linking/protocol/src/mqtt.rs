@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::time::Instant;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::TopicFilter;
 
 use crate::forward::ClassTag;
@@ -70,11 +71,11 @@ pub enum Event {
     /// A SUBACK with its reason codes, or an UNSUBACK, has arrived.
     Answered {
         id: NonZeroU16,
-        codes: Vec<u8>,
+        codes: Vec<ReasonCode>,
     },
     PubAck {
         id: NonZeroU16,
-        code: u8,
+        code: ReasonCode,
     },
 }
 

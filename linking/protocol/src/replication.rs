@@ -22,6 +22,7 @@ use crate::message::{RouteKey, RouteOp};
 use crate::reason::Reason;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use spanmq_reason_code::ReasonCode;
 use std::time::Duration;
 use strum::IntoStaticStr;
 
@@ -73,10 +74,10 @@ pub enum Event {
     Progress(Progress),
     /// A client's SUBACK is waiting for pending route changes, so send them without delay.
     Awaited,
-    /// A SUBACK arrived; a code of 0x80 or higher is a refusal.
-    SubAck { code: u8 },
+    /// A SUBACK arrived; a failure code is a refusal.
+    SubAck { code: ReasonCode },
     /// The PUBACK for the packet with this token arrived.
-    PubAck { token: PacketToken, code: u8 },
+    PubAck { token: PacketToken, code: ReasonCode },
     /// A PUBLISH arrived on our handshake response topic.
     Answer { correlation_data: Bytes, payload: Bytes },
     /// The connection attempt failed, or the connection was lost.

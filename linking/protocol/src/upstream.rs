@@ -15,6 +15,7 @@ pub use machine::UpstreamConnection;
 use crate::binding::{InboundRule, Principal};
 use crate::message::RouteOp;
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 
 /// Identifies the inbound PUBLISH that a command belongs to; chosen by the shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,9 +104,9 @@ pub enum Command {
     /// Publish the handshake response through the broker, with QoS 1 (W-2).
     Answer { topic: String, correlation_data: Bytes, payload: Bytes },
     /// Acknowledge the packet: PUBACK or PUBREC, nothing for QoS 0.
-    Ack { token: PublishToken, code: u8 },
+    Ack { token: PublishToken, code: ReasonCode },
     /// Send DISCONNECT with this code; all further packets of the connection are ignored.
-    Disconnect { code: u8, cause: String },
+    Disconnect { code: ReasonCode, cause: String },
     /// Count and log an incident, at most once a minute per link and reason.
     Note(Note),
 }
@@ -144,15 +145,4 @@ pub enum Note {
 pub struct ActorKey {
     pub cluster: String,
     pub actor: String,
-}
-
-/// Reason codes of MQTT 5 that the upstream uses.
-pub mod code {
-    pub const SUCCESS: u8 = 0x00;
-    pub const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
-    pub const IMPLEMENTATION_SPECIFIC_ERROR: u8 = 0x83;
-    pub const NOT_AUTHORIZED: u8 = 0x87;
-    pub const SERVER_BUSY: u8 = 0x89;
-    pub const RECEIVE_MAXIMUM_EXCEEDED: u8 = 0x93;
-    pub const QUOTA_EXCEEDED: u8 = 0x97;
 }

@@ -124,7 +124,9 @@ impl Connection {
                 self.liveness.borrow_mut().answered();
                 self.with_budget(|budget| budget.queue.answered(Instant::now()));
             }
-            Some(Packet::PubAck { code: 0x80.., .. }) => self.aliases.borrow_mut().forget(),
+            Some(Packet::PubAck { code, .. }) if code.is_failure() => {
+                self.aliases.borrow_mut().forget()
+            }
             Some(_) => {}
         }
         self.taken.set(self.taken.get() + 1);

@@ -18,6 +18,7 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::mqtt::{NODE_PROPERTY, Remote, Variant};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
+use spanmq_reason_code::ReasonCode;
 
 use super::failure;
 
@@ -72,14 +73,14 @@ pub(crate) enum Packet {
     Leftover(Option<Acknowledgement>),
     PubAck {
         id: NonZeroU16,
-        code: u8,
+        code: ReasonCode,
         /// Per-message reason codes for a bundle, present only if they differ.
         codes: Option<String>,
     },
     /// SUBACK or UNSUBACK.
     SubAck {
         id: NonZeroU16,
-        codes: Vec<u8>,
+        codes: Vec<ReasonCode>,
     },
     Pong,
 }
@@ -202,12 +203,13 @@ impl Packets {
             3 => self.publish(first, whole, body, total),
             4 => with_id(body).map(|(id, rest)| Packet::PubAck {
                 id,
-                code: rest.first().copied().unwrap_or(0),
+                code: rest.first().copied().map_or(ReasonCode::SUCCESS, ReasonCode::new),
                 codes: (rest.len() > 2).then(|| bundle_codes(whole)).flatten(),
             }),
             6 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x70, id)))),
             9 | 11 => with_id(body).and_then(|(id, rest)| {
-                Some(Packet::SubAck { id, codes: self.after_properties(rest)?.to_vec() })
+                let codes = self.after_properties(rest)?.iter().copied().map(ReasonCode::new);
+                Some(Packet::SubAck { id, codes: codes.collect() })
             }),
             5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x62, id)))),
             7 => Some(Packet::Leftover(None)),
@@ -237,7 +239,8 @@ impl Packets {
         let remote = match (body, ack) {
             ([_, 0x01 | 0x84, ..], _) => Err(not_mqtt("unsupported protocol version")),
             ([_, code @ 1..=255, ..], ack) => {
-                Err(failure::connack(*code, ack.and_then(|ack| ack.reason_string).as_deref()))
+                let text = ack.and_then(|ack| ack.reason_string);
+                Err(failure::connack(ReasonCode::new(*code), text.as_deref()))
             }
             ([flags, 0], _) if self.variant != Variant::V5 => {
                 Ok(Remote::unlimited(self.variant, flags & 1 == 1))
@@ -330,7 +333,7 @@ fn disconnect_reason(whole: &[u8], body: &[u8]) -> Reason {
         Some(v5::Decoded::Packet(v5::Packet::Disconnect(end), _)) => end.reason_string,
         _ => None,
     };
-    failure::disconnected(body.first().copied().unwrap_or(0), text.as_deref())
+    failure::disconnected(body.first().copied().unwrap_or(0).into(), text.as_deref())
 }
 
 #[cfg(test)]
@@ -365,7 +368,8 @@ mod tests {
     fn puback_with_a_nonstandard_reason_code_is_accepted() {
         let mut packets = after_connack(Variant::V5);
         packets.bytes.extend_from_slice(&[0x40, 3, 0, 1, 0x95]);
-        assert!(matches!(packets.next(), Ok(Some(Packet::PubAck { code: 0x95, .. }))));
+        let Ok(Some(Packet::PubAck { code, .. })) = packets.next() else { panic!("no PUBACK") };
+        assert_eq!(u8::from(code), 0x95);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Maps OS, TLS and MQTT errors to the reasons shown in a link's status.
 
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_reason_code::ReasonCode;
 use spanmq_tls::Flaw;
 use std::io;
 
@@ -58,39 +59,59 @@ fn tls_word(error: &rustls::Error) -> ReasonWord {
     }
 }
 
+// The CONNACK return codes of MQTT 3.1.1 (§3.2.2.3). A 5.0 CONNACK does not use these values.
+const V3_IDENTIFIER_REJECTED: ReasonCode = ReasonCode::new(2);
+const V3_SERVER_UNAVAILABLE: ReasonCode = ReasonCode::new(3);
+const V3_BAD_USER_NAME_OR_PASSWORD: ReasonCode = ReasonCode::new(4);
+const V3_NOT_AUTHORIZED: ReasonCode = ReasonCode::new(5);
+
 /// The reason for a CONNACK that refuses the connection.
-pub(super) fn connack(code: u8, text: Option<&str>) -> Reason {
+pub(super) fn connack(code: ReasonCode, text: Option<&str>) -> Reason {
     if let Some(word) = text.and_then(ReasonWord::parse).filter(|word| word.is_about_invitation()) {
         return word.into();
     }
     let word = match code {
-        0x84 => ReasonWord::PeerNotMqtt5,
-        0x85 | 0x02 => ReasonWord::ClientIdRefused,
-        0x86 | 0x87 | 0x8c | 0x04 | 0x05 => ReasonWord::LoginRefused,
-        0x88 | 0x89 | 0x03 => ReasonWord::ServerBusy,
-        0x8a => ReasonWord::Banned,
-        0x97 | 0x9f => ReasonWord::QuotaExceeded,
+        ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => ReasonWord::PeerNotMqtt5,
+        ReasonCode::CLIENT_IDENTIFIER_NOT_VALID | V3_IDENTIFIER_REJECTED => {
+            ReasonWord::ClientIdRefused
+        }
+        ReasonCode::BAD_USER_NAME_OR_PASSWORD
+        | ReasonCode::NOT_AUTHORIZED
+        | ReasonCode::BAD_AUTHENTICATION_METHOD
+        | V3_BAD_USER_NAME_OR_PASSWORD
+        | V3_NOT_AUTHORIZED => ReasonWord::LoginRefused,
+        ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY | V3_SERVER_UNAVAILABLE => {
+            ReasonWord::ServerBusy
+        }
+        ReasonCode::BANNED => ReasonWord::Banned,
+        ReasonCode::QUOTA_EXCEEDED | ReasonCode::CONNECTION_RATE_EXCEEDED => {
+            ReasonWord::QuotaExceeded
+        }
         _ => ReasonWord::ConnectRefused,
     };
     Reason::with_detail(word, &detail(code, text))
 }
 
 /// The reason for a DISCONNECT sent by the remote.
-pub(super) fn disconnected(code: u8, text: Option<&str>) -> Reason {
+pub(super) fn disconnected(code: ReasonCode, text: Option<&str>) -> Reason {
     let word = match code {
-        0x83 => ReasonWord::RemoteProtocolError,
-        0x87 => ReasonWord::AclDenied,
-        0x88 | 0x89 | 0x8b => ReasonWord::ServerBusy,
-        0x8d => ReasonWord::KeepAliveTimeout,
-        0x8e => ReasonWord::ClientIdConflict,
-        0x95 => ReasonWord::PacketTooLarge,
-        0x97 | 0x9f => ReasonWord::QuotaExceeded,
+        ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR => ReasonWord::RemoteProtocolError,
+        ReasonCode::NOT_AUTHORIZED => ReasonWord::AclDenied,
+        ReasonCode::SERVER_UNAVAILABLE
+        | ReasonCode::SERVER_BUSY
+        | ReasonCode::SERVER_SHUTTING_DOWN => ReasonWord::ServerBusy,
+        ReasonCode::KEEP_ALIVE_TIMEOUT => ReasonWord::KeepAliveTimeout,
+        ReasonCode::SESSION_TAKEN_OVER => ReasonWord::ClientIdConflict,
+        ReasonCode::PACKET_TOO_LARGE => ReasonWord::PacketTooLarge,
+        ReasonCode::QUOTA_EXCEEDED | ReasonCode::CONNECTION_RATE_EXCEEDED => {
+            ReasonWord::QuotaExceeded
+        }
         _ => ReasonWord::SessionEnded,
     };
     Reason::with_detail(word, &detail(code, text))
 }
 
-fn detail(code: u8, text: Option<&str>) -> String {
+fn detail(code: ReasonCode, text: Option<&str>) -> String {
     match text {
         Some(text) => format!("reason code 0x{code:02X}: {text}"),
         None => format!("reason code 0x{code:02X}"),
@@ -114,6 +135,6 @@ mod tests {
     // W-4
     #[test]
     fn session_takeover_is_reported_as_a_client_id_conflict() {
-        assert_eq!(disconnected(0x8e, None).word, ReasonWord::ClientIdConflict);
+        assert_eq!(disconnected(0x8e.into(), None).word, ReasonWord::ClientIdConflict);
     }
 }

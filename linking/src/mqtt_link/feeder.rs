@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use parking_lot::Mutex;
-use spanmq_link_protocol::forward::{ForwardCounters, Item, TOO_LARGE};
+use spanmq_link_protocol::forward::{ForwardCounters, Item};
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::mqtt::{Receipt, SendResult};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_reason_code::ReasonCode;
 use tokio::sync::Notify;
 
 use super::{CONNECTION, TICK, runner_requests};
@@ -121,7 +122,8 @@ impl Feeder {
         let mut items = self.context.fetch(&self.buffer, (self.generation, 0), room, now)?;
         let too_large =
             items.extract_if(.., |it| it.payload.len() > runner_requests::MESSAGE_BYTES_MAX);
-        let too_large: Vec<_> = too_large.map(|it| (it, SendResult::Code(TOO_LARGE))).collect();
+        let too_large: Vec<_> =
+            too_large.map(|it| (it, SendResult::Code(ReasonCode::PACKET_TOO_LARGE))).collect();
         if too_large.is_empty() {
             return Some(items);
         }
@@ -148,7 +150,7 @@ impl Feeder {
                 SendResult::Unsent => drop(unsent.insert(number, item)),
                 SendResult::Unconfirmed => drop(self.offered.insert(number, (item, at))),
                 result => {
-                    let is_taken = matches!(result, SendResult::Code(..0x80));
+                    let is_taken = matches!(result, SendResult::Code(code) if !code.is_failure());
                     latencies
                         .extend((is_taken && item.qos != Qos::AtMostOnce).then(|| at.elapsed()));
                     done.push((item, result));
@@ -185,8 +187,8 @@ impl Feeder {
                 }
                 SendResult::Unsent | SendResult::Unconfirmed => Some(ReasonWord::ConnectionLost),
                 SendResult::Ignored => Some(ReasonWord::PublishUnacknowledged),
-                SendResult::Code(TOO_LARGE) => Some(ReasonWord::PacketTooLarge),
-                SendResult::Code(0x80..) => Some(ReasonWord::PublishRefused),
+                SendResult::Code(ReasonCode::PACKET_TOO_LARGE) => Some(ReasonWord::PacketTooLarge),
+                SendResult::Code(code) if code.is_failure() => Some(ReasonWord::PublishRefused),
                 SendResult::Expired => None,
                 SendResult::Code(code) => {
                     codes.extend((item.qos != Qos::AtMostOnce).then_some(code));

@@ -80,7 +80,8 @@ async fn subscribe(connection: &Connection, filters: &[String]) -> Result<(), Re
                 break codes;
             }
         };
-        if let Some((filter, code)) = filters.iter().zip(codes).find(|(_, code)| *code >= 0x80) {
+        if let Some((filter, code)) = filters.iter().zip(codes).find(|(_, code)| code.is_failure())
+        {
             return Err(Reason::with_detail(
                 ReasonWord::SubscriptionDenied,
                 &format!("{filter}: reason code 0x{code:02X}"),

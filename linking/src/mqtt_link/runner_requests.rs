@@ -14,6 +14,7 @@ use spanmq_link_protocol::mqtt::{Offer, Offered, Receipt, SendResult};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
+use spanmq_reason_code::ReasonCode;
 
 use super::{Confirm, Exchange, TICK};
 use crate::context::LinkContext;
@@ -97,8 +98,11 @@ async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResu
         let receipt = take(state, head(first), std::mem::take(&mut payloads)).await;
         open = if receipt.is_open { open.saturating_sub(receipt.results.len()) } else { 0 };
         for (number, result) in receipt.results {
-            let result =
-                if result == SendResult::Ignored { SendResult::Code(0x80) } else { result };
+            let result = if result == SendResult::Ignored {
+                SendResult::Code(ReasonCode::UNSPECIFIED_ERROR)
+            } else {
+                result
+            };
             results.get_mut(number as usize).into_iter().for_each(|known| *known = result);
         }
         first = count as u64;

@@ -12,6 +12,7 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::FILTERS_PER_PACKET;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::READER_SUFFIX;
+use spanmq_reason_code::ReasonCode;
 
 use crate::client::{self, Connection, Login, Opened, Packet, Purpose};
 use crate::context::LinkContext;
@@ -57,7 +58,7 @@ pub(super) struct Reader<'c> {
     /// The filters of each unacknowledged SUBSCRIBE, by packet ID.
     subscribing: HashMap<NonZeroU16, Vec<String>>,
     /// The filters that the remote has refused, with the reason code.
-    pub(super) refused: Vec<(String, u8)>,
+    pub(super) refused: Vec<(String, ReasonCode)>,
     /// Packet IDs of the unacknowledged UNSUBSCRIBEs, in send order.
     barriers: Vec<NonZeroU16>,
     /// Whether the remote has dropped packets: it acknowledged a barrier but not an earlier one.
@@ -199,18 +200,18 @@ impl<'c> Reader<'c> {
         Ok(())
     }
 
-    fn answered(&mut self, id: NonZeroU16, codes: &[u8]) {
+    fn answered(&mut self, id: NonZeroU16, codes: &[ReasonCode]) {
         if let Some(position) = self.barriers.iter().position(|barrier| *barrier == id) {
             self.has_dropped |= position > 0;
             self.barriers.drain(..=position);
         }
-        let codes = codes.iter().copied().chain(std::iter::repeat(0x80));
+        let codes = codes.iter().copied().chain(std::iter::repeat(ReasonCode::UNSPECIFIED_ERROR));
         for (filter, code) in self.subscribing.remove(&id).into_iter().flatten().zip(codes) {
-            if code < 0x80 {
-                self.held.push(filter);
-            } else {
+            if code.is_failure() {
                 self.expected.remove(&filter);
                 self.refused.push((filter, code));
+            } else {
+                self.held.push(filter);
             }
         }
     }

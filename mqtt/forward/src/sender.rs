@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
+use spanmq_reason_code::ReasonCode;
 
 use crate::event::{Command, Event, Process, Token};
 use crate::frame::{Item, RangeOutcome, Version};
@@ -321,7 +322,7 @@ impl<T: Token> Sender<T> {
                 Admission::Evict(oldest) => self.evict(oldest, out),
                 Admission::Full => {
                     self.stats.refused_full += 1;
-                    let code = if self.replicated { BUSY } else { 0x97 };
+                    let code = if self.replicated { BUSY } else { ReasonCode::QUOTA_EXCEEDED };
                     out.extend(
                         entry.token.map(|token| Command::Done(token, Outcome::Refused(code))),
                     );

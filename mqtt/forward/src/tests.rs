@@ -139,7 +139,7 @@ fn full_queue_with_refuse_policy_answers_quota_exceeded() {
     let limits = Limits { items_max: 1, overflow: Overflow::Refuse, ..Limits::default() };
     let mut sender = Sender::new(limits, 1);
     assert_eq!(append(&mut sender, now, 1), []);
-    assert_eq!(append(&mut sender, now, 2), [Command::Done(2, Outcome::Refused(0x97))]);
+    assert_eq!(append(&mut sender, now, 2), [Command::Done(2, Outcome::Refused(0x97.into()))]);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn acknowledge(session: &mut Session, packet: &Outgoing, ops: &mut Vec<JournalOp
     if publish.qos == QoS::AtLeastOnce {
         session.on_puback(packet_id, ops);
     } else {
-        session.on_pubrec(packet_id, 0, ops);
+        session.on_pubrec(packet_id, 0.into(), ops);
         session.on_pubcomp(packet_id, ops);
     }
 }

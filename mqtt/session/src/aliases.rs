@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::TopicName;
-
-use crate::reason;
 
 /// Why the topic of a client's PUBLISH cannot be resolved. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -31,10 +30,10 @@ pub enum AliasError {
 impl AliasError {
     /// The reason code to send in DISCONNECT.
     #[must_use]
-    pub const fn reason_code(self) -> u8 {
+    pub const fn reason_code(self) -> ReasonCode {
         match self {
-            Self::OutOfRange { .. } => reason::TOPIC_ALIAS_INVALID,
-            Self::Unknown { .. } | Self::NoTopic => reason::PROTOCOL_ERROR,
+            Self::OutOfRange { .. } => ReasonCode::TOPIC_ALIAS_INVALID,
+            Self::Unknown { .. } | Self::NoTopic => ReasonCode::PROTOCOL_ERROR,
         }
     }
 }

@@ -18,8 +18,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 
-use crate::{MessageId, QoS, reason};
+use crate::{MessageId, QoS};
 
 #[derive(Debug, Clone, Copy)]
 struct Flow {
@@ -109,14 +110,14 @@ impl Inbound {
             return self.on_repeat(index, unreleased_max);
         }
         if qos2 && self.has_unreleased(unreleased_max) {
-            return InboundDecision::Close(reason::RECEIVE_MAXIMUM_EXCEEDED);
+            return InboundDecision::Close(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED);
         }
         if self.flows.len() >= 2 * unreleased_max {
             self.forget_oldest(&mut forgotten);
         }
         while qos2 && self.flows.len() >= awaiting_max && self.qos2() >= awaiting_max {
             if !self.forget_oldest(&mut forgotten) {
-                return InboundDecision::Refuse(reason::QUOTA_EXCEEDED);
+                return InboundDecision::Refuse(ReasonCode::QUOTA_EXCEEDED);
             }
         }
         self.current_flows += 1;
@@ -130,7 +131,7 @@ impl Inbound {
         let run = self.run;
         let is_new_here = self.flows.get(index).is_some_and(|flow| flow.asked != run);
         if is_new_here && self.has_unreleased(unreleased_max) {
-            return InboundDecision::Close(reason::RECEIVE_MAXIMUM_EXCEEDED);
+            return InboundDecision::Close(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED);
         }
         let Some(flow) = self.flows.get_mut(index) else { return InboundDecision::Pending };
         if is_new_here {
@@ -368,9 +369,9 @@ pub enum InboundDecision {
     Pending,
     /// Too many QoS 2 packet IDs await PUBREL: send PUBREC with this reason code (0x97). MQTT 3.1.1
     /// has no reason codes, so close the connection instead.
-    Refuse(u8),
+    Refuse(ReasonCode),
     /// End the connection with this code (0x93).
-    Close(u8),
+    Close(ReasonCode),
 }
 
 /// The result of `Session::begin_routing`: the message ID to use for routing a publish.

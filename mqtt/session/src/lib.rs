@@ -22,7 +22,6 @@ mod journal;
 mod limits;
 mod message;
 pub mod packet_size;
-pub mod reason;
 mod session;
 mod shared;
 mod subscriptions;

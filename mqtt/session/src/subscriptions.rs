@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::{SharedFilter, Subscription};
 
-use crate::{Limits, QoS, reason};
+use crate::{Limits, QoS};
 
 /// The subscriptions of one session.
 #[derive(Debug, Default)]
@@ -97,10 +98,10 @@ pub enum SubscribeError {
 impl SubscribeError {
     /// The reason code for SUBACK, or for DISCONNECT if [`Self::closes`] is true.
     #[must_use]
-    pub const fn reason_code(self) -> u8 {
+    pub const fn reason_code(self) -> ReasonCode {
         match self {
-            Self::TooMany { .. } => reason::QUOTA_EXCEEDED,
-            Self::SharedNoLocal => reason::PROTOCOL_ERROR,
+            Self::TooMany { .. } => ReasonCode::QUOTA_EXCEEDED,
+            Self::SharedNoLocal => ReasonCode::PROTOCOL_ERROR,
         }
     }
 

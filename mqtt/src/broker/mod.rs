@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use spanmq_queue::Gather;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, Message};
 use spanmq_state::NodeId;
 
@@ -317,7 +318,8 @@ impl BrokerHandle {
             part.1.push(forward);
         }
         parts.retain(|(indexes, _)| !indexes.is_empty());
-        let gather = Gather::new(vec![Outcome::Refused(0x80); total], parts.len(), done);
+        let unanswered = vec![Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR); total];
+        let gather = Gather::new(unanswered, parts.len(), done);
         let gather = Arc::new(Mutex::new(gather));
         for (indexes, part) in parts {
             let gather = gather.clone();

@@ -1,7 +1,7 @@
 //! Lets an operator add or remove subscriptions on behalf of a client.
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
-use spanmq_session::reason::SERVER_UNAVAILABLE;
 use tokio::sync::oneshot;
 
 use super::BrokerHandle;
@@ -15,21 +15,20 @@ impl BrokerHandle {
         client_id: &str,
         filter: String,
         options: SubscriptionOptions,
-    ) -> Option<u8> {
+    ) -> Option<ReasonCode> {
         let (shared, (reply, codes)) = (self.holder_of(client_id), oneshot::channel());
         let place = shared.clients.place(client_id)?;
         ask(&shared.workers[usize::from(place.worker)], move |worker| {
             worker.subscribe_for(place.key, (filter, options), reply)
         })
         .await?;
-        Some(
-            codes.await.ok().and_then(|codes| codes.first().copied()).unwrap_or(SERVER_UNAVAILABLE),
-        )
+        let code = codes.await.ok().and_then(|codes| codes.first().copied());
+        Some(code.unwrap_or(ReasonCode::SERVER_UNAVAILABLE))
     }
 
     /// Unsubscribes the client and returns the UNSUBACK reason code. `None` if the session is not
     /// on this node.
-    pub async fn unsubscribe_client(&self, client_id: &str, filter: String) -> Option<u8> {
+    pub async fn unsubscribe_client(&self, client_id: &str, filter: String) -> Option<ReasonCode> {
         let shared = self.holder_of(client_id);
         let place = shared.clients.place(client_id)?;
         ask(&shared.workers[usize::from(place.worker)], move |worker| {

@@ -1,5 +1,7 @@
 //! Reasons for rejecting a packet, and the reason codes sent to the client.
 
+use spanmq_reason_code::ReasonCode;
+
 /// A packet that violates MQTT or a broker limit. The connection is closed with
 /// [`BadPacket::code`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -29,15 +31,15 @@ pub(crate) enum BadPacket {
 
 impl BadPacket {
     /// The MQTT 5.0 reason code; CONNACK and DISCONNECT share these values.
-    pub(crate) fn code(self) -> u8 {
+    pub(crate) fn code(self) -> ReasonCode {
         match self {
-            Self::Malformed(_) => 0x81,
-            Self::Protocol(_) => 0x82,
-            Self::TooLarge { .. } => 0x95,
-            Self::TopicName(_) => 0x90,
-            Self::TopicAlias(_) => 0x94,
-            Self::Version(_) => 0x84,
-            Self::ClientId(_) => 0x85,
+            Self::Malformed(_) => ReasonCode::MALFORMED_PACKET,
+            Self::Protocol(_) => ReasonCode::PROTOCOL_ERROR,
+            Self::TooLarge { .. } => ReasonCode::PACKET_TOO_LARGE,
+            Self::TopicName(_) => ReasonCode::TOPIC_NAME_INVALID,
+            Self::TopicAlias(_) => ReasonCode::TOPIC_ALIAS_INVALID,
+            Self::Version(_) => ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
+            Self::ClientId(_) => ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
         }
     }
 }

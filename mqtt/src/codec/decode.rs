@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ntex_bytes::BytesMut;
 use ntex_codec::Decoder;
 use ntex_mqtt::{QoS as NtexQoS, v3::codec as v3, v5::codec as v5};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Properties, QoS, RetainHandling, SubscriptionOptions};
 
 use super::packet::{Ack, Connect, Packet, Password, Subscribe, Will};
@@ -79,7 +80,7 @@ pub(crate) fn decode(version: Version, frame: Frame, bytes: &[u8]) -> Result<Pac
 fn ack(body: &[u8]) -> Result<Ack, BadPacket> {
     let mut reader = Reader::new(body);
     let id = reader.packet_id()?;
-    let code = if reader.is_empty() { 0 } else { reader.u8()? };
+    let code = if reader.is_empty() { ReasonCode::SUCCESS } else { reader.u8()?.into() };
     Ok(Ack { id, code })
 }
 
@@ -103,9 +104,10 @@ fn decode_v3(frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
         Some(v3::Decoded::Packet(v3::Packet::Unsubscribe { packet_id, topic_filters }, _)) => {
             Ok(unsubscribe(packet_id, topic_filters))
         }
-        Some(v3::Decoded::Packet(v3::Packet::Disconnect, _)) => {
-            Ok(Packet::Disconnect { code: 0, session_expiry_secs: None })
-        }
+        Some(v3::Decoded::Packet(v3::Packet::Disconnect, _)) => Ok(Packet::Disconnect {
+            code: ReasonCode::NORMAL_DISCONNECTION,
+            session_expiry_secs: None,
+        }),
         _ => Err(BadPacket::Malformed("not a packet of a client")),
     }
 }
@@ -147,7 +149,7 @@ fn decode_v5(bytes: &[u8]) -> Result<Packet, BadPacket> {
             Ok(unsubscribe(packet.packet_id, packet.topic_filters))
         }
         Some(v5::Decoded::Packet(v5::Packet::Disconnect(packet), _)) => Ok(Packet::Disconnect {
-            code: packet.reason_code.into(),
+            code: ReasonCode::new(packet.reason_code.into()),
             session_expiry_secs: packet.session_expiry_interval_secs,
         }),
         _ => Err(BadPacket::Malformed("not a packet of a client")),
@@ -352,9 +354,9 @@ mod tests {
 
     #[test]
     fn acknowledgements_are_decoded_with_their_reason_code() {
-        let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0x80 };
+        let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0x80.into() };
         assert_eq!(packet(Version::V5, &[0x50, 3, 0, 1, 0x80]), Ok(Packet::PubRec(ack)));
-        let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0 };
+        let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0.into() };
         assert_eq!(packet(Version::V311, &[0x40, 2, 0, 1]), Ok(Packet::PubAck(ack)));
         assert!(packet(Version::V311, &[0x40, 3, 0, 1, 0]).is_err());
     }

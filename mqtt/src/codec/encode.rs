@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ntex_bytes::{BytePages, ByteString};
 use ntex_mqtt::{v3::codec as v3, v5::codec as v5};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::QoS;
 
 use super::Version;
@@ -17,7 +18,7 @@ use crate::rules::ClientRules;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnAck {
     /// MQTT 5.0 reason code; mapped to a return code for 3.1.1.
-    pub(crate) code: u8,
+    pub(crate) code: ReasonCode,
     pub(crate) session_present: bool,
     pub(crate) assigned_client_id: Option<String>,
     pub(crate) session_expiry_secs: Option<u32>,
@@ -80,21 +81,22 @@ impl Encoder {
             self.put_v5(v5::Packet::ConnectAck(Box::new(connack_v5(ack))), out);
         } else {
             // MQTT 3.1 has no Session Present flag; the byte is reserved.
-            let session_present =
-                ack.session_present && ack.code == 0 && self.version != Version::V31;
+            let session_present = ack.session_present
+                && ack.code == ReasonCode::SUCCESS
+                && self.version != Version::V31;
             out.extend_from_slice(&[0x20, 2, u8::from(session_present), connack_code_v3(ack.code)]);
         }
     }
 
     /// Encodes PUBACK, PUBREC, PUBREL or PUBCOMP. Versions before 5.0 have no reason code.
-    pub(crate) fn ack(self, packet: u8, id: NonZeroU16, code: u8, out: &mut Vec<u8>) {
+    pub(crate) fn ack(self, packet: u8, id: NonZeroU16, code: ReasonCode, out: &mut Vec<u8>) {
         let flags = if packet == kind::PUBREL { 2 } else { 0 };
         let [high, low] = id.get().to_be_bytes();
         let first = packet << 4 | flags;
-        if code == 0 || !self.version.is_v5() {
+        if code == ReasonCode::SUCCESS || !self.version.is_v5() {
             out.extend_from_slice(&[first, 2, high, low]);
         } else {
-            out.extend_from_slice(&[first, 3, high, low, code]);
+            out.extend_from_slice(&[first, 3, high, low, code.into()]);
         }
     }
 
@@ -112,11 +114,11 @@ impl Encoder {
         );
     }
 
-    pub(crate) fn suback(self, id: NonZeroU16, codes: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn suback(self, id: NonZeroU16, codes: &[ReasonCode], out: &mut Vec<u8>) {
         if self.version.is_v5() {
-            let status = codes
-                .iter()
-                .map(|&code| code.try_into().unwrap_or(v5::SubscribeAckReason::UnspecifiedError));
+            let status = codes.iter().map(|&code| {
+                u8::from(code).try_into().unwrap_or(v5::SubscribeAckReason::UnspecifiedError)
+            });
             let packet = v5::SubscribeAck {
                 packet_id: id,
                 properties: Vec::new(),
@@ -126,20 +128,20 @@ impl Encoder {
             self.put_v5(v5::Packet::SubscribeAck(packet), out);
         } else {
             let status = codes.iter().map(|&code| match code {
-                0 => v3::SubscribeReturnCode::Success(v3::QoS::AtMostOnce),
-                1 => v3::SubscribeReturnCode::Success(v3::QoS::AtLeastOnce),
-                2 => v3::SubscribeReturnCode::Success(v3::QoS::ExactlyOnce),
+                ReasonCode::GRANTED_QOS_0 => v3::SubscribeReturnCode::Success(v3::QoS::AtMostOnce),
+                ReasonCode::GRANTED_QOS_1 => v3::SubscribeReturnCode::Success(v3::QoS::AtLeastOnce),
+                ReasonCode::GRANTED_QOS_2 => v3::SubscribeReturnCode::Success(v3::QoS::ExactlyOnce),
                 _ => v3::SubscribeReturnCode::Failure,
             });
             self.put_v3(v3::Packet::SubscribeAck { packet_id: id, status: status.collect() }, out);
         }
     }
 
-    pub(crate) fn unsuback(self, id: NonZeroU16, codes: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn unsuback(self, id: NonZeroU16, codes: &[ReasonCode], out: &mut Vec<u8>) {
         if self.version.is_v5() {
-            let status = codes
-                .iter()
-                .map(|&code| code.try_into().unwrap_or(v5::UnsubscribeAckReason::UnspecifiedError));
+            let status = codes.iter().map(|&code| {
+                u8::from(code).try_into().unwrap_or(v5::UnsubscribeAckReason::UnspecifiedError)
+            });
             let packet = v5::UnsubscribeAck {
                 packet_id: id,
                 properties: Vec::new(),
@@ -162,7 +164,7 @@ impl Encoder {
         if !self.version.is_v5() {
             return;
         }
-        let code = disconnect.code;
+        let code = u8::from(disconnect.code);
         let code = code.try_into().unwrap_or(v5::DisconnectReasonCode::ImplementationSpecificError);
         let mut space = self.packet_max.unwrap_or(u32::MAX).saturating_sub(DISCONNECT_BASE_BYTES);
         let mut fits = |text: &str| {
@@ -201,17 +203,19 @@ const DISCONNECT_BASE_BYTES: u32 = 10;
 /// The contents of a DISCONNECT sent to a client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Disconnect<'a> {
-    pub(crate) code: u8,
+    pub(crate) code: ReasonCode,
     pub(crate) reason: Option<&'static str>,
     /// Server Reference: the server that the client should connect to instead.
     pub(crate) reference: Option<&'a str>,
 }
 
 fn connack_v5(ack: &ConnAck) -> v5::ConnectAck {
-    let refused = ack.code != 0;
+    let refused = ack.code != ReasonCode::SUCCESS;
     v5::ConnectAck {
         session_present: ack.session_present && !refused,
-        reason_code: ack.code.try_into().unwrap_or(v5::ConnectAckReason::UnspecifiedError),
+        reason_code: u8::from(ack.code)
+            .try_into()
+            .unwrap_or(v5::ConnectAckReason::UnspecifiedError),
         session_expiry_interval_secs: ack.session_expiry_secs,
         receive_max: NonZeroU16::new(ack.receive_max).unwrap_or(NonZeroU16::MAX),
         max_packet_size: (ack.max_packet_size > 0).then_some(ack.max_packet_size),
@@ -241,13 +245,13 @@ fn connack_v5(ack: &ConnAck) -> v5::ConnectAck {
 
 /// Maps a 5.0 reason code to one of the five older CONNACK return codes (3.1.1 §3.2.2.3). Codes
 /// without an equivalent become "server unavailable".
-fn connack_code_v3(code: u8) -> u8 {
+fn connack_code_v3(code: ReasonCode) -> u8 {
     match code {
-        0 => 0,
-        0x84 => 1,
-        0x85 => 2,
-        0x86 => 4,
-        0x87 | 0x8A => 5,
+        ReasonCode::SUCCESS => 0,
+        ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => 1,
+        ReasonCode::CLIENT_IDENTIFIER_NOT_VALID => 2,
+        ReasonCode::BAD_USER_NAME_OR_PASSWORD => 4,
+        ReasonCode::NOT_AUTHORIZED | ReasonCode::BANNED => 5,
         _ => 3,
     }
 }
@@ -263,34 +267,40 @@ mod tests {
     }
 
     fn disconnect(reason: Option<&'static str>) -> Disconnect<'static> {
-        Disconnect { code: 0x81, reason, reference: None }
+        Disconnect { code: 0x81.into(), reason, reference: None }
     }
 
     #[test]
     fn connack_reason_codes_map_to_3_1_1_return_codes() {
-        let ack = ConnAck { code: 0x86, session_present: true, ..Default::default() };
+        let ack = ConnAck { code: 0x86.into(), session_present: true, ..Default::default() };
         assert_eq!(written(Version::V311, |e, out| e.connack(&ack, out)), [0x20, 2, 0, 4]);
         let ack = ConnAck { session_present: true, ..Default::default() };
         assert_eq!(written(Version::V311, |e, out| e.connack(&ack, out)), [0x20, 2, 1, 0]);
         assert_eq!(written(Version::V31, |e, out| e.connack(&ack, out)), [0x20, 2, 0, 0]);
-        let ack = ConnAck { code: 0x97, ..Default::default() };
+        let ack = ConnAck { code: 0x97.into(), ..Default::default() };
         assert_eq!(written(Version::V311, |e, out| e.connack(&ack, out)), [0x20, 2, 0, 3]);
     }
 
     #[test]
     fn acknowledgements_omit_reason_code_0() {
         let id = NonZeroU16::new(0x102).unwrap();
-        assert_eq!(written(Version::V5, |e, out| e.ack(4, id, 0, out)), [0x40, 2, 1, 2]);
-        assert_eq!(written(Version::V5, |e, out| e.ack(4, id, 0x10, out)), [0x40, 3, 1, 2, 0x10]);
-        assert_eq!(written(Version::V311, |e, out| e.ack(6, id, 0x92, out)), [0x62, 2, 1, 2]);
+        assert_eq!(written(Version::V5, |e, out| e.ack(4, id, 0.into(), out)), [0x40, 2, 1, 2]);
+        assert_eq!(
+            written(Version::V5, |e, out| e.ack(4, id, 0x10.into(), out)),
+            [0x40, 3, 1, 2, 0x10]
+        );
+        assert_eq!(
+            written(Version::V311, |e, out| e.ack(6, id, 0x92.into(), out)),
+            [0x62, 2, 1, 2]
+        );
     }
 
     #[test]
     fn suback_reports_a_refused_filter_as_0x80_in_3_1_1() {
         let id = NonZeroU16::new(1).unwrap();
-        let bytes = written(Version::V311, |e, out| e.suback(id, &[1, 0x87], out));
+        let bytes = written(Version::V311, |e, out| e.suback(id, &[1.into(), 0x87.into()], out));
         assert_eq!(bytes, [0x90, 4, 0, 1, 1, 0x80]);
-        let bytes = written(Version::V5, |e, out| e.suback(id, &[1, 0x87], out));
+        let bytes = written(Version::V5, |e, out| e.suback(id, &[1.into(), 0x87.into()], out));
         assert_eq!(bytes, [0x90, 5, 0, 1, 0, 1, 0x87]);
     }
 

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Properties, QoS, SubscriptionOptions};
 
 use super::Version;
@@ -20,7 +21,7 @@ pub(crate) enum Packet {
     Subscribe(Subscribe),
     Unsubscribe { id: NonZeroU16, filters: Vec<String> },
     PingReq,
-    Disconnect { code: u8, session_expiry_secs: Option<u32> },
+    Disconnect { code: ReasonCode, session_expiry_secs: Option<u32> },
     Auth,
 }
 
@@ -28,7 +29,7 @@ pub(crate) enum Packet {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ack {
     pub(crate) id: NonZeroU16,
-    pub(crate) code: u8,
+    pub(crate) code: ReasonCode,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
-use spanmq_session::reason::SERVER_UNAVAILABLE;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ConnectTerms, SessionExpiry, Will};
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
@@ -23,7 +23,7 @@ use crate::net::transport::Opened;
 use crate::ports::{Client, LinkOffer, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
-use crate::worker::close_reason::{Close, USE_ANOTHER_SERVER};
+use crate::worker::close_reason::Close;
 use crate::worker::directory::claim_session;
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
@@ -35,9 +35,6 @@ use crate::worker::{Attach, WorkerCell, ask, lane_of};
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lower bound of the keep-alive timeout (L5).
 const SILENCE_FLOOR: Duration = Duration::from_secs(2);
-
-const SERVER_BUSY: u8 = 0x89;
-const BAD_AUTH_METHOD: u8 = 0x8C;
 
 /// The node that serves an accepted client: this one or a peer.
 pub(crate) enum Destination {
@@ -180,23 +177,25 @@ pub(crate) async fn admit(
 ) -> Result<Destination, Refusal> {
     check_accepting_clients(shared, opened)?;
     if connect.has_auth_method {
-        return Err(BAD_AUTH_METHOD.into());
+        return Err(ReasonCode::BAD_AUTHENTICATION_METHOD.into());
     }
     let admitting = admit_inner(worker, shared, opened, connect, known);
     tokio::select! {
         biased;
-        admitted = timeout(ADMIT_TIMEOUT, admitting) => admitted.unwrap_or(Err(SERVER_BUSY.into())),
+        admitted = timeout(ADMIT_TIMEOUT, admitting) => {
+            admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
+        }
         // Waiting for a session transfer would delay the shutdown, and the client, which can
         // connect to another node.
-        () = shared.stopped() => Err(SERVER_UNAVAILABLE.into()),
+        () = shared.stopped() => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
     }
 }
 
-fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), u8> {
+fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
     match shared.forced_close(opened.via.is_some()) {
         None => Ok(()),
-        Some(_) if shared.is_stopping() => Err(SERVER_UNAVAILABLE),
-        Some(_) => Err(USE_ANOTHER_SERVER),
+        Some(_) if shared.is_stopping() => Err(ReasonCode::SERVER_UNAVAILABLE),
+        Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER),
     }
 }
 
@@ -226,14 +225,14 @@ async fn admit_inner(
     // Check again: the claim may have taken long, and the next step moves the session to this node.
     check_accepting_clients(shared, opened)?;
     if is_abandoned(&opened.io) && is_connected(shared, &client_id).await {
-        return Err(SERVER_UNAVAILABLE.into());
+        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
     let claimed =
         match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
             // The directory may place the session in a home that this node did not know about yet.
-            Err(SERVER_UNAVAILABLE) if opened.via.is_none() => {
+            Err(ReasonCode::SERVER_UNAVAILABLE) if opened.via.is_none() => {
                 let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
-                return Ok(Destination::Elsewhere(pipe.ok_or(SERVER_UNAVAILABLE)?));
+                return Ok(Destination::Elsewhere(pipe.ok_or(ReasonCode::SERVER_UNAVAILABLE)?));
             }
             claimed => claimed?,
         };
@@ -348,7 +347,7 @@ fn connack(
     let granted = terms.expiry.interval();
     let rules = &shared.config.rules;
     ConnAck {
-        code: 0,
+        code: ReasonCode::SUCCESS,
         session_present: false,
         assigned_client_id: assigned,
         session_expiry_secs: (granted != connect.session_expiry_secs).then_some(granted),

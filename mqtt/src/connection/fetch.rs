@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use spanmq_session::reason::SERVER_UNAVAILABLE;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ConnectTerms, MessageId, SessionExport};
 use spanmq_state::Epoch;
 use tokio::sync::oneshot;
@@ -83,7 +83,7 @@ async fn fetch(
     client: &Arc<Client>,
     terms: &ConnectTerms,
     claimed: &Claimed,
-) -> Result<Fetched, u8> {
+) -> Result<Fetched, ReasonCode> {
     let (client_id, keep) = (&client.client_id, claimed.session_present);
     let elsewhere = claimed.previous.filter(|of| of.node != shared.ports.identity.node);
     if let Some(previous) = elsewhere.filter(|_| keep) {
@@ -150,7 +150,7 @@ pub(crate) async fn obtain(
     terms: &ConnectTerms,
     claimed: Claimed,
     claim: Claim,
-) -> Result<(Fetched, Claimed, Claim), u8> {
+) -> Result<(Fetched, Claimed, Claim), ReasonCode> {
     Ok(if is_new(shared, &client.client_id, &claimed) {
         (Fetched::Nothing, claimed, claim)
     } else {
@@ -163,7 +163,8 @@ pub(crate) async fn obtain(
                 (fetched, claimed, claim)
             }
         });
-        let (fetched, claimed, claim) = fetching.await.map_err(|_| SERVER_UNAVAILABLE)?;
+        let (fetched, claimed, claim) =
+            fetching.await.map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
         (fetched?, claimed, claim)
     })
 }

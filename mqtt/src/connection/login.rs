@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use spanmq_session::reason::{NOT_AUTHORIZED, SERVER_UNAVAILABLE};
+use spanmq_reason_code::ReasonCode;
 
 use super::abandoned::gone;
 use super::refusal::Refusal;
@@ -24,7 +24,7 @@ pub(super) async fn identify(
         client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
         // Skip the login if the client has disconnected: it may be queued behind thousands of
         // others.
-        () = gone(&opened.io) => Err(SERVER_UNAVAILABLE.into()),
+        () = gone(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
     }
 }
 
@@ -38,10 +38,10 @@ fn mount(
 ) -> Result<Arc<str>, Refusal> {
     if !template.is_empty() && !shared.ports.authenticate.knows_mountpoints() {
         let why = "the listener has a mountpoint, which requires all members to be upgraded";
-        return Err(Refusal::new(SERVER_UNAVAILABLE, why.to_owned()));
+        return Err(Refusal::new(ReasonCode::SERVER_UNAVAILABLE, why.to_owned()));
     }
     crate::mountpoint::principal(login, template, client_id, username).map_err(|why| Refusal {
-        code: NOT_AUTHORIZED,
+        code: ReasonCode::NOT_AUTHORIZED,
         why: why.into(),
         reason_string: Some(why),
     })
@@ -75,12 +75,15 @@ async fn authenticate(
     };
     let authenticated = shared.ports.authenticate.authenticate(credentials).await;
     let (principal, is_superuser, username, grant) = match authenticated {
-        Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
-        Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
-        Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
+        Authenticated::Denied(code) if code.is_failure() => return Err(code.into()),
+        Authenticated::Denied(_) => return Err(ReasonCode::NOT_AUTHORIZED.into()),
+        Authenticated::DeniedBecause(code, why) => {
+            let code = if code.is_failure() { code } else { ReasonCode::UNSPECIFIED_ERROR };
+            return Err(Refusal::new(code, why));
+        }
         Authenticated::DeniedWithReasonString(why) => {
             return Err(Refusal {
-                code: NOT_AUTHORIZED,
+                code: ReasonCode::NOT_AUTHORIZED,
                 why: why.into(),
                 reason_string: Some(why),
             });

@@ -18,6 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ntex_io::{Io, IoStatusUpdate, Sealed};
+use spanmq_reason_code::ReasonCode;
 use tokio::time::timeout;
 
 use self::connect::{Destination, granted_keep_alive};
@@ -30,7 +31,6 @@ use crate::net::plain::{PlainSocket, Reading};
 use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
-use crate::worker::close_reason::USE_ANOTHER_SERVER;
 use crate::worker::external_authorization::look_up;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
@@ -263,7 +263,7 @@ async fn admit(
         }
         // The home is moving. Close without a CONNACK: clients retry after a close, but some give
         // up after a refusal.
-        Err(Refusal { code: 0x88, .. })
+        Err(Refusal { code: ReasonCode::SERVER_UNAVAILABLE, .. })
             if shared.is_stopping() && (shared.gateway_to.is_some() || shared.is_replicated()) =>
         {
             opened.io.close();
@@ -278,8 +278,10 @@ async fn admit(
                 );
             }
             match code {
-                0x88 | 0x89 | USE_ANOTHER_SERVER => shared.metrics.connects_unavailable.inc(),
-                0x8A => shared.metrics.connects_banned.inc(),
+                ReasonCode::SERVER_UNAVAILABLE
+                | ReasonCode::SERVER_BUSY
+                | ReasonCode::USE_ANOTHER_SERVER => shared.metrics.connects_unavailable.inc(),
+                ReasonCode::BANNED => shared.metrics.connects_banned.inc(),
                 _ => shared.metrics.connects_denied.inc(),
             }
             let reference = shared.drain.reference_for(code);

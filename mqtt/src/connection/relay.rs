@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ntex_bytes::BufMut as _;
 use ntex_io::{Io, IoStatusUpdate, Sealed};
-use spanmq_session::reason::{PACKET_TOO_LARGE, SERVER_UNAVAILABLE};
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
 use tokio::io::ReadBuf;
 use tokio::sync::oneshot;
@@ -56,13 +56,13 @@ pub(crate) async fn elsewhere(
     opened: &Opened,
     client: &Arc<Client>,
     connect: &Connect,
-) -> Result<Option<Box<dyn Pipe>>, u8> {
+) -> Result<Option<Box<dyn Pipe>>, ReasonCode> {
     let peers = &shared.ports.peers;
     let home = (!connect.clean_start).then(|| peers.node_of(&client.client_id)).flatten();
     for home in home.into_iter().chain(shared.gateway_to) {
         let greeting = RelayHandshake::new(client, connect, &opened.listener.config)
             .encode()
-            .ok_or(PACKET_TOO_LARGE)?;
+            .ok_or(ReasonCode::PACKET_TOO_LARGE)?;
         let is_replicated = peers.is_replicated(home) || shared.gateway_to == Some(home);
         let asking = async {
             loop {
@@ -75,12 +75,12 @@ pub(crate) async fn elsewhere(
         let limit = if is_replicated { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
         let taken = tokio::select! {
             biased;
-            () = abandoned(&opened.io) => return Err(SERVER_UNAVAILABLE),
+            () = abandoned(&opened.io) => return Err(ReasonCode::SERVER_UNAVAILABLE),
             taken = timeout(limit, asking) => taken,
         };
         match taken {
             Ok(Some(pipe)) => return Ok(Some(pipe)),
-            _ if is_replicated => return Err(SERVER_UNAVAILABLE),
+            _ if is_replicated => return Err(ReasonCode::SERVER_UNAVAILABLE),
             _ => {}
         }
         tracing::debug!(client_id = %client.client_id, home, "the session's node declined the relay");

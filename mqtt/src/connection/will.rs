@@ -1,7 +1,7 @@
 //! Validates and authorizes the will of a CONNECT.
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::Will;
-use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
 use spanmq_topic::{TopicName, check_limits};
 
 use super::refusal::Refusal;
@@ -10,8 +10,6 @@ use crate::mountpoint::mounted;
 use crate::ports::{Action, Client, Refused};
 use crate::worker::bridge::is_notice;
 use crate::worker::shared::Shared;
-
-const TOPIC_INVALID: u8 = 0x90;
 
 /// Checks the will and converts it to its stored form. The client connects without a denied will if
 /// that will is only a bridge's status notice, or if `authorization.denied_will` allows it.
@@ -24,7 +22,7 @@ pub(super) async fn admit_will(
     match check_will(shared, client, will).await {
         Err(Refusal { code, why, .. })
             if is_notice(&will.topic)
-                || code == NOT_AUTHORIZED && shared.config.drops_denied_wills =>
+                || code == ReasonCode::NOT_AUTHORIZED && shared.config.drops_denied_wills =>
         {
             if let Some(suppressed) = shared.log_limit.allow() {
                 let (client_id, username) = (&client.client_id, &client.username);
@@ -39,9 +37,9 @@ pub(super) async fn admit_will(
 
 /// A will is authorised at CONNECT, and again when it is published (A6).
 async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Result<Will, Refusal> {
-    check_limits(&will.topic, &shared.topic_limits).map_err(|_| TOPIC_INVALID)?;
-    let topic =
-        TopicName::new(&*mounted(client.mountpoint(), &will.topic)).map_err(|_| TOPIC_INVALID)?;
+    check_limits(&will.topic, &shared.topic_limits).map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
+    let topic = TopicName::new(&*mounted(client.mountpoint(), &will.topic))
+        .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;
@@ -55,7 +53,7 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
     if let Some(Refused { why, is_failure }) = refusal {
         let why = format!("the client may not publish its will to {:?}: {why}", topic.as_str());
         return Err(Refusal::new(
-            if is_failure { SERVER_UNAVAILABLE } else { NOT_AUTHORIZED },
+            if is_failure { ReasonCode::SERVER_UNAVAILABLE } else { ReasonCode::NOT_AUTHORIZED },
             why,
         ));
     }
@@ -68,5 +66,5 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         delay_s: will.delay_secs,
     };
     shared.config.rules.apply_default_expiry(&mut will.properties);
-    if will.fits(&shared.limits) { Ok(will) } else { Err(QUOTA_EXCEEDED.into()) }
+    if will.fits(&shared.limits) { Ok(will) } else { Err(ReasonCode::QUOTA_EXCEEDED.into()) }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_access::Grant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ProtocolVersion, Publisher, QoS};
 
 use super::BoxFuture;
@@ -60,7 +61,7 @@ pub enum Authenticated {
     },
     /// Refused with this MQTT 5.0 CONNACK code: 0x86, 0x87, 0x8A, 0x88 if the authentication source
     /// fails (A3), or 0x89 if too many logins are queued.
-    Denied(u8),
+    Denied(ReasonCode),
     /// The client may connect, with the permissions from an HTTP response or a token.
     Granted {
         /// The authenticated identity, which owns the session.
@@ -73,7 +74,7 @@ pub enum Authenticated {
         grant: Arc<Grant>,
     },
     /// Like `Denied`, with a reason for the log.
-    DeniedBecause(u8, String),
+    DeniedBecause(ReasonCode, String),
     /// Refused with CONNACK 0x87 and a reason that is also sent to an MQTT 5.0 client.
     DeniedWithReasonString(&'static str),
 }

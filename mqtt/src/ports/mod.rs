@@ -17,6 +17,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
@@ -34,7 +35,7 @@ pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::handover::HandoverPeers;
 pub use self::retained::{Retained, RetainedPage, RetainedSource};
-pub use spanmq_queue::{BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
+pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -375,11 +376,11 @@ pub struct LinkOffer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// PUBACK or PUBREC with this code (W-24).
-    Ack(u8),
+    Ack(ReasonCode),
     /// A successful PUBACK with this user property.
     AckWith(UserProperty),
     /// DISCONNECT with this code, no PUBACK (W-25).
-    Disconnect(u8),
+    Disconnect(ReasonCode),
 }
 
 /// The receiver of intercepted link control publishes.

@@ -236,7 +236,7 @@ fn acknowledge(client: &mut Client, ops: &mut Vec<JournalOp>) {
     }
     match client.in_flight.remove(0) {
         (id, QoS::ExactlyOnce, false) => {
-            client.session.on_pubrec(id, 0, ops);
+            client.session.on_pubrec(id, 0.into(), ops);
             client.in_flight.push((id, QoS::ExactlyOnce, true));
         }
         (id, QoS::ExactlyOnce, true) => drop(client.session.on_pubcomp(id, ops)),

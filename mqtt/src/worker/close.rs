@@ -1,5 +1,6 @@
 //! How connections and sessions end.
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, SessionExpiry, WillVerdict};
 use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, WillAction};
@@ -28,7 +29,7 @@ impl Worker {
     pub(super) fn on_disconnect(
         &mut self,
         key: SlotKey,
-        code: u8,
+        code: ReasonCode,
         expiry: Option<u32>,
     ) -> Result<(), Close> {
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
@@ -42,8 +43,8 @@ impl Worker {
             self.journal(key);
         }
         let cause = match code {
-            0 => CloseCause::Disconnect,
-            0x04 => CloseCause::DisconnectWithWill,
+            ReasonCode::NORMAL_DISCONNECTION => CloseCause::Disconnect,
+            ReasonCode::DISCONNECT_WITH_WILL_MESSAGE => CloseCause::DisconnectWithWill,
             _ => CloseCause::Broken,
         };
         Err(Close::new(None, "", CloseReason::Disconnect, cause))

@@ -1,11 +1,10 @@
 //! Why a connection ends.
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::CloseCause;
 
 use crate::codec::BadPacket;
-
-/// The CONNACK and DISCONNECT reason code for a temporary redirect to another server.
-pub(crate) const USE_ANOTHER_SERVER: u8 = 0x9C;
+use crate::ports::NO_MAJORITY;
 
 /// Why a connection ended, as counted in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +31,7 @@ pub(crate) enum CloseReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Close {
     /// The DISCONNECT reason code, or `None` to send no packet.
-    pub(crate) code: Option<u8>,
+    pub(crate) code: Option<ReasonCode>,
     pub(crate) text: &'static str,
     pub(crate) reason: CloseReason,
     pub(crate) cause: CloseCause,
@@ -40,7 +39,7 @@ pub(crate) struct Close {
 
 impl Close {
     pub(super) fn new(
-        code: Option<u8>,
+        code: Option<ReasonCode>,
         text: &'static str,
         reason: CloseReason,
         cause: CloseCause,
@@ -48,16 +47,16 @@ impl Close {
         Self { code, text, reason, cause }
     }
 
-    pub(crate) fn code(code: u8, text: &'static str) -> Self {
+    pub(crate) fn code(code: ReasonCode, text: &'static str) -> Self {
         Self::new(Some(code), text, CloseReason::Protocol, CloseCause::Broken)
     }
 
     pub(crate) fn protocol(text: &'static str) -> Self {
-        Self::code(0x82, text)
+        Self::code(ReasonCode::PROTOCOL_ERROR, text)
     }
 
     pub(crate) fn topic(text: &'static str) -> Self {
-        Self::code(0x90, text)
+        Self::code(ReasonCode::TOPIC_NAME_INVALID, text)
     }
 
     pub(crate) fn bad_packet(bad: BadPacket) -> Self {
@@ -77,35 +76,40 @@ impl Close {
     }
 
     pub(crate) fn keep_alive() -> Self {
-        Self::new(Some(0x8D), "keep alive", CloseReason::KeepAlive, CloseCause::Broken)
+        let code = ReasonCode::KEEP_ALIVE_TIMEOUT;
+        Self::new(Some(code), "keep alive", CloseReason::KeepAlive, CloseCause::Broken)
     }
 
     pub(crate) fn slow() -> Self {
-        Self::new(Some(0x97), "the client does not read", CloseReason::Slow, CloseCause::Broken)
+        let code = ReasonCode::QUOTA_EXCEEDED;
+        Self::new(Some(code), "the client does not read", CloseReason::Slow, CloseCause::Broken)
     }
 
     pub(crate) fn taken_over(clean: bool) -> Self {
         let cause = if clean { CloseCause::TakenOverClean } else { CloseCause::TakenOver };
-        Self::new(Some(0x8E), "taken over", CloseReason::TakenOver, cause)
+        Self::new(Some(ReasonCode::SESSION_TAKEN_OVER), "taken over", CloseReason::TakenOver, cause)
     }
 
     pub(crate) fn kicked() -> Self {
-        Self::new(Some(0x98), "administrative", CloseReason::Kicked, CloseCause::Broken)
+        let code = ReasonCode::ADMINISTRATIVE_ACTION;
+        Self::new(Some(code), "administrative", CloseReason::Kicked, CloseCause::Broken)
     }
 
     /// Uses 0x98 (Administrative action), because DISCONNECT has no reason code for a ban.
     pub(crate) fn banned() -> Self {
-        Self::new(Some(0x98), "banned", CloseReason::Banned, CloseCause::Broken)
+        let code = ReasonCode::ADMINISTRATIVE_ACTION;
+        Self::new(Some(code), "banned", CloseReason::Banned, CloseCause::Broken)
     }
 
     pub(crate) fn expired() -> Self {
-        Self::new(Some(0x87), "the login has expired", CloseReason::Expired, CloseCause::Broken)
+        let code = ReasonCode::NOT_AUTHORIZED;
+        Self::new(Some(code), "the login has expired", CloseReason::Expired, CloseCause::Broken)
     }
 
-    pub(crate) fn v3_refused(code: u8) -> Self {
+    pub(crate) fn v3_refused(code: ReasonCode) -> Self {
         let text = match code {
-            0x83 => "the cluster has no majority",
-            0x97 => "a queue, a disk or the memory is full",
+            NO_MAJORITY => "the cluster has no majority",
+            ReasonCode::QUOTA_EXCEEDED => "a queue, a disk or the memory is full",
             _ => "it may have been lost on its way",
         };
         Self::new(Some(code), text, CloseReason::V3Refusal, CloseCause::Broken)
@@ -113,11 +117,13 @@ impl Close {
 
     pub(crate) fn elsewhere() -> Self {
         let text = "maintenance";
-        Self::new(Some(USE_ANOTHER_SERVER), text, CloseReason::Shutdown, CloseCause::Broken)
+        let code = ReasonCode::USE_ANOTHER_SERVER;
+        Self::new(Some(code), text, CloseReason::Shutdown, CloseCause::Broken)
     }
 
     pub(crate) fn shutdown() -> Self {
-        Self::new(Some(0x8B), "shutting down", CloseReason::Shutdown, CloseCause::Broken)
+        let code = ReasonCode::SERVER_SHUTTING_DOWN;
+        Self::new(Some(code), "shutting down", CloseReason::Shutdown, CloseCause::Broken)
     }
 }
 

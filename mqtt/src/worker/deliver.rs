@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
     AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish,
     QoS, RetainFlag,
@@ -81,7 +82,7 @@ impl Worker {
     pub(super) fn refuse_ticket(&mut self, ticket: Option<u32>) {
         if let Some(ticket) = ticket {
             self.tickets.hold(ticket);
-            self.release(ticket, Outcome::Refused(0x97));
+            self.release(ticket, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         }
     }
 
@@ -272,7 +273,7 @@ impl Worker {
                 }
                 Outgoing::Pubrel { packet_id } => {
                     if let Some(id) = NonZeroU16::new(*packet_id) {
-                        encoder.ack(kind::PUBREL, id, 0, out);
+                        encoder.ack(kind::PUBREL, id, ReasonCode::SUCCESS, out);
                     }
                 }
             }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
-use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
 use spanmq_session::{ConnectTerms, MessageId, SessionExpiry, Will};
 use spanmq_state::command::{
     Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
@@ -42,7 +42,7 @@ pub(crate) async fn claim_session(
     connect: &Connect,
     terms: &ConnectTerms,
     will: Option<&Will>,
-) -> Result<Claimed, u8> {
+) -> Result<Claimed, ReasonCode> {
     let (client_id, propose) = (&client.client_id, &shared.ports.propose);
     let ends = !terms.expiry.is_persistent() && will.is_none();
     if shared.clients.place(client_id).is_some() {
@@ -75,7 +75,10 @@ pub(crate) async fn claim_session(
 ///
 /// # Errors
 /// As [`claim_session`].
-pub(crate) async fn claim_again(shared: &Shared, presence: &Presence) -> Result<Claimed, u8> {
+pub(crate) async fn claim_again(
+    shared: &Shared,
+    presence: &Presence,
+) -> Result<Claimed, ReasonCode> {
     let Presence { client, expiry, will } = presence;
     let command = claim(shared, client, false, *expiry, will.as_ref());
     claimed(propose_one(shared, command).await)
@@ -100,14 +103,14 @@ fn claim(
     }
 }
 
-fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, u8> {
+fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, ReasonCode> {
     match session_reply(reply)? {
         SessionReply::Claimed { epoch, previous, session_present, subscriptions, .. } => {
             Ok(Claimed { epoch, previous, session_present, subscriptions })
         }
-        SessionReply::PrincipalDiffers => Err(NOT_AUTHORIZED),
+        SessionReply::PrincipalDiffers => Err(ReasonCode::NOT_AUTHORIZED),
         SessionReply::Done | SessionReply::Stale { .. } | SessionReply::Unknown => {
-            Err(SERVER_UNAVAILABLE)
+            Err(ReasonCode::SERVER_UNAVAILABLE)
         }
     }
 }
@@ -120,17 +123,19 @@ pub(crate) async fn propose_one(
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }
 
-pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<SessionReply, u8> {
+pub(crate) fn session_reply(
+    reply: Result<Reply, ProposeError>,
+) -> Result<SessionReply, ReasonCode> {
     match reply {
         Ok(Reply::Session(reply)) => Ok(reply),
         Ok(other) => {
             tracing::error!(?other, "unexpected reply from the session directory");
-            Err(SERVER_UNAVAILABLE)
+            Err(ReasonCode::SERVER_UNAVAILABLE)
         }
-        Err(ProposeError::TooLarge) => Err(QUOTA_EXCEEDED),
+        Err(ProposeError::TooLarge) => Err(ReasonCode::QUOTA_EXCEEDED),
         Err(error) => {
             tracing::debug!(%error, "the session directory is unavailable");
-            Err(SERVER_UNAVAILABLE)
+            Err(ReasonCode::SERVER_UNAVAILABLE)
         }
     }
 }

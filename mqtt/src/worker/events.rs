@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
 
@@ -137,7 +138,7 @@ pub(crate) fn reason(close: Close, client: &Client) -> &'static str {
         CloseReason::Kicked => "kicked",
         CloseReason::Banned => "banned",
         CloseReason::Expired => "expired",
-        CloseReason::Protocol if close.code == Some(0x87) => "not_authorized",
+        CloseReason::Protocol if close.code == Some(ReasonCode::NOT_AUTHORIZED) => "not_authorized",
         CloseReason::Protocol => "protocol_error",
         CloseReason::TooLarge => "frame_too_large",
         CloseReason::Slow => "quota_exceeded",

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::QoS;
 
 use super::mail::SlotKey;
@@ -34,19 +35,20 @@ impl Slot {
         rules: &dyn Authorize,
         action: Action,
         topic: &str,
-    ) -> Result<(), u8> {
+    ) -> Result<(), ReasonCode> {
         if rules.allows(&self.client, action, topic) {
             return Ok(());
         }
         if rules.denies(&self.client, action, topic) {
-            return Err(0x87);
+            return Err(ReasonCode::NOT_AUTHORIZED);
         }
         // The result is missing only if the rules were reloaded while this packet was handled.
-        let ruling = self.ruling(action, topic).ok_or(0x80)?;
-        ruling
-            .refusal
-            .as_ref()
-            .map_or(Ok(()), |refusal| Err(if refusal.is_failure { 0x80 } else { 0x87 }))
+        let ruling = self.ruling(action, topic).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+        match &ruling.refusal {
+            None => Ok(()),
+            Some(refusal) if refusal.is_failure => Err(ReasonCode::UNSPECIFIED_ERROR),
+            Some(_) => Err(ReasonCode::NOT_AUTHORIZED),
+        }
     }
 }
 

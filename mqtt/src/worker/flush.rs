@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt as _;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, NodeId, Reply, portions};
 use tokio::sync::oneshot;
@@ -410,8 +411,8 @@ impl Worker {
         for (index, ticket) in tickets.iter().enumerate() {
             if *ticket != NO_TICKET {
                 // No outcomes means that the destination is gone and did not accept the messages.
-                let outcome =
-                    outcomes.map_or(Outcome::Refused(0x80), |outcomes| outcomes.get(index));
+                let gone = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
+                let outcome = outcomes.map_or(gone, |outcomes| outcomes.get(index));
                 self.release(*ticket, outcome);
             }
         }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, CodecError, MessageReader};
 use spanmq_session::{Message, QoS};
 use spanmq_state::NodeId;
@@ -165,8 +166,9 @@ impl Worker {
 
     fn refuse_unread(&mut self, batch: u32, indexes: Range<usize>, error: &CodecError) {
         tracing::error!(%error, "cannot decode a message forwarded by a peer");
+        let unreadable = Outcome::Refused(ReasonCode::PAYLOAD_FORMAT_INVALID);
         for index in indexes {
-            self.answer_outer(batch, Some((index, Outcome::Refused(0x99))));
+            self.answer_outer(batch, Some((index, unreadable)));
         }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{DropReason, Message};
 use spanmq_topic::SharedFilter;
 
@@ -183,7 +184,7 @@ impl Worker {
                     }
                     None => {
                         self.give_up_on(&message, &filter);
-                        Outcome::Refused(0x97)
+                        Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
                     }
                 };
                 self.release(ticket, outcome);

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{DropReason, Message};
 use spanmq_topic::SharedFilter;
 
@@ -91,7 +91,7 @@ impl Worker {
     pub(super) fn on_leftover_routed(&mut self, outcome: Outcome) {
         self.leftovers.in_flight -= 1;
         // A drop at a full group (`QUOTA_EXCEEDED`) has been counted already.
-        if !matches!(outcome, Outcome::Held | Outcome::Refused(QUOTA_EXCEEDED)) {
+        if !matches!(outcome, Outcome::Held | Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)) {
             self.shared.metrics.count_drop(DropReason::Offline);
         }
         if self.leftovers.waiting.is_empty() {

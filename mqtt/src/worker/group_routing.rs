@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_session::reason::QUOTA_EXCEEDED;
 use spanmq_state::{MemberCount, NodeId, SharedGroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
@@ -35,7 +35,7 @@ pub(super) struct GroupDispatch {
     /// The first unreachable node with members. The message is queued for it if no other accepts.
     unreachable: Option<NodeId>,
     /// The refusal code, if a node's members were all full or busy.
-    full: Option<u8>,
+    full: Option<ReasonCode>,
     /// Whether all nodes were tried, and the message is being queued for the unreachable one.
     kept: bool,
 }
@@ -239,13 +239,15 @@ impl Worker {
         match outcome {
             Outcome::NoSubscribers => {}
             // The chosen node has dropped this QoS 0 message and counted the drop.
-            Outcome::Refused(QUOTA_EXCEEDED) if !dispatch.message.qos.is_acknowledged() => {
+            Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
+                if !dispatch.message.qos.is_acknowledged() =>
+            {
                 return self.end_dispatch(index, outcome);
             }
             Outcome::Refused(UNREACHABLE) => {
                 dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
             }
-            Outcome::Refused(code @ (QUOTA_EXCEEDED | BUSY)) => {
+            Outcome::Refused(code @ (ReasonCode::QUOTA_EXCEEDED | BUSY)) => {
                 // Prefer `BUSY`, which tells the publisher that a retry may succeed.
                 dispatch.full = Some(if dispatch.full == Some(BUSY) { BUSY } else { code });
             }
@@ -281,7 +283,7 @@ impl Worker {
         let (full, unreachable) = (dispatch.full, dispatch.unreachable.take());
         let Some(node) = unreachable else {
             // If only one node was tried, that node has counted the drop itself.
-            if full == Some(QUOTA_EXCEEDED) && dispatch.tried.len() > 1 {
+            if full == Some(ReasonCode::QUOTA_EXCEEDED) && dispatch.tried.len() > 1 {
                 let filter = dispatch.filter.clone();
                 self.count_group_drop(&filter);
             }

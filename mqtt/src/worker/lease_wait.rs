@@ -11,7 +11,7 @@ use spanmq_session::Message;
 
 use super::Worker;
 use crate::config::Minority;
-use crate::ports::Outcome;
+use crate::ports::{NO_MAJORITY, Outcome};
 
 /// How long a message waits for the lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ impl Worker {
                 self.route_and_release(&message, lane, Some(ticket));
                 self.outbox.only_when_stored = false;
             } else {
-                self.release(ticket, Outcome::Refused(0x83));
+                self.release(ticket, Outcome::Refused(NO_MAJORITY));
             }
         }
     }

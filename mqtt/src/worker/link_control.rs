@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, QoS};
 
 use super::Worker;
@@ -97,7 +98,8 @@ impl Worker {
         let Some(verdicts) = verdicts else {
             // `linking` has stopped, so none of the publishes was processed.
             if self.conn(key, connection).is_some() {
-                self.close(key, Close::code(0x89, "cluster linking is not available"));
+                let text = "cluster linking is not available";
+                self.close(key, Close::code(ReasonCode::SERVER_BUSY, text));
             }
             return;
         };
@@ -115,18 +117,18 @@ impl Worker {
                     if let Some(conn) = self.conn(key, connection) {
                         conn.ack_properties.push((flow.packet_id, property));
                     }
-                    self.answer_control(key, flow, 0);
+                    self.answer_control(key, flow, ReasonCode::SUCCESS);
                 }
                 (Verdict::Ack(_) | Verdict::AckWith(_), None) => {}
             }
         }
     }
 
-    fn answer_control(&mut self, key: SlotKey, flow: FlowId, code: u8) {
+    fn answer_control(&mut self, key: SlotKey, flow: FlowId, code: ReasonCode) {
         let outcome = match code {
-            0 => Outcome::Held,
-            0x10 => Outcome::NoSubscribers,
-            code if code >= 0x80 => Outcome::Refused(code),
+            ReasonCode::SUCCESS => Outcome::Held,
+            ReasonCode::NO_MATCHING_SUBSCRIBERS => Outcome::NoSubscribers,
+            code if code.is_failure() => Outcome::Refused(code),
             _ => Outcome::Held,
         };
         self.answer_flow(key, flow, outcome);

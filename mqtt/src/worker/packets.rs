@@ -4,9 +4,10 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
     AckOutcome, FlowId, InboundDecision, Message, Origin, Properties, PubrecOutcome, PubrelOutcome,
-    QoS, reason,
+    QoS,
 };
 use spanmq_topic::{TopicName, check_limits};
 
@@ -181,12 +182,13 @@ impl Worker {
         let Some(flow) = self.begin_flow(key, packet.packet_id, qos)? else { return Ok(()) };
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::refused-without-need", |_| {
-            self.refuse(key, flow, reason::QUOTA_EXCEEDED);
+            self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             Ok(())
         });
         let action = Action::Publish { qos, retain: packet.retain };
-        if let Err(code) =
-            offered.or(Err(0x87)).and_then(|()| self.may_publish(key, action, &topic))
+        if let Err(code) = offered
+            .or(Err(ReasonCode::NOT_AUTHORIZED))
+            .and_then(|()| self.may_publish(key, action, &topic))
         {
             return self.deny_publish(key, flow, action, &topic, code);
         }
@@ -199,7 +201,7 @@ impl Worker {
         }
         if self.shared.config.connections.memory_is_high.is_high() {
             self.shared.metrics.publishes_refused.inc();
-            self.refuse(key, flow, reason::QUOTA_EXCEEDED);
+            self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             return Ok(());
         }
         let Some((mut message, lane)) = self.message(key, packet, topic, qos) else {
@@ -220,9 +222,14 @@ impl Worker {
     }
 
     /// Checks the ACL for a publish. The result is cached while the client repeats the topic.
-    fn may_publish(&mut self, key: SlotKey, action: Action, topic: &TopicName) -> Result<(), u8> {
-        let slot = self.slots.get_mut(key).ok_or(0x87)?;
-        let conn = slot.conn.as_mut().ok_or(0x87)?;
+    fn may_publish(
+        &mut self,
+        key: SlotKey,
+        action: Action,
+        topic: &TopicName,
+    ) -> Result<(), ReasonCode> {
+        let slot = self.slots.get_mut(key).ok_or(ReasonCode::NOT_AUTHORIZED)?;
+        let conn = slot.conn.as_mut().ok_or(ReasonCode::NOT_AUTHORIZED)?;
         let authorize = &self.shared.ports.authorize;
         let noted = (action, authorize.revision());
         let is_last = conn.last_topic.as_ref() == Some(topic);
@@ -230,7 +237,7 @@ impl Worker {
             return Ok(());
         }
         if is_reserved(topic) {
-            return Err(0x87);
+            return Err(ReasonCode::NOT_AUTHORIZED);
         }
         let allowed = authorize.allows(&slot.client, action, topic);
         if is_last {
@@ -323,7 +330,8 @@ impl Worker {
                 Ok(Some(Some(flow)))
             }
             InboundDecision::Repeat => {
-                self.write(key, |encoder, out| encoder.ack(kind::PUBREC, id, 0, out));
+                let code = ReasonCode::SUCCESS;
+                self.write(key, |encoder, out| encoder.ack(kind::PUBREC, id, code, out));
                 Ok(None)
             }
             InboundDecision::Pending => Ok(None),
@@ -333,7 +341,7 @@ impl Worker {
     }
 
     /// Refuses a QoS 2 publish without starting its flow.
-    fn refuse_flow(&mut self, key: SlotKey, id: NonZeroU16, code: u8) -> Result<(), Close> {
+    fn refuse_flow(&mut self, key: SlotKey, id: NonZeroU16, code: ReasonCode) -> Result<(), Close> {
         self.shared.metrics.publishes_refused.inc();
         let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return Ok(());
@@ -343,7 +351,7 @@ impl Worker {
         }
         // Refused publishes also count against Receive Maximum until their PUBREC is sent.
         if conn.answers.len() >= usize::from(self.shared.limits.receive_max) {
-            return Err(Close::code(reason::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
+            return Err(Close::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }
         conn.answer_in_order(ReadyAck { packet: Some(kind::PUBREC), id, code });
         self.send_later(key);
@@ -356,21 +364,21 @@ impl Worker {
         flow: Option<FlowId>,
         action: Action,
         topic: &str,
-        code: u8,
+        code: ReasonCode,
     ) -> Result<(), Close> {
         self.shared.metrics.publishes_denied.inc();
         self.log_denial(key, action, topic, None);
-        if code == 0x87
+        if code == ReasonCode::NOT_AUTHORIZED
             && self.shared.config.deny_action == DenyAction::Disconnect
             && !is_notice(topic)
         {
-            return Err(Close::code(0x87, "not authorized"));
+            return Err(Close::code(ReasonCode::NOT_AUTHORIZED, "not authorized"));
         }
         self.refuse(key, flow, code);
         Ok(())
     }
 
-    pub(super) fn refuse(&mut self, key: SlotKey, flow: Option<FlowId>, code: u8) {
+    pub(super) fn refuse(&mut self, key: SlotKey, flow: Option<FlowId>, code: ReasonCode) {
         if let Some(flow) = flow {
             self.answer_flow(key, flow, Outcome::Refused(code));
         }
@@ -430,14 +438,14 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_pubrec(ack.id.get(), ack.code, &mut self.scratch.ops);
         self.journal(key);
-        let pubrel = |worker: &mut Self, code: u8| {
+        let pubrel = |worker: &mut Self, code: ReasonCode| {
             worker.write(key, |encoder, out| encoder.ack(kind::PUBREL, ack.id, code, out));
         };
         match outcome {
-            PubrecOutcome::Release => pubrel(self, 0),
+            PubrecOutcome::Release => pubrel(self, ReasonCode::SUCCESS),
             PubrecOutcome::Ended => self.mark_dirty(key),
-            PubrecOutcome::Unknown if reason::is_failure(ack.code) => {}
-            PubrecOutcome::Unknown => pubrel(self, reason::PACKET_ID_NOT_FOUND),
+            PubrecOutcome::Unknown if ack.code.is_failure() => {}
+            PubrecOutcome::Unknown => pubrel(self, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND),
             PubrecOutcome::WrongFlow => return Err(Close::protocol("PUBREC for a QoS 1 message")),
         }
         Ok(())
@@ -446,8 +454,8 @@ impl Worker {
     fn on_pubrel(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
         let code = match slot.session.on_pubrel(ack.id.get(), &mut self.scratch.ops) {
-            PubrelOutcome::Complete => 0,
-            PubrelOutcome::Unknown => reason::PACKET_ID_NOT_FOUND,
+            PubrelOutcome::Complete => ReasonCode::SUCCESS,
+            PubrelOutcome::Unknown => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,
         };
         self.journal(key);
         let id: NonZeroU16 = ack.id;

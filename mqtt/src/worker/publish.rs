@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use spanmq_queue::{Gather, lane_of};
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_topic::SharedFilter;
 
@@ -90,7 +91,7 @@ impl Worker {
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
             self.hold(Some(ticket));
-            self.release(ticket, Outcome::Refused(0x80));
+            self.release(ticket, Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR));
         }
         let mut met = Matched::of(self.route_local(message, ticket));
         for group in &targets.groups {
@@ -199,8 +200,10 @@ impl Worker {
         let can_report = is_v5 || v3_refusal::is_answered(outcome);
         let mut is_v3_refusal = false;
         let (answer, code) = match outcome.for_publisher() {
-            Outcome::Held => (slot.session.publish_held(flow, &mut ops), 0),
-            Outcome::NoSubscribers => (slot.session.publish_held(flow, &mut ops), 0x10),
+            Outcome::Held => (slot.session.publish_held(flow, &mut ops), ReasonCode::SUCCESS),
+            Outcome::NoSubscribers => {
+                (slot.session.publish_held(flow, &mut ops), ReasonCode::NO_MATCHING_SUBSCRIBERS)
+            }
             Outcome::Refused(code) => {
                 let answer = slot.session.publish_refused(flow, can_report, &mut ops);
                 is_v3_refusal = answer.is_some() && !can_report;

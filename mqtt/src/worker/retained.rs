@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{Limits, Message};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply};
 
 use super::Worker;
-use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError};
+use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
 
 /// Builds the Raft command that sets or clears the retained message of a topic.
@@ -20,7 +21,7 @@ pub(super) fn command(
     now: Instant,
     limits: &Limits,
     rules: RetainerRules,
-) -> Result<Command, u8> {
+) -> Result<Command, ReasonCode> {
     let topic = message.topic.clone().into();
     if message.payload.is_empty() {
         return Ok(Command::Retained(RetainedCommand::Clear { topic }));
@@ -61,9 +62,10 @@ impl Worker {
                 Outcome::Refused(BUSY)
             }
             // It is unknown whether the write was committed.
-            Ok(_) | Err(Some(ProposeError::Open)) => Outcome::Refused(0x80),
-            // No quorum.
-            Err(_) => Outcome::Refused(0x83),
+            Ok(_) | Err(Some(ProposeError::Open)) => {
+                Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR)
+            }
+            Err(_) => Outcome::Refused(NO_MAJORITY),
         };
         if let Some(ticket) = ticket {
             self.release(ticket, outcome);

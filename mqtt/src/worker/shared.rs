@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, MessageId};
 use spanmq_state::{Epoch, NodeId};
 use spanmq_topic::TopicLimits;
 use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
-use super::close_reason::{Close, USE_ANOTHER_SERVER};
+use super::close_reason::Close;
 use super::full_queues::FullQueuesByWorker;
 use super::late_messages::LateMessages;
 use super::mail::{Mail, TicketAddress};
@@ -211,8 +212,8 @@ impl Drain {
     }
 
     /// The Server Reference property to send with reason code `code`, if any.
-    pub(crate) fn reference_for(&self, code: u8) -> Option<Arc<str>> {
-        if code == USE_ANOTHER_SERVER { self.reference.lock().clone() } else { None }
+    pub(crate) fn reference_for(&self, code: ReasonCode) -> Option<Arc<str>> {
+        if code == ReasonCode::USE_ANOTHER_SERVER { self.reference.lock().clone() } else { None }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use indexmap::IndexMap;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
     FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
 };
@@ -186,7 +187,7 @@ pub(crate) struct PendingAck {
 pub(crate) struct ReadyAck {
     pub(crate) packet: Option<u8>,
     pub(crate) id: NonZeroU16,
-    pub(crate) code: u8,
+    pub(crate) code: ReasonCode,
 }
 
 /// The initial values of a new connection.

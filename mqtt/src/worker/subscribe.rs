@@ -5,8 +5,8 @@
 use std::num::NonZeroU16;
 
 use smallvec::SmallVec;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
-use spanmq_session::reason::{self, NOT_AUTHORIZED};
 use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, SubscriptionChange};
 use spanmq_topic::{Subscription, check_limits};
@@ -17,13 +17,8 @@ use super::close_reason::Close;
 use super::flush::CommandWaiter;
 use super::mail::{Mail, SlotKey};
 use crate::codec::{Subscribe, Version};
-use crate::ports::{Action, Outcome, stored_form};
+use crate::ports::{Action, NO_MAJORITY, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
-
-const FILTER_INVALID: u8 = 0x8F;
-const NO_SUBSCRIPTION: u8 = 0x11;
-const UNSPECIFIED: u8 = 0x80;
-const NO_MAJORITY: u8 = 0x83;
 
 /// Maximum number of filters awaiting SUBACK per connection. Further SUBSCRIBEs stay unread (L7).
 pub(super) const SUBACKS_PENDING_MAX: usize = 1_024;
@@ -31,13 +26,17 @@ pub(super) const SUBACKS_PENDING_MAX: usize = 1_024;
 const FILTER_WEIGHT: usize = 256;
 
 /// The log text for a refused filter. `None` for an ACL denial, which has its own explanation.
-fn refusal_text(code: u8) -> Option<&'static str> {
+fn refusal_text(code: ReasonCode) -> Option<&'static str> {
     Some(match code {
-        NOT_AUTHORIZED => return None,
-        FILTER_INVALID => "the topic filter is invalid",
-        0x9E => "shared subscriptions are off (mqtt.shared_subscription)",
-        0xA2 => "wildcards are off (mqtt.wildcard_subscription)",
-        reason::QUOTA_EXCEEDED => "a limit on subscriptions or topic levels is exceeded",
+        ReasonCode::NOT_AUTHORIZED => return None,
+        ReasonCode::TOPIC_FILTER_INVALID => "the topic filter is invalid",
+        ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED => {
+            "shared subscriptions are off (mqtt.shared_subscription)"
+        }
+        ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => {
+            "wildcards are off (mqtt.wildcard_subscription)"
+        }
+        ReasonCode::QUOTA_EXCEEDED => "a limit on subscriptions or topic levels is exceeded",
         _ => "the session no longer exists",
     })
 }
@@ -46,7 +45,7 @@ fn refusal_text(code: u8) -> Option<&'static str> {
 pub(super) enum Requester {
     /// The client, which gets a SUBACK with this packet ID.
     Client(NonZeroU16),
-    Operator(oneshot::Sender<Vec<u8>>),
+    Operator(oneshot::Sender<Vec<ReasonCode>>),
 }
 
 /// A SUBACK that waits until its routes are visible.
@@ -55,7 +54,7 @@ pub(super) struct PendingSuback {
     /// The connection number, or 0 for a session without a connection.
     connection: u64,
     requester: Requester,
-    codes: Vec<u8>,
+    codes: Vec<ReasonCode>,
     /// The route changes up to this batch must be visible before the SUBACK is sent.
     batch: u64,
     /// New subscriptions to roll back if the route changes fail: index in `codes`, and filter.
@@ -76,7 +75,7 @@ impl Worker {
         &mut self,
         key: SlotKey,
         filter: (String, SubscriptionOptions),
-        reply: oneshot::Sender<Vec<u8>>,
+        reply: oneshot::Sender<Vec<ReasonCode>>,
     ) {
         self.begin();
         let connection = self.connection_number(key).unwrap_or(0);
@@ -109,23 +108,23 @@ impl Worker {
         let mut stored = Vec::new();
         for (text, options) in filters {
             let code = if too_many {
-                reason::QUOTA_EXCEEDED
+                ReasonCode::QUOTA_EXCEEDED
             } else {
                 self.subscribe_one(key, text, *options, &mut pending, &mut stored)?
             };
-            if code >= 0x80 {
+            if code.is_failure() {
                 self.shared.metrics.subscribes_refused.inc();
                 let action = Action::Subscribe { qos: options.qos };
                 self.log_denial(key, action, text, refusal_text(code));
             }
-            if speaks_3_1 && code == UNSPECIFIED {
+            if speaks_3_1 && code == ReasonCode::UNSPECIFIED_ERROR {
                 // The authorization service failed. MQTT 3.1 cannot report that, so disconnect.
                 self.refuse_v3(key, Outcome::Refused(code));
             }
             // MQTT 3.1 has no SUBACK failure code, and its clients treat 0x80 as a broken
             // connection.
-            let is_v3_refusal = speaks_3_1 && code >= 0x80;
-            pending.codes.push(if is_v3_refusal { options.qos.as_u8() } else { code });
+            let is_v3_refusal = speaks_3_1 && code.is_failure();
+            pending.codes.push(if is_v3_refusal { options.qos.as_u8().into() } else { code });
         }
         self.journal(key);
         self.store_subscriptions(key, stored);
@@ -141,9 +140,11 @@ impl Worker {
     }
 
     /// Parses a filter and prefixes it with the client's mountpoint.
-    pub(super) fn filter_of(&self, key: SlotKey, text: &str) -> Result<Subscription, u8> {
+    pub(super) fn filter_of(&self, key: SlotKey, text: &str) -> Result<Subscription, ReasonCode> {
         let mountpoint = self.slots.get(key).map_or("", |slot| slot.client.mountpoint());
-        Subscription::parse(text).and_then(|it| it.prefixed(mountpoint)).map_err(|_| FILTER_INVALID)
+        Subscription::parse(text)
+            .and_then(|it| it.prefixed(mountpoint))
+            .map_err(|_| ReasonCode::TOPIC_FILTER_INVALID)
     }
 
     fn connection_number(&self, key: SlotKey) -> Option<u64> {
@@ -158,7 +159,7 @@ impl Worker {
         asked: SubscriptionOptions,
         pending: &mut PendingSuback,
         stored: &mut Vec<SubscriptionChange>,
-    ) -> Result<u8, Close> {
+    ) -> Result<ReasonCode, Close> {
         // Downgrade a requested QoS above the broker's maximum [MQTT-3.2.2-10].
         let qos = asked.qos.min(self.shared.config.rules.qos_max);
         let mut options = SubscriptionOptions { qos, ..asked };
@@ -167,7 +168,7 @@ impl Worker {
             Err(code) => return Ok(code),
         };
         self.add_v3_options(key, &filter, &mut options);
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(UNSPECIFIED) };
+        let Some(slot) = self.slots.get_mut(key) else { return Ok(ReasonCode::UNSPECIFIED_ERROR) };
         let subscribed =
             match slot.session.subscribe(filter.clone(), options, &mut self.scratch.ops) {
                 Ok(subscribed) => subscribed,
@@ -198,7 +199,7 @@ impl Worker {
             );
         }
         pending.granted.push(filter);
-        Ok(options.qos.as_u8())
+        Ok(options.qos.as_u8().into())
     }
 
     fn check_filter(
@@ -207,15 +208,15 @@ impl Worker {
         text: &str,
         options: SubscriptionOptions,
         requester: &Requester,
-    ) -> Result<Subscription, u8> {
+    ) -> Result<Subscription, ReasonCode> {
         let filter = self.filter_of(key, text)?;
         if text.starts_with('$') {
             self.log_emqx_prefix(key, text);
         }
         check_limits(filter.filter(), &self.shared.topic_limits)
-            .map_err(|_| reason::QUOTA_EXCEEDED)?;
+            .map_err(|_| ReasonCode::QUOTA_EXCEEDED)?;
         self.shared.config.rules.check_filter(&filter)?;
-        let slot = self.slots.get(key).ok_or(UNSPECIFIED)?;
+        let slot = self.slots.get(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
         let action = Action::Subscribe { qos: options.qos };
         // A shared subscription is authorized by its inner filter (A5).
         let rules = &*self.shared.ports.authorize;
@@ -227,12 +228,12 @@ impl Worker {
             // Operators skip the external service, but not ACL denials, which a reload would
             // enforce.
             Requester::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
-                Err(NOT_AUTHORIZED)
+                Err(ReasonCode::NOT_AUTHORIZED)
             }
             Requester::Operator(_) => Ok(()),
         };
         allowed
-            .and(may_join.then_some(()).ok_or(NOT_AUTHORIZED))
+            .and(may_join.then_some(()).ok_or(ReasonCode::NOT_AUTHORIZED))
             .inspect_err(|_| self.shared.metrics.subscribes_denied.inc())?;
         Ok(filter)
     }
@@ -357,7 +358,7 @@ impl Worker {
         for (place, filter) in std::mem::take(&mut pending.added) {
             self.unsubscribe_one(pending.key, &filter);
             if let Some(code) = pending.codes.get_mut(place) {
-                *code = UNSPECIFIED;
+                *code = ReasonCode::UNSPECIFIED_ERROR;
             }
         }
         self.journal(pending.key);
@@ -389,7 +390,7 @@ impl Worker {
     }
 
     /// Removes subscriptions and returns the UNSUBACK reason code for each filter.
-    pub(crate) fn unsubscribe(&mut self, key: SlotKey, filters: &[String]) -> Vec<u8> {
+    pub(crate) fn unsubscribe(&mut self, key: SlotKey, filters: &[String]) -> Vec<ReasonCode> {
         let mut codes = Vec::with_capacity(filters.len());
         let mut stored = Vec::new();
         for text in filters {
@@ -397,9 +398,9 @@ impl Worker {
                 Err(code) => code,
                 Ok(filter) if self.unsubscribe_one(key, &filter) => {
                     stored.push(SubscriptionChange::Remove(filter.to_string().into()));
-                    0
+                    ReasonCode::SUCCESS
                 }
-                Ok(_) => NO_SUBSCRIPTION,
+                Ok(_) => ReasonCode::NO_SUBSCRIPTION_EXISTED,
             };
             codes.push(code);
         }

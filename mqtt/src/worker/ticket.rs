@@ -1,6 +1,6 @@
 //! A ticket counts a message's pending destinations and combines their outcomes for its owner.
 
-use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Overflow};
 
 use super::mail::{SlotKey, TicketAddress};
@@ -126,7 +126,8 @@ impl Tickets {
 /// With `drop_oldest`, turns a full-queue refusal into success. The subscriber's side counts the
 /// loss, and the publisher is not affected.
 fn despite_full_queues(outcome: Outcome, overflow: Overflow) -> Outcome {
-    let ignored = overflow == Overflow::DropOldest && outcome == Outcome::Refused(QUOTA_EXCEEDED);
+    let ignored =
+        overflow == Overflow::DropOldest && outcome == Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
     if ignored { Outcome::Held } else { outcome }
 }
 
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn full_queue_refuses_the_publisher_only_with_drop_newest() {
-        let full = Outcome::Refused(QUOTA_EXCEEDED);
+        let full = Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
         assert_eq!(despite_full_queues(full, Overflow::DropOldest), Outcome::Held);
         assert_eq!(despite_full_queues(full, Overflow::DropNewest), full);
         let busy = despite_full_queues(Outcome::Refused(BUSY), Overflow::DropOldest);
@@ -174,20 +175,20 @@ mod tests {
         let mut tickets = Tickets::new(Overflow::DropNewest);
         let ticket = tickets.open(OWNER);
         tickets.hold(ticket);
-        tickets.release(ticket, Outcome::Refused(0x97));
+        tickets.release(ticket, Outcome::Refused(0x97.into()));
         let (_, outcome) = tickets.release(ticket, Outcome::Held).unwrap();
-        assert_eq!(outcome, Outcome::Refused(0x97));
+        assert_eq!(outcome, Outcome::Refused(0x97.into()));
     }
 
     #[test]
     fn temporary_refusal_takes_priority_over_a_final_one() {
-        let (full, busy) = (Outcome::Refused(0x97), Outcome::Refused(BUSY));
+        let (full, busy) = (Outcome::Refused(0x97.into()), Outcome::Refused(BUSY));
         assert_eq!((sum(full, busy), sum(busy, full)), (busy, busy));
     }
 
     #[test]
     fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
-        let full = Outcome::Refused(0x97);
+        let full = Outcome::Refused(0x97.into());
         let mut tickets = Tickets::new(Overflow::DropOldest);
         for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)]
         {

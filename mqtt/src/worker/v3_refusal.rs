@@ -2,7 +2,7 @@
 //! once its in-flight window is full. The broker therefore closes the connection, so that the
 //! client reconnects and resends. The close is delayed until a reconnect would be accepted.
 
-use spanmq_session::reason::NOT_AUTHORIZED;
+use spanmq_reason_code::ReasonCode;
 
 use super::Worker;
 use super::close_reason::Close;
@@ -23,7 +23,7 @@ pub(super) struct V3Refusal {
 pub(super) fn is_answered(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Held | Outcome::NoSubscribers => true,
-        Outcome::Refused(code) => matches!(code, NOT_AUTHORIZED | NOT_RETAINED),
+        Outcome::Refused(code) => matches!(code, ReasonCode::NOT_AUTHORIZED | NOT_RETAINED),
     }
 }
 

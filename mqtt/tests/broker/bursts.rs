@@ -69,7 +69,7 @@ fn batch_spanning_several_bursts_reaches_each_peer_in_order_with_equal_ids() {
 fn each_puback_of_a_batch_combines_the_outcomes_of_all_peers() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
-    let (held, refused) = (Outcome::Held, Outcome::Refused(0x80));
+    let (held, refused) = (Outcome::Held, Outcome::Refused(0x80.into()));
     let by_peer = [[held, refused, held, held], [held, held, refused, held]];
     broker.outside.outcomes.lock().extend(by_peer.concat());
     let mut client = Client::v5(broker.address(), "c");
@@ -241,7 +241,7 @@ fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
         client.subscribe("t", 1);
         client.packet(0xe0, &[]);
         client.closed();
-        let (held, full) = (Outcome::Held, Outcome::Refused(0x97));
+        let (held, full) = (Outcome::Held, Outcome::Refused(0x97.into()));
         let outcomes = from_peer(&broker, lane, QoS::AtLeastOnce, &[&["t"; 5]]);
         assert_eq!(outcomes, [held, held, held, full, full]);
     }

@@ -64,7 +64,7 @@ fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
 #[test]
 fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
-    *broker.outside.verdict.lock() = Some(Verdict::Disconnect(0x83));
+    *broker.outside.verdict.lock() = Some(Verdict::Disconnect(0x83.into()));
     let mut client = link_client(&broker);
     client.publish(2, "$LINK/cluster/route/us-east", 1, b"garbage");
     let raw = client.read();
@@ -180,7 +180,7 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     for node in [2, 3] {
         broker.node.add_member(node, "g", "s");
     }
-    let (full, away) = (Outcome::Refused(0x97), Outcome::Refused(UNREACHABLE));
+    let (full, away) = (Outcome::Refused(0x97.into()), Outcome::Refused(UNREACHABLE));
     let (code, asked) = offer(&broker, &[full, Outcome::Held]);
     assert_eq!((code, asked.len()), (0, 2), "{asked:?}");
     assert_ne!(asked[0].0, asked[1].0);
@@ -240,7 +240,7 @@ fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
     let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
     let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
     let outcomes = answer(|done| broker.handle.receive_peer(2, vec![cut, good], done));
-    assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99), Outcome::Held));
+    assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99.into()), Outcome::Held));
     assert_eq!(client.read_publish().topic, "a");
 }
 
@@ -260,7 +260,8 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
     };
     let batch = vec![burst(0, count + 2), burst(1, count)];
     let outcomes = answer(|done| broker.handle.receive_peer(2, batch, done));
-    let (held, nobody, unread) = (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99));
+    let (held, nobody, unread) =
+        (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99.into()));
     let expected = [held, nobody, held, unread, unread, held, nobody, held];
     assert_eq!(std::array::from_fn(|index| outcomes.get(index)), expected);
     (0..4).for_each(|_| assert_eq!(client.read_publish().topic, "a"));

@@ -23,10 +23,10 @@ use spanmq_mqtt::mountpoint;
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
-use spanmq_session::reason::BANNED;
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::command::BANS_LEVEL;
 
-use auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
+use auth_result::AuthResult;
 use bans::Bans;
 use chain::{ChainStats, External};
 use logins::{Claim, Logins};
@@ -169,7 +169,7 @@ impl AccessPort {
                 // Take as long as for a wrong password, so that timing does not reveal which users
                 // exist.
                 self.by_built_in_users(credentials).await;
-                Authenticated::DeniedBecause(BAD_LOGIN, why)
+                Authenticated::DeniedBecause(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why)
             }
         }
     }
@@ -190,7 +190,7 @@ impl AccessPort {
         let stored = user.as_ref().filter(|_| quick.is_none()).map(|user| user.password.clone());
         let is_decoy = stored.is_none();
         let Some(hash) = stored.or(decoy) else {
-            return decided(Authenticated::Denied(BAD_LOGIN));
+            return decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
         };
         let address = credentials.peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
         let name = credentials.username.as_deref().unwrap_or(&credentials.client_id);
@@ -207,10 +207,10 @@ impl AccessPort {
                 (Ok(true), Some(user)) => match access.claim(&raft, &credentials) {
                     Claim::Password { user: Some(now), .. } if now == user => user.allowed(),
                     // The user was removed, or its password changed, while the check was queued.
-                    _ => Authenticated::Denied(BAD_LOGIN),
+                    _ => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
                 },
-                (Ok(_), _) => Authenticated::Denied(BAD_LOGIN),
-                (Err(Busy), _) => Authenticated::Denied(SERVER_BUSY),
+                (Ok(_), _) => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
+                (Err(Busy), _) => Authenticated::Denied(ReasonCode::SERVER_BUSY),
             }
         })
     }
@@ -221,7 +221,8 @@ impl Authenticate for AccessPort {
         let Credentials { client_id, username, peer, .. } = &credentials;
         if let Some(ban) = self.access.bans.find(client_id, username.as_deref(), *peer) {
             let why = format!("see {:?}", ban.replacen('/', " ", 2));
-            return Box::pin(std::future::ready(Authenticated::DeniedBecause(BANNED, why)));
+            let banned = Authenticated::DeniedBecause(ReasonCode::BANNED, why);
+            return Box::pin(std::future::ready(banned));
         }
         if sites::is_site(&credentials) {
             return Box::pin(sites::authenticate(self.raft.clone(), credentials));
@@ -236,7 +237,9 @@ impl Authenticate for AccessPort {
             let is_in =
                 matches!(answer, Authenticated::Allowed { .. } | Authenticated::Granted { .. });
             match is_in && !port.access.bans.count_login(&port.raft, client_id) {
-                true => Authenticated::DeniedBecause(BANNED, "it connects too often".into()),
+                true => {
+                    Authenticated::DeniedBecause(ReasonCode::BANNED, "it connects too often".into())
+                }
                 false => answer,
             }
         })

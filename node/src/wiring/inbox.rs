@@ -10,6 +10,7 @@ use spanmq_forward::{
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
 use spanmq_port::{WireAcker, WireInbound};
+use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -175,8 +176,8 @@ fn deliver(
             // messages.
             return;
         }
-        let outcome =
-            |index| outcomes.as_ref().map_or(Outcome::Refused(0x80), |all| all.get(index));
+        let unanswered = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
+        let outcome = |index| outcomes.as_ref().map_or(unanswered, |all| all.get(index));
         let mut known = Vec::new();
         for (index, sequence) in sequences.into_iter().flatten().enumerate() {
             push_answer(&mut known, (sequence..sequence + 1, outcome(index)));

@@ -36,6 +36,7 @@ use spanmq_mqtt::ports::{
     Outcomes,
 };
 use spanmq_raft::RaftNode;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{Command, Reply};
@@ -50,10 +51,6 @@ use policy::LinkPolicy;
 /// refused.
 const EARLY_MESSAGES_MAX: usize = 10_000;
 const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
-/// DISCONNECT reason "server busy". The remote then reconnects and resends all unacknowledged
-/// messages.
-const SERVER_BUSY: u8 = 0x89;
-const NOT_AUTHORIZED: u8 = 0x87;
 
 /// Implements the broker's traits for outbound and inbound link traffic.
 pub(crate) struct LinkPort {
@@ -126,7 +123,9 @@ impl LinkPort {
 
     fn serve(&self, Received { client, batch, done }: Received) {
         let Some(linking) = self.linking.get() else {
-            return done.answer(vec![mqtt::Verdict::Disconnect(SERVER_BUSY); batch.len()]);
+            // The remote reconnects, and resends all unacknowledged messages.
+            let busy = mqtt::Verdict::Disconnect(ReasonCode::SERVER_BUSY);
+            return done.answer(vec![busy; batch.len()]);
         };
         let identity = ClientIdentity {
             client_id: client.client_id.to_string(),
@@ -140,9 +139,9 @@ impl LinkPort {
                 let is_taken = it.kind == ControlKind::Site
                     && linking.site_reported(&inbound, &it.cluster, &it.payload);
                 if is_taken {
-                    mqtt::Verdict::Ack(0)
+                    mqtt::Verdict::Ack(ReasonCode::SUCCESS)
                 } else {
-                    mqtt::Verdict::Disconnect(NOT_AUTHORIZED)
+                    mqtt::Verdict::Disconnect(ReasonCode::NOT_AUTHORIZED)
                 }
             };
             return done.answer(batch.into_iter().map(report).collect());
@@ -230,7 +229,7 @@ impl LinkIn for LinkPort {
             let mut early = self.early.lock();
             if let Some(early) = early.as_mut() {
                 if !early.try_reserve(received.batch.len()) {
-                    let busy = mqtt::Verdict::Disconnect(SERVER_BUSY);
+                    let busy = mqtt::Verdict::Disconnect(ReasonCode::SERVER_BUSY);
                     return received.done.answer(vec![busy; received.batch.len()]);
                 }
                 return early.received.push(received);
@@ -318,7 +317,8 @@ impl LocalPublish for LinkingPorts {
             .collect();
         let is_message: Vec<bool> = messages.iter().map(Option::is_some).collect();
         let done = Done::new(move |outcomes: Option<Outcomes>| {
-            let outcomes = outcomes.unwrap_or(Outcomes::All(Outcome::Refused(0x80)));
+            let outcomes =
+                outcomes.unwrap_or(Outcomes::All(Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR)));
             let mut places = 0..;
             let each = |is_message| match is_message {
                 true => outcomes.get(places.next().unwrap_or_default()),

@@ -24,6 +24,7 @@ use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_port::WireSession;
 use spanmq_queue::Gather;
 use spanmq_raft::RaftNode;
+use spanmq_reason_code::ReasonCode;
 use spanmq_segment::SegmentError;
 use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
@@ -262,7 +263,8 @@ impl PeerQueue {
             indexes = indexes.end..indexes.end + item.messages();
             let token = item.acknowledged.then(|| waiting(indexes.clone()));
             if item.message.is_empty() {
-                token.into_iter().for_each(|token| token.answer(Outcome::Refused(0x95)));
+                let too_large = Outcome::Refused(ReasonCode::PACKET_TOO_LARGE);
+                token.into_iter().for_each(|token| token.answer(too_large));
                 continue;
             }
             let commands =

@@ -104,7 +104,7 @@ mod tests {
     fn message_for_an_empty_group_is_dropped_while_others_keep_retrying() {
         let held = |sequence| Held { sequence, forward: (), empty_rounds: 0 };
         let mut left = vec![held(1), held(2), held(3)];
-        let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97));
+        let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97.into()));
         assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full, Outcome::Held])), [3]);
         for _ in 2..EMPTY_ROUNDS_MAX {
             assert!(settle(&mut left, &Outcomes::Each(vec![gone, full])).is_empty());

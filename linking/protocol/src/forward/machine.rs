@@ -3,7 +3,7 @@
 use super::window::Window;
 use super::{
     Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings, Item, Outcome,
-    RETRY_BASE, SILENCES_MAX, TOO_LARGE, UNACKNOWLEDGED, WATCHDOG_MIN,
+    RETRY_BASE, SILENCES_MAX, UNACKNOWLEDGED, WATCHDOG_MIN,
 };
 use crate::Entropy;
 use crate::line::Progress;
@@ -11,6 +11,7 @@ use crate::message::Qos;
 use crate::reason::{Reason, ReasonWord};
 use crate::retry::Retry;
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use std::collections::VecDeque;
 use std::time::Instant;
 
@@ -239,7 +240,7 @@ impl Forwarder {
         self.pump(now, out);
     }
 
-    fn answered(&mut self, now: Instant, acks: Vec<(u64, u8)>, out: &mut Vec<Command>) {
+    fn answered(&mut self, now: Instant, acks: Vec<(u64, ReasonCode)>, out: &mut Vec<Command>) {
         let (before, mut sent, mut last) = (self.inflight, None, 0);
         for (seq, code) in acks {
             // Acknowledgements mostly arrive in order, so start the search at the previous one.
@@ -264,7 +265,7 @@ impl Forwarder {
     fn acknowledged(
         &mut self,
         position: Option<usize>,
-        code: u8,
+        code: ReasonCode,
         out: &mut Vec<Command>,
     ) -> Option<Instant> {
         let entry = position.and_then(|position| self.queue.get_mut(position));
@@ -275,7 +276,7 @@ impl Forwarder {
         let (seq, sent) = (entry.item.seq, entry.on_wire.take());
         entry.settled = true;
         self.inflight -= 1;
-        let outcome = if code < 0x80 { Outcome::Held } else { Outcome::Refused(code) };
+        let outcome = if code.is_failure() { Outcome::Refused(code) } else { Outcome::Held };
         self.count(outcome);
         out.push(Command::Settle { seq, outcome });
         sent
@@ -296,7 +297,7 @@ impl Forwarder {
                 if uses_window && self.inflight >= window.size() {
                     break;
                 }
-                if refused == Some(Outcome::Refused(TOO_LARGE)) {
+                if refused == Some(Outcome::Refused(ReasonCode::PACKET_TOO_LARGE)) {
                     out.push(Command::TooLarge { item: entry.item.clone(), payload_max });
                 }
                 match refused {
@@ -464,7 +465,7 @@ pub fn payload_max(packet_max: usize, topic: &str) -> usize {
 /// The outcome of an item that must not be sent because it is too large or has expired.
 fn refusal(item: &Item, now: Instant, payload_max: usize) -> Option<Outcome> {
     if item.payload.len() > payload_max {
-        Some(Outcome::Refused(TOO_LARGE))
+        Some(Outcome::Refused(ReasonCode::PACKET_TOO_LARGE))
     } else if item.expires_at.is_some_and(|at| now >= at) {
         Some(Outcome::Refused(EXPIRED))
     } else {

@@ -50,7 +50,7 @@ impl Rig {
     }
 
     fn ack(&mut self, seq: u64, code: u8) -> Vec<Command> {
-        self.feed(Event::Acks(vec![(seq, code)]))
+        self.feed(Event::Acks(vec![(seq, code.into())]))
     }
 
     fn lose(&mut self) {
@@ -161,8 +161,8 @@ fn reason_codes_below_0x80_are_success_and_the_others_are_final() {
     for (seq, code, outcome) in [
         (1, 0x00, Outcome::Held),
         (2, 0x10, Outcome::Held),
-        (3, 0x87, Outcome::Refused(0x87)),
-        (4, 0x97, Outcome::Refused(0x97)),
+        (3, 0x87, Outcome::Refused(0x87.into())),
+        (4, 0x97, Outcome::Refused(0x97.into())),
     ] {
         assert_eq!(settled(&rig.ack(seq, code)), [(seq, outcome)]);
     }
@@ -184,8 +184,8 @@ fn duplicate_or_late_ack_is_counted_and_ignored() {
 #[test]
 fn batch_of_acks_causes_a_single_fetch() {
     let (mut rig, _) = Rig::with(3, items(1..=3));
-    let commands = rig.feed(Event::Acks(vec![(1, 0), (2, 0x97), (9, 0)]));
-    let refused = Outcome::Refused(0x97);
+    let commands = rig.feed(Event::Acks(vec![(1, 0.into()), (2, 0x97.into()), (9, 0.into())]));
+    let refused = Outcome::Refused(0x97.into());
     assert_eq!(settled(&commands), [(1, Outcome::Held), (2, refused)]);
     assert_eq!(trimmed(&commands), Some(3));
     let fetches = commands.iter().filter(|command| matches!(command, Command::Fetch { .. }));
@@ -224,7 +224,7 @@ fn expired_and_oversized_items_are_dropped_unsent() {
     let commands = rig.feed(Event::Fetched(vec![old, large, item(3, Qos::AtLeastOnce)]));
     assert_eq!(
         settled(&commands),
-        [(1, Outcome::Refused(EXPIRED)), (2, Outcome::Refused(TOO_LARGE))]
+        [(1, Outcome::Refused(EXPIRED)), (2, Outcome::Refused(ReasonCode::PACKET_TOO_LARGE))]
     );
     assert_eq!(published(&commands), [(3, false)]);
     assert_eq!(trimmed(&commands), Some(3));

@@ -30,7 +30,7 @@ fn received(topic: &str) -> Result<Received<MessageRecord>, MessageError> {
 }
 
 fn dropped<T>(decision: Result<T, Dropped>) -> Option<(u8, DropCause)> {
-    decision.err().map(|dropped| (dropped.code, dropped.why))
+    decision.err().map(|dropped| (dropped.code.into(), dropped.why))
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! the messages get different reason codes, the PUBACK lists them in a user property ([`CODES`]).
 
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 
 /// CONNACK user property by which the receiver of a forwarding connection announces bundle support.
 pub const BUNDLE_OFFER: (&str, &str) = ("spanmq-link-message", "2");
@@ -101,8 +102,8 @@ fn copied(messages: &[&[u8]]) -> Vec<Bytes> {
 
 /// Run-length encodes the messages' reason codes for [`CODES`]: `0*3,151` is three times 0, then
 /// 151.
-pub fn write_codes(codes: &[u8]) -> String {
-    let run = |run: &[u8]| match run {
+pub fn write_codes(codes: &[ReasonCode]) -> String {
+    let run = |run: &[ReasonCode]| match run {
         [code] => code.to_string(),
         [code, ..] => format!("{code}*{}", run.len()),
         [] => String::new(),
@@ -112,7 +113,7 @@ pub fn write_codes(codes: &[u8]) -> String {
 }
 
 /// Parses the output of [`write_codes`], which must hold exactly `count` codes.
-pub fn read_codes(text: &str, count: usize) -> Option<Vec<u8>> {
+pub fn read_codes(text: &str, count: usize) -> Option<Vec<ReasonCode>> {
     let mut codes = Vec::with_capacity(count);
     for run in text.split(',') {
         let (code, times) = run.split_once('*').unwrap_or((run, "1"));
@@ -120,7 +121,7 @@ pub fn read_codes(text: &str, count: usize) -> Option<Vec<u8>> {
         if times > count.saturating_sub(codes.len()) {
             return None;
         }
-        codes.extend(std::iter::repeat_n(code, times));
+        codes.extend(std::iter::repeat_n(ReasonCode::new(code), times));
     }
     (codes.len() == count).then_some(codes)
 }
@@ -186,9 +187,10 @@ mod tests {
     #[test]
     fn reason_codes_round_trip_and_malformed_lists_are_refused() {
         for codes in [&[0, 0, 0, 0x97, 0x10, 0x10][..], &[0], &[1, 2, 1]] {
-            assert_eq!(read_codes(&write_codes(codes), codes.len()).as_deref(), Some(codes));
+            let codes: Vec<_> = codes.iter().copied().map(ReasonCode::new).collect();
+            assert_eq!(read_codes(&write_codes(&codes), codes.len()), Some(codes));
         }
-        assert_eq!(write_codes(&[0, 0, 0, 151]), "0*3,151");
+        assert_eq!(write_codes(&[0, 0, 0, 151].map(ReasonCode::new)), "0*3,151");
         for text in ["", "0*5", "0*3", "0*18446744073709551615,0", "x*4", "256*4", "0*4,", "0*-4"] {
             assert_eq!(read_codes(text, 4), None, "{text}");
         }

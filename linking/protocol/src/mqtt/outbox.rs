@@ -11,11 +11,13 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_reason_code::ReasonCode;
+
 use super::streams::{MessageRef, Offered, SendResult, Streams, estimated_bytes};
 use super::subscriptions::FIRST_ID;
 use super::{Command, Remote};
+use crate::forward::SILENCES_MAX;
 use crate::forward::window::Window;
-use crate::forward::{SILENCES_MAX, TOO_LARGE};
 use crate::line::Progress;
 use crate::message::{MessageRecord, Qos};
 use crate::reason::{Reason, ReasonWord};
@@ -35,8 +37,6 @@ const FAILURES_MAX: usize = 16_384;
 const PING_AFTER: Duration = Duration::from_secs(10);
 /// After two messages on a topic were dropped as unacknowledged, it is sent at QoS 0 for this long.
 pub(super) const IGNORED_FOR: Duration = Duration::from_secs(600);
-const UNSPECIFIED: u8 = 0x80;
-const QUOTA_EXCEEDED: u8 = 0x97;
 
 struct Flight {
     place: MessageRef,
@@ -125,7 +125,7 @@ impl Outbox {
         self.conn.send_capacity = send_capacity;
         let departing = &mut self.conn.departing;
         for place in departing.drain(..departed.min(departing.len())) {
-            self.streams.settle(place, SendResult::Code(0));
+            self.streams.settle(place, SendResult::Code(ReasonCode::SUCCESS));
         }
     }
 
@@ -189,8 +189,8 @@ impl Outbox {
         }
         record.retain &= self.keeps_retain && remote.retain_available;
         if !remote.fits_packet_size(&record) {
-            out.push(Command::Warn(refusal(&record.topic, TOO_LARGE)));
-            return self.streams.settle(place, SendResult::Code(TOO_LARGE));
+            out.push(Command::Warn(refusal(&record.topic, ReasonCode::PACKET_TOO_LARGE)));
+            return self.streams.settle(place, SendResult::Code(ReasonCode::PACKET_TOO_LARGE));
         }
         self.conn.send_capacity = self.conn.send_capacity.saturating_sub(estimated_bytes(&record));
         let silent = self.silent_topics.get(&record.topic);
@@ -231,7 +231,7 @@ impl Outbox {
         &mut self,
         now: Instant,
         id: NonZeroU16,
-        code: u8,
+        code: ReasonCode,
         out: &mut Vec<Command>,
     ) -> Option<Reason> {
         let conn = &mut self.conn;
@@ -248,15 +248,23 @@ impl Outbox {
         if flight.is_probe {
             self.failures.values_mut().for_each(|it| it.was_overtaken |= it.silences > 0);
         }
-        if code >= UNSPECIFIED {
+        if code.is_failure() {
             out.push(Command::Warn(refusal(&flight.topic, code)));
         }
-        if matches!(code, UNSPECIFIED | 0x83 | 0x91 | QUOTA_EXCEEDED) {
+        if matches!(
+            code,
+            ReasonCode::UNSPECIFIED_ERROR
+                | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+                | ReasonCode::PACKET_IDENTIFIER_IN_USE
+                | ReasonCode::QUOTA_EXCEEDED
+        ) {
             let failures = self.failures.entry(flight.message).or_default();
             failures.refusals += 1;
             // Keep retrying on "Quota exceeded": a full disk or used-up quota would refuse the next
             // message too. Retained messages are the exception, as only their store may be full.
-            if failures.refusals < REFUSALS_MAX || (code == QUOTA_EXCEEDED && !flight.retain) {
+            if failures.refusals < REFUSALS_MAX
+                || (code == ReasonCode::QUOTA_EXCEEDED && !flight.retain)
+            {
                 return Some(refusal(&flight.topic, code));
             }
         }
@@ -327,16 +335,16 @@ impl Outbox {
                 let detail = format!("{}: it closes the connection each time", flight.topic);
                 out.push(Command::Warn(Reason::with_detail(ReasonWord::PublishRefused, &detail)));
                 self.failures.remove(&flight.message);
-                self.streams.settle(flight.place, SendResult::Code(UNSPECIFIED));
+                self.streams.settle(flight.place, SendResult::Code(ReasonCode::UNSPECIFIED_ERROR));
             }
         }
         self.streams.end();
     }
 }
 
-fn refusal(topic: &str, code: u8) -> Reason {
+fn refusal(topic: &str, code: ReasonCode) -> Reason {
     match code {
-        TOO_LARGE => Reason::with_detail(ReasonWord::PacketTooLarge, topic),
+        ReasonCode::PACKET_TOO_LARGE => Reason::with_detail(ReasonWord::PacketTooLarge, topic),
         _ => Reason::with_detail(
             ReasonWord::PublishRefused,
             &format!("{topic}: reason code 0x{code:02X}"),

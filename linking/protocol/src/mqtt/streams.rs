@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use spanmq_reason_code::ReasonCode;
 
 use crate::config::PRIORITIES;
 use crate::forward::ClassTag;
@@ -23,7 +24,6 @@ const STREAMS_MAX: usize = 256;
 pub const UNSENT_BYTES_MAX: usize = 256 * 1024;
 /// Estimated overhead per message, besides its topic and payload.
 const MESSAGE_BYTES: usize = 8;
-const PAYLOAD_FORMAT_INVALID: u8 = 0x99;
 
 /// The next messages of a node's stream. An empty offer only polls for results.
 #[derive(Debug, Clone, PartialEq)]
@@ -78,7 +78,7 @@ pub enum SendResult {
     /// Sent but not confirmed; the node must offer it again.
     Unconfirmed,
     /// Finished, with this MQTT reason code.
-    Code(u8),
+    Code(ReasonCode),
     Expired,
     /// Abandoned, because the remote does not acknowledge it.
     Ignored,
@@ -199,7 +199,9 @@ impl Stream {
     fn push(&mut self, number: u64, message: Option<Offered>) {
         self.next = number + 1;
         match message {
-            None => self.results.push((number, SendResult::Code(PAYLOAD_FORMAT_INVALID))),
+            None => {
+                self.results.push((number, SendResult::Code(ReasonCode::PAYLOAD_FORMAT_INVALID)))
+            }
             Some(message) => {
                 let level = message.level();
                 self.unsent_bytes[level] += estimated_bytes(&message.record);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Instant;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::{TopicFilter, is_subset, matches};
 
 use super::denials::Denials;
@@ -21,7 +22,6 @@ pub const FILTERS_PER_PACKET: usize = 8;
 pub(super) const FIRST_ID: u16 = 0xF000;
 /// Maximum number of unacknowledged SUBSCRIBE or UNSUBSCRIBE packets.
 const PACKETS_MAX: usize = 16;
-const QUOTA_EXCEEDED: u8 = 0x97;
 
 #[derive(Debug)]
 enum Request {
@@ -51,7 +51,7 @@ pub(super) struct Subscriptions {
     /// Filters that the remote session may be subscribed to.
     possible: Filters,
     /// Filters that the remote session is known to be subscribed to, with the granted QoS.
-    granted: BTreeMap<String, u8>,
+    granted: BTreeMap<String, ReasonCode>,
     denials: Denials,
     has_new_denial: bool,
     requests: BTreeMap<NonZeroU16, Request>,
@@ -109,7 +109,7 @@ impl Subscriptions {
             true => Some(format!("the limit is {}", self.limit)),
             false => self.denial(true).map(|denial| format!("the remote refuses {denial}")),
         };
-        let downgraded = self.granted.iter().find(|(_, qos)| **qos == 0);
+        let downgraded = self.granted.iter().find(|(_, code)| **code == ReasonCode::GRANTED_QOS_0);
         let found = [
             (ReasonWord::SubscriptionsWidened, widened),
             (ReasonWord::SubscriptionDenied, self.denial(false).filter(|_| self.is_in_sync)),
@@ -171,14 +171,14 @@ impl Subscriptions {
         &mut self,
         now: Instant,
         id: NonZeroU16,
-        codes: &[u8],
+        codes: &[ReasonCode],
         out: &mut Vec<Command>,
     ) {
         self.asked_at = Some(now);
         match self.requests.remove(&id) {
             Some(Request::Subscribe(filters)) => {
-                for (filter, code) in
-                    filters.into_iter().zip(codes.iter().copied().chain(std::iter::repeat(0x80)))
+                let missing = std::iter::repeat(ReasonCode::UNSPECIFIED_ERROR);
+                for (filter, code) in filters.into_iter().zip(codes.iter().copied().chain(missing))
                 {
                     self.subscribed(now, filter, code, out);
                 }
@@ -191,13 +191,19 @@ impl Subscriptions {
         }
     }
 
-    fn subscribed(&mut self, now: Instant, filter: String, code: u8, out: &mut Vec<Command>) {
-        if code < 0x80 {
+    fn subscribed(
+        &mut self,
+        now: Instant,
+        filter: String,
+        code: ReasonCode,
+        out: &mut Vec<Command>,
+    ) {
+        if !code.is_failure() {
             self.denials.accepted.insert(filter.clone());
             self.granted.insert(filter, code);
             return;
         }
-        if code == QUOTA_EXCEEDED {
+        if code == ReasonCode::QUOTA_EXCEEDED {
             // Use half of the remote's quota, so that new filters fit alongside those they replace.
             let limit = (self.granted.len() / 2).max(1);
             if limit < self.limit || !self.is_planned {

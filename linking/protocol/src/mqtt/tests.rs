@@ -97,7 +97,7 @@ impl Rig {
             Ok(codes) => {
                 let granted = filters.into_iter().zip(&codes).filter(|(_, code)| **code < 0x80);
                 self.subscribed.extend(granted.map(|(filter, _)| filter));
-                Event::Answered { id, codes }
+                Event::Answered { id, codes: codes.into_iter().map(Into::into).collect() }
             }
             Err(word) => Event::Lost(word.into()),
         }
@@ -199,9 +199,9 @@ fn receive_maximum_is_respected_and_disconnect_returns_unsent_messages() {
     let mut rig = Rig::new(|remote| remote.receive_maximum = Some(2));
     let ids = rig.offer(4);
     assert_eq!(ids.len(), 2);
-    rig.step(Event::PubAck { id: ids[1], code: 0 });
+    rig.step(Event::PubAck { id: ids[1], code: 0.into() });
     let results = rig.results_after(Event::Lost(ReasonWord::ConnectionLost.into()));
-    assert_eq!(results, [None, Some(SendResult::Code(0)), None, Some(SendResult::Unsent)]);
+    assert_eq!(results, [None, Some(SendResult::Code(0.into())), None, Some(SendResult::Unsent)]);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn message_is_dropped_only_if_it_repeatedly_causes_a_disconnect() {
     for _ in 1..outbox::HANGUPS_MAX {
         assert_eq!(round(ReasonWord::ConnectionLost, 0), [None, Some(SendResult::Unsent)]);
     }
-    let given_up = [SendResult::Code(0x80), SendResult::Unsent].map(Some);
+    let given_up = [SendResult::Code(0x80.into()), SendResult::Unsent].map(Some);
     assert_eq!(round(ReasonWord::ConnectionLost, 0), given_up);
 }
 
@@ -228,8 +228,8 @@ fn temporary_refusal_is_retried_a_limited_number_of_times() {
     let mut rig = Rig::new(|_| {});
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
-        let result = (attempt == outbox::REFUSALS_MAX).then_some(SendResult::Code(0x83));
-        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x83 }), [result]);
+        let result = (attempt == outbox::REFUSALS_MAX).then_some(SendResult::Code(0x83.into()));
+        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x83.into() }), [result]);
     }
 }
 
@@ -238,7 +238,7 @@ fn quota_exceeded_is_retried_indefinitely() {
     let mut rig = Rig::new(|_| {});
     for _ in 0..outbox::REFUSALS_MAX * 3 {
         let id = rig.offer(1)[0];
-        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x97 }), [None]);
+        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x97.into() }), [None]);
     }
 }
 
@@ -260,7 +260,7 @@ fn qos_0_message_succeeds_once_tcp_acknowledges_it() {
     rig.offer_records((0..2).map(at_most_once).collect());
     assert_eq!(rig.results(), [None, None]);
     rig.step(Event::Line { send_capacity: 0, departed: 1 });
-    assert_eq!(rig.results(), [Some(SendResult::Code(0)), None]);
+    assert_eq!(rig.results(), [Some(SendResult::Code(0.into())), None]);
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! The dashboard recognises a message by its full text, so change its copy in
 //! `dashboard/src/i18n/reasons*.ts` together with the message.
 
+use spanmq_reason_code::ReasonCode;
+
 macro_rules! words {
     ($($variant:ident = $word:literal, $sentence:literal;)*) => {
         /// A reason in a link's status. Its code is stable, because scripts and tests compare it.
@@ -175,11 +177,11 @@ impl ReasonWord {
     }
 
     /// The reason for an acknowledgement with an error code (0x80 or higher).
-    pub const fn from_ack(code: u8) -> ReasonWord {
+    pub const fn from_ack(code: ReasonCode) -> ReasonWord {
         match code {
-            0x87 => ReasonWord::AclDenied,
-            0x95 => ReasonWord::PacketTooLarge,
-            0x97 => ReasonWord::QuotaExceeded,
+            ReasonCode::NOT_AUTHORIZED => ReasonWord::AclDenied,
+            ReasonCode::PACKET_TOO_LARGE => ReasonWord::PacketTooLarge,
+            ReasonCode::QUOTA_EXCEEDED => ReasonWord::QuotaExceeded,
             _ => ReasonWord::BatchRefused,
         }
     }

@@ -20,6 +20,7 @@ use crate::retry::Retry;
 use crate::term::DecodeLimits;
 use crate::topics;
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use std::time::{Duration, Instant};
 
 /// Decode limits for a handshake response, which is only a small map.
@@ -196,9 +197,9 @@ impl Replication {
         self.show_quietly(Phase::Handshaking, out);
     }
 
-    fn subscribed(&mut self, now: Instant, code: u8, out: &mut Vec<Command>) {
+    fn subscribed(&mut self, now: Instant, code: ReasonCode, out: &mut Vec<Command>) {
         let State::Subscribing { .. } = self.state else { return };
-        if code >= 0x80 {
+        if code.is_failure() {
             let detail = format!("SUBACK {code:#04x}");
             let reason = Reason::with_detail(ReasonWord::RespSubscriptionDenied, &detail);
             return self.fail(now, reason, out);
@@ -252,8 +253,14 @@ impl Replication {
         }
     }
 
-    fn acknowledged(&mut self, now: Instant, token: PacketToken, code: u8, out: &mut Vec<Command>) {
-        let refused = (code >= 0x80).then(|| {
+    fn acknowledged(
+        &mut self,
+        now: Instant,
+        token: PacketToken,
+        code: ReasonCode,
+        out: &mut Vec<Command>,
+    ) {
+        let refused = code.is_failure().then(|| {
             let detail = format!("PUBACK {code:#04x}");
             Reason::with_detail(ReasonWord::from_ack(code), &detail)
         });

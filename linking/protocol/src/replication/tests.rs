@@ -52,7 +52,7 @@ impl Rig {
         });
         let topic = "$LINK/cluster/resp/cl.a/n1@h".to_owned();
         assert_eq!(commands.first(), Some(&Command::Subscribe { topic }));
-        token(&self.feed(Event::SubAck { code: 1 }))
+        token(&self.feed(Event::SubAck { code: 1.into() }))
     }
 
     fn answer(&mut self, result: InitResult) -> Vec<Command> {
@@ -62,7 +62,7 @@ impl Rig {
     }
 
     fn ack(&mut self, token: PacketToken) -> Vec<Command> {
-        self.feed(Event::PubAck { token, code: 0x10 })
+        self.feed(Event::PubAck { token, code: 0x10.into() })
     }
 
     /// Connects, accepts the handshake with `need_bootstrap`, and returns the resulting commands.
@@ -138,7 +138,7 @@ fn handshake_carries_incarnation_target_and_response_topic() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
-    let commands = rig.feed(Event::SubAck { code: 1 });
+    let commands = rig.feed(Event::SubAck { code: 1.into() });
     let Some(Command::Publish(packet)) = commands.first() else { panic!("{commands:?}") };
     let topic = "$LINK/cluster/resp/cl.a/n1@h".to_owned();
     assert_eq!(packet.answer, Some((topic, request_id())));
@@ -374,7 +374,7 @@ fn a_refused_subscription_is_reported_at_once() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
-    assert!(rig.feed(Event::SubAck { code: 0x87 }).contains(&Command::Close));
+    assert!(rig.feed(Event::SubAck { code: 0x87.into() }).contains(&Command::Close));
     assert_eq!(rig.word(), Some(ReasonWord::RespSubscriptionDenied));
 }
 
@@ -382,7 +382,7 @@ fn a_refused_subscription_is_reported_at_once() {
 fn a_handshake_refused_by_access_rules_is_reported_at_once() {
     let mut rig = Rig::new();
     let token = rig.handshake();
-    assert!(rig.feed(Event::PubAck { token, code: 0x87 }).contains(&Command::Close));
+    assert!(rig.feed(Event::PubAck { token, code: 0x87.into() }).contains(&Command::Close));
     assert_eq!(rig.word(), Some(ReasonWord::AclDenied));
     assert_eq!(rig.actor.phase().0, Phase::Rejected);
 }
@@ -403,7 +403,7 @@ fn unanswered_handshake_and_batch_time_out() {
 
 #[test]
 fn refused_batch_is_retried_after_500_ms_or_with_the_next_change() {
-    let refused = |token| Event::PubAck { token, code: 0x97 };
+    let refused = |token| Event::PubAck { token, code: 0x97.into() };
     let mut rig = Rig::new();
     rig.online();
     rig.feed(changed("a"));
@@ -436,7 +436,7 @@ fn too_many_pending_changes_start_a_new_incarnation() {
     let commands = rig.feed(Event::Incarnation(2000));
     assert!(matches!(commands.first(), Some(Command::Connect { .. })));
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
-    let commands = rig.feed(Event::SubAck { code: 0 });
+    let commands = rig.feed(Event::SubAck { code: 0.into() });
     let ControlOp::ActorInit(init) = &sent(&commands)[0] else { panic!("{commands:?}") };
     assert_eq!(init.incarnation, 2000);
 }

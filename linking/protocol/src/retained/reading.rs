@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::{is_subset, matches};
 
 use crate::reason::ReasonWord;
@@ -67,10 +68,11 @@ impl ReadPlan {
     }
 
     /// Handles a SUBACK refusal of `filter` while the connection had `granted` subscriptions.
-    pub fn refused(&mut self, filter: &str, code: u8, granted: usize) -> Refusal {
+    pub fn refused(&mut self, filter: &str, code: ReasonCode, granted: usize) -> Refusal {
         // MQTT 3.1.1 has only one failure code, so assume a quota unless the filter was the only
         // one.
-        if matches!(code, 0x80 | 0x97) && granted > 0 {
+        if matches!(code, ReasonCode::UNSPECIFIED_ERROR | ReasonCode::QUOTA_EXCEEDED) && granted > 0
+        {
             self.at_once = self.at_once.min(granted);
             return Refusal::OverQuota;
         }
@@ -96,7 +98,7 @@ impl ReadPlan {
             return false;
         }
         if is_refusal {
-            self.refused(&filter, 0x87, 0);
+            self.refused(&filter, ReasonCode::NOT_AUTHORIZED, 0);
         } else if self.split(&filter) {
             self.done(&filter);
             self.truncated.get_or_insert(filter);
@@ -169,11 +171,11 @@ mod tests {
     #[test]
     fn the_plan_adapts_to_a_subscription_quota() {
         let mut plan = plan(&["a", "b"], []);
-        assert_eq!(plan.refused("b", 0x80, 50), Refusal::OverQuota);
+        assert_eq!(plan.refused("b", 0x80.into(), 50), Refusal::OverQuota);
         assert_eq!((plan.at_once, plan.next(100).len()), (50, 2));
         assert!(plan.interrupted(ReasonWord::ConnectionLost, 50, true));
         assert_eq!(plan.at_once, 25);
-        assert_eq!(plan.refused("b", 0x80, 0), Refusal::Denied);
+        assert_eq!(plan.refused("b", 0x80.into(), 0), Refusal::Denied);
         assert!(plan.is_denied("b") && plan.next(100) == ["a"]);
     }
 }

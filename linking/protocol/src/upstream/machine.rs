@@ -2,7 +2,7 @@
 
 use super::{
     ActorKey, Command, Event, InitOutcome, LinkFacts, Note, PublishToken, RoutePublish,
-    RoutesOutcome, code,
+    RoutesOutcome,
 };
 use crate::binding::{ClientIdentity, Principal, may_act_as};
 use crate::message::{
@@ -12,6 +12,7 @@ use crate::reason::bounded;
 use crate::term::DecodeLimits;
 use crate::topics;
 use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
 use std::collections::BTreeMap;
 
 /// Maximum number of handshakes and batches per connection that await their Raft entry. A
@@ -109,7 +110,7 @@ impl UpstreamConnection {
             && !may_act_as(&self.client, &link.inbound, link.holder.as_ref())
         {
             let note = Note::IdentityMismatch { cluster, holder: link.holder.clone() };
-            let ack = Command::Ack { token: *token, code: code::NOT_AUTHORIZED };
+            let ack = Command::Ack { token: *token, code: ReasonCode::NOT_AUTHORIZED };
             return vec![Command::Note(note), ack];
         }
         let received = match ControlOp::decode(payload.clone(), self.limits) {
@@ -148,7 +149,8 @@ impl UpstreamConnection {
             return self.refuse(token, &actor, reply_to, word, &init.target_cluster);
         }
         if !self.may_propose() {
-            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
+            return self
+                .disconnect(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
         }
         let incarnation = init.incarnation;
         self.session = Some(Session { actor: actor.clone(), incarnation, accepted: false });
@@ -204,11 +206,11 @@ impl UpstreamConnection {
                 return answer(token, &actor.actor, reply_to, result);
             }
             InitOutcome::Stale => return self.protocol_error("an older incarnation"),
-            InitOutcome::NoQuorum => return self.disconnect(code::SERVER_BUSY, "no quorum"),
+            InitOutcome::NoQuorum => return self.disconnect(ReasonCode::SERVER_BUSY, "no quorum"),
             InitOutcome::HeldByOther => {
                 self.session = None;
                 let note = Note::IdentityMismatch { cluster: actor.cluster, holder: None };
-                let ack = Command::Ack { token, code: code::NOT_AUTHORIZED };
+                let ack = Command::Ack { token, code: ReasonCode::NOT_AUTHORIZED };
                 return vec![Command::Note(note), ack];
             }
             InitOutcome::UnknownCluster => "unknown_cluster",
@@ -236,9 +238,10 @@ impl UpstreamConnection {
         }
         if ops.is_empty() {
             out.push(Command::Heartbeat { actor, incarnation });
-            out.push(Command::Ack { token, code: code::NO_MATCHING_SUBSCRIBERS });
+            out.push(Command::Ack { token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS });
         } else if !self.may_propose() {
-            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
+            return self
+                .disconnect(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
         } else {
             out.push(Command::RouteOps { token, actor, incarnation, ops });
         }
@@ -254,20 +257,20 @@ impl UpstreamConnection {
                     let count = usize::try_from(invalid).unwrap_or(usize::MAX);
                     out.push(Command::Note(Note::BadFilters { cluster: cluster(), count }));
                 }
-                out.push(Command::Ack { token, code: code::NO_MATCHING_SUBSCRIBERS });
+                out.push(Command::Ack { token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS });
                 out
             }
             RoutesOutcome::OverCap => vec![
                 Command::Note(Note::OverCap { cluster: cluster(), what: "routes" }),
-                Command::Ack { token, code: code::QUOTA_EXCEEDED },
+                Command::Ack { token, code: ReasonCode::QUOTA_EXCEEDED },
             ],
             RoutesOutcome::Stale => self.protocol_error("an older incarnation"),
-            RoutesOutcome::NoQuorum => self.disconnect(code::SERVER_BUSY, "no quorum"),
+            RoutesOutcome::NoQuorum => self.disconnect(ReasonCode::SERVER_BUSY, "no quorum"),
         }
     }
 
     fn heartbeat(&mut self, publish: &RoutePublish, heartbeat: &Heartbeat) -> Vec<Command> {
-        let ack = Command::Ack { token: publish.token, code: code::NO_MATCHING_SUBSCRIBERS };
+        let ack = Command::Ack { token: publish.token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS };
         match self.sender_of(publish, &heartbeat.actor, heartbeat.incarnation) {
             Ok(Some((actor, incarnation))) => {
                 vec![Command::Heartbeat { actor, incarnation }, ack]
@@ -303,10 +306,10 @@ impl UpstreamConnection {
     }
 
     fn protocol_error(&mut self, cause: &str) -> Vec<Command> {
-        self.disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR, cause)
+        self.disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR, cause)
     }
 
-    fn disconnect(&mut self, code: u8, cause: &str) -> Vec<Command> {
+    fn disconnect(&mut self, code: ReasonCode, cause: &str) -> Vec<Command> {
         self.closed = true;
         self.session = None;
         self.waiting.clear();
@@ -318,7 +321,7 @@ fn answer(token: PublishToken, actor: &str, reply_to: ReplyTo, result: InitResul
     let payload = ActorInitAck::new(actor, result).encode();
     let ReplyTo { topic, correlation_data } = reply_to;
     vec![
-        Command::Ack { token, code: code::NO_MATCHING_SUBSCRIBERS },
+        Command::Ack { token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS },
         Command::Answer { topic, correlation_data, payload },
     ]
 }

@@ -69,13 +69,13 @@ fn accepted() -> UpstreamConnection {
     connection
 }
 
-fn ack(code: u8) -> Command {
+fn ack(code: ReasonCode) -> Command {
     Command::Ack { token: TOKEN, code }
 }
 
 fn answered(result: InitResult) -> [Command; 2] {
     [
-        ack(code::NO_MATCHING_SUBSCRIBERS),
+        ack(ReasonCode::NO_MATCHING_SUBSCRIBERS),
         Command::Answer {
             topic: TOPIC.into(),
             correlation_data: Bytes::from_static(b"req1"),
@@ -93,7 +93,7 @@ fn refused(commands: &[Command]) -> Option<String> {
 
 #[track_caller]
 fn assert_protocol_error(commands: &[Command]) {
-    let expected = code::IMPLEMENTATION_SPECIFIC_ERROR;
+    let expected = ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR;
     assert!(
         matches!(commands, [Command::Disconnect { code, .. }] if *code == expected),
         "{commands:?}"
@@ -171,7 +171,7 @@ fn handshake_without_quorum_disconnects_without_an_ack() {
     feed(&mut connection, publish(init("cl.a")));
     let event = Event::InitDone { token: TOKEN, outcome: InitOutcome::NoQuorum };
     let commands = connection.handle(event);
-    assert!(matches!(commands[..], [Command::Disconnect { code: code::SERVER_BUSY, .. }]));
+    assert!(matches!(commands[..], [Command::Disconnect { code: ReasonCode::SERVER_BUSY, .. }]));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_batch_is_acknowledged_when_it_is_applied() {
     assert_eq!(commands, [expected]);
     let applied =
         Event::RoutesDone { token: TOKEN, outcome: RoutesOutcome::Applied { invalid: 0 } };
-    assert_eq!(connection.handle(applied), [ack(code::NO_MATCHING_SUBSCRIBERS)]);
+    assert_eq!(connection.handle(applied), [ack(ReasonCode::NO_MATCHING_SUBSCRIBERS)]);
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn empty_route_batch_counts_as_a_heartbeat() {
     let mut connection = accepted();
     let commands = feed(&mut connection, publish(batch("n1@x", 1000, &[])));
     let beat = Command::Heartbeat { actor: actor(), incarnation: 1000 };
-    assert_eq!(commands, [beat, ack(code::NO_MATCHING_SUBSCRIBERS)]);
+    assert_eq!(commands, [beat, ack(ReasonCode::NO_MATCHING_SUBSCRIBERS)]);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn route_limit_returns_quota_exceeded_and_keeps_the_connection() {
     let mut connection = accepted();
     feed(&mut connection, publish(batch("n1@x", 1000, &["t"])));
     let event = Event::RoutesDone { token: TOKEN, outcome: RoutesOutcome::OverCap };
-    assert!(connection.handle(event).contains(&ack(code::QUOTA_EXCEEDED)));
+    assert!(connection.handle(event).contains(&ack(ReasonCode::QUOTA_EXCEEDED)));
     assert!(connection.actor().is_some());
 }
 
@@ -218,7 +218,7 @@ fn route_limit_returns_quota_exceeded_and_keeps_the_connection() {
 fn heartbeats_count_after_the_handshake_and_are_ignored_before() {
     let mut fresh = connection();
     let commands = feed(&mut fresh, publish(heartbeat("n1@x", 1000)));
-    assert_eq!(commands, [ack(code::NO_MATCHING_SUBSCRIBERS)]);
+    assert_eq!(commands, [ack(ReasonCode::NO_MATCHING_SUBSCRIBERS)]);
     let mut connection = accepted();
     let commands = feed(&mut connection, publish(heartbeat("n1@x", 1000)));
     assert_eq!(commands[0], Command::Heartbeat { actor: actor(), incarnation: 1000 });
@@ -303,7 +303,7 @@ fn unauthorized_client_gets_0x87_and_stays_connected() {
         let link = Some(LinkFacts { holder: holder.clone(), ..link() });
         let commands = feed(&mut connection, RoutePublish { link, ..publish(payload) });
         let note = Note::IdentityMismatch { cluster: "cl.x".into(), holder: holder.clone() };
-        assert_eq!(commands, [Command::Note(note), ack(code::NOT_AUTHORIZED)]);
+        assert_eq!(commands, [Command::Note(note), ack(ReasonCode::NOT_AUTHORIZED)]);
     }
 }
 
@@ -326,6 +326,6 @@ fn too_many_pending_proposals_close_the_connection() {
         assert!(matches!(feed(&mut connection, batch())[..], [Command::RouteOps { .. }]));
     }
     let commands = feed(&mut connection, batch());
-    let code = code::RECEIVE_MAXIMUM_EXCEEDED;
+    let code = ReasonCode::RECEIVE_MAXIMUM_EXCEEDED;
     assert!(matches!(commands[..], [Command::Disconnect { code: c, .. }] if c == code));
 }

@@ -1,6 +1,7 @@
 //! Overflow handling for a peer's queue: eviction or refusal.
 
 use spanmq_queue::Outcome;
+use spanmq_reason_code::ReasonCode;
 
 use super::{Limits, Overflow, Sender, SpoolState};
 use crate::event::{Command, Token};
@@ -15,7 +16,7 @@ impl<T: Token> Sender<T> {
 
     pub(super) fn evict(&mut self, sequence: u64, out: &mut Vec<Command<T>>) {
         self.stats.dropped_full += 1;
-        self.end(sequence, Outcome::Refused(0x97), out);
+        self.end(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
     }
 
     /// Asks the shell to choose items to evict when less than an eighth of the queue is free.
@@ -40,7 +41,7 @@ impl<T: Token> Sender<T> {
         for &sequence in sequences {
             if self.queue.get(sequence).is_some_and(|entry| !entry.reassigning) {
                 self.stats.dropped_full += 1;
-                self.remove(sequence, Outcome::Refused(0x97), out);
+                self.remove(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
             }
         }
         if let Some(last) = sequences.last() {
@@ -97,7 +98,7 @@ mod tests {
         append(&mut sender, now, 16);
         assert_eq!(asked(&sender.flush(now)), None);
         let commands = sender.handle(now, Event::Evict(vec![2, 4]));
-        let refused = |byte| Command::Done(byte, Outcome::Refused(0x97));
+        let refused = |byte| Command::Done(byte, Outcome::Refused(0x97.into()));
         assert_eq!(commands[..2], [refused(2), refused(4)]);
         assert_eq!((sender.stats().waiting, sender.stats().dropped_full), (14, 2));
         assert!(!sender.is_half_empty());
@@ -109,7 +110,7 @@ mod tests {
         let mut sender = Sender::new(Limits { items_max: 2, ..Limits::default() }, 1);
         append(&mut sender, now, 1);
         append(&mut sender, now, 2);
-        assert_eq!(append(&mut sender, now, 3), [Command::Done(1, Outcome::Refused(0x97))]);
+        assert_eq!(append(&mut sender, now, 3), [Command::Done(1, Outcome::Refused(0x97.into()))]);
         assert_eq!((sender.stats().waiting, sender.stats().dropped_full), (2, 1));
     }
 

@@ -24,7 +24,8 @@ fn bursts_require_peer_protocol_version_2() {
 
 #[test]
 fn frame_encoding_matches_the_golden_bytes() {
-    let answers = || Frame::Answers { stream: 2, outcomes: vec![(3..5, Outcome::Refused(0x97))] };
+    let answers =
+        || Frame::Answers { stream: 2, outcomes: vec![(3..5, Outcome::Refused(0x97.into()))] };
     let cases = [
         (answers(), Version::Singles, &[1, 1, 2, 2, 3, 2, 0x97, 4, 2, 0x97][..]),
         (answers(), Version::Bursts, &[2, 1, 2, 1, 3, 2, 2, 0x97]),
@@ -55,7 +56,8 @@ fn version_1_frames_match_the_serde_encoding() {
     let items = vec![item(1), long, empty];
     let fields =
         |it: Item| (it.sequence, it.lane, it.plain, it.groups, it.acknowledged, it.message);
-    let singles = vec![(1, Outcome::Held), (300, Outcome::NoSubscribers), (9, Outcome::Refused(1))];
+    let singles =
+        vec![(1, Outcome::Held), (300, Outcome::NoSubscribers), (9, Outcome::Refused(1.into()))];
     let outcomes = singles.iter().map(|&(it, outcome)| (it..it + 1, outcome)).collect();
     let cases = [
         (

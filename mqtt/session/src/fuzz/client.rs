@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use spanmq_reason_code::ReasonCode;
+
 use crate::{Outgoing, OutgoingPublish, QoS};
 
 /// The client's acknowledgement of a PUBLISH or PUBREL from the server.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Ack {
     Puback(u16),
-    Pubrec(u16, u8),
+    Pubrec(u16, ReasonCode),
     Pubcomp(u16),
 }
 
@@ -82,14 +84,14 @@ impl Receiver {
                 if refuse && !publish.dup || self.refused.contains(&number) =>
             {
                 self.refused.insert(number);
-                self.acks.push(Ack::Pubrec(packet_id, 0x80));
+                self.acks.push(Ack::Pubrec(packet_id, ReasonCode::UNSPECIFIED_ERROR));
             }
             (QoS::ExactlyOnce, Some(packet_id)) => {
                 if self.qos2_ids.insert(packet_id) {
                     let times = self.receive(number, true);
                     assert_eq!(times, 1, "QoS 2 message {number} came twice");
                 }
-                self.acks.push(Ack::Pubrec(packet_id, 0));
+                self.acks.push(Ack::Pubrec(packet_id, ReasonCode::SUCCESS));
             }
             _ => {
                 self.receive(number, false);

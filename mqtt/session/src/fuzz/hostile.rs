@@ -73,7 +73,7 @@ fn packet(
             session.on_puback(packet_id, ops);
         }
         3 => {
-            session.on_pubrec(packet_id, detail, ops);
+            session.on_pubrec(packet_id, detail.into(), ops);
         }
         4 => {
             session.on_pubcomp(packet_id, ops);

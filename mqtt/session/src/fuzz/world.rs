@@ -250,7 +250,7 @@ impl World {
     fn answer_unknown_flow(&mut self, detail: u8) {
         let (id, journal) = (self.receiver.unused_id(detail), &mut self.journal);
         assert_eq!(self.session.on_puback(id, journal), AckOutcome::Unknown);
-        assert_eq!(self.session.on_pubrec(id, 0, journal), PubrecOutcome::Unknown);
+        assert_eq!(self.session.on_pubrec(id, 0.into(), journal), PubrecOutcome::Unknown);
         assert_eq!(self.session.on_pubcomp(id, journal), AckOutcome::Unknown);
     }
 

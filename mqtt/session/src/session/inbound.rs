@@ -1,10 +1,11 @@
 //! The session's side of QoS 1 and 2 publishes from its client.
 
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 
 use super::Session;
 use crate::{
-    Begun, FlowId, InboundDecision, JournalOp, MessageId, PublishAnswer, PubrelOutcome, QoS, reason,
+    Begun, FlowId, InboundDecision, JournalOp, MessageId, PublishAnswer, PubrelOutcome, QoS,
 };
 
 impl Session {
@@ -19,7 +20,7 @@ impl Session {
         ops: &mut Vec<JournalOp>,
     ) -> InboundDecision {
         let Some(connection) = &self.connection else {
-            return InboundDecision::Close(reason::SESSION_TAKEN_OVER);
+            return InboundDecision::Close(ReasonCode::SESSION_TAKEN_OVER);
         };
         let journaled = self.is_persistent();
         let awaiting_max = self.limits.awaiting_release_max;

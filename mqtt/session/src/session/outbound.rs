@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_topic::SharedFilter;
 
 use super::Session;
@@ -11,7 +12,7 @@ use crate::inbox::{Placement, Queued};
 use crate::window::Released;
 use crate::{
     AckOutcome, Delivered, DropReason, InboxEntry, JournalOp, MatchedOptions, Message, MessageId,
-    Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size, reason,
+    Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size,
 };
 
 /// Maximum number of message IDs kept for deduplication. Further duplicates go undetected.
@@ -341,11 +342,12 @@ impl Session {
         AckOutcome::Done
     }
 
-    /// Handles a PUBREC from the client. Pass 0 as `code` for MQTT 3.1.1.
+    /// Handles a PUBREC from the client. A failure code ends the flow [MQTT-4.4.0-2]. Pass
+    /// [`ReasonCode::SUCCESS`] for MQTT 3.1.1.
     pub fn on_pubrec(
         &mut self,
         packet_id: u16,
-        code: u8,
+        code: ReasonCode,
         ops: &mut Vec<JournalOp>,
     ) -> PubrecOutcome {
         let Some(index) = self.window.find(packet_id) else {
@@ -357,7 +359,7 @@ impl Session {
         if self.window.unacked()[index].queued.entry.qos != QoS::ExactlyOnce {
             return PubrecOutcome::WrongFlow;
         }
-        if reason::is_failure(code) {
+        if code.is_failure() {
             self.end_flight(index, ops);
             return PubrecOutcome::Ended;
         }

@@ -45,6 +45,6 @@ fn an_alias_outside_its_range_or_never_set_ends_the_connection() {
     assert_eq!(aliases.resolve(Some(topic("a")), Some(3)), out_of_range(3));
     assert_eq!(aliases.resolve(None, Some(1)), Err(AliasError::Unknown { alias: 1 }));
     assert_eq!(aliases.resolve(None, None), Err(AliasError::NoTopic));
-    assert_eq!(AliasError::OutOfRange { alias: 3, max: 2 }.reason_code(), 0x94);
-    assert_eq!(AliasError::NoTopic.reason_code(), 0x82);
+    assert_eq!(AliasError::OutOfRange { alias: 3, max: 2 }.reason_code(), 0x94.into());
+    assert_eq!(AliasError::NoTopic.reason_code(), 0x82.into());
 }

@@ -124,7 +124,7 @@ fn qos_2_flow_occupies_the_window_until_pubcomp() {
     rig.deliver(1, QOS2);
     rig.deliver(2, QOS2);
     assert_eq!(rig.pumped(), [(1, 1, false)]);
-    rig.session.on_pubrec(1, 0, &mut rig.ops);
+    rig.session.on_pubrec(1, 0.into(), &mut rig.ops);
     assert_eq!(rig.pumped(), []);
     rig.session.on_pubcomp(1, &mut rig.ops);
     assert_eq!(rig.pumped(), [(2, 2, false)]);
@@ -193,7 +193,7 @@ fn non_persistent_session_writes_no_journal() {
     rig.subscribe("a", SubscriptionOptions::default());
     rig.deliver(1, QoS::ExactlyOnce);
     rig.pump();
-    rig.session.on_pubrec(1, 0, &mut rig.ops);
+    rig.session.on_pubrec(1, 0.into(), &mut rig.ops);
     rig.session.on_pubcomp(1, &mut rig.ops);
     rig.disconnect();
     assert_eq!(rig.ops, []);

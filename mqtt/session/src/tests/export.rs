@@ -19,7 +19,7 @@ fn export_and_import_preserve_all_messages_in_order() {
         rig.deliver(number, qos);
     }
     rig.pump();
-    rig.session.on_pubrec(2, 0, &mut rig.ops);
+    rig.session.on_pubrec(2, 0.into(), &mut rig.ops);
     for (number, qos) in [(3, QOS1), (4, QOS0), (5, QOS2)] {
         rig.deliver(number, qos);
     }

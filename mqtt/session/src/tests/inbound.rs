@@ -1,9 +1,11 @@
 use std::time::Duration;
 
+use spanmq_reason_code::ReasonCode;
+
 use super::rig::{QOS1, QOS2, Rig};
 use crate::{
     ConnectTerms, FlowId, InboundDecision, JournalOp, Limits, ProtocolVersion, PublishAnswer,
-    PubrelOutcome, QoS, SessionExpiry, reason,
+    PubrelOutcome, QoS, SessionExpiry,
 };
 
 impl Rig {
@@ -77,7 +79,7 @@ fn a_refused_qos_2_publish_leaves_its_packet_id_free() {
 fn a_pubrel_for_an_unknown_packet_id_is_answered_0x92() {
     let mut rig = Rig::clean();
     assert_eq!(rig.pubrel(7), PubrelOutcome::Unknown);
-    assert_eq!(reason::PACKET_ID_NOT_FOUND, 0x92);
+    assert_eq!(ReasonCode::PACKET_IDENTIFIER_NOT_FOUND, 0x92.into());
 }
 
 #[test]
@@ -122,7 +124,7 @@ fn qos_2_ids_far_above_the_receive_maximum_end_the_connection_with_0x93() {
         let flow = rig.route(packet_id, QOS2);
         rig.held(flow);
     }
-    assert_eq!(rig.publish(6, QOS2), InboundDecision::Close(0x93));
+    assert_eq!(rig.publish(6, QOS2), InboundDecision::Close(0x93.into()));
     let flow = rig.route(6, QOS1);
     rig.held(flow);
     rig.pubrel(1);
@@ -140,7 +142,7 @@ fn client_may_resend_all_unreleased_qos_2_publishes_after_reconnect() {
     }
     rig.reconnect();
     (1..=5).for_each(|id| assert_eq!(rig.publish(id, QOS2), InboundDecision::Repeat));
-    assert_eq!(rig.publish(6, QOS2), InboundDecision::Close(0x93));
+    assert_eq!(rig.publish(6, QOS2), InboundDecision::Close(0x93.into()));
 }
 
 #[test]
@@ -186,7 +188,7 @@ fn awaiting_release_limit_refuses_qos_2_but_not_qos_1() {
         let flow = rig.route(packet_id, QOS2);
         rig.held(flow);
     }
-    assert_eq!(rig.publish(3, QOS2), InboundDecision::Refuse(0x97));
+    assert_eq!(rig.publish(3, QOS2), InboundDecision::Refuse(0x97.into()));
     assert_eq!(rig.publish(2, QOS2), InboundDecision::Repeat);
     rig.route(3, QOS1);
     rig.pubrel(1);
@@ -203,7 +205,7 @@ fn qos_2_ids_of_earlier_connections_are_evicted_for_new_ones() {
     rig.reconnect();
     rig.route(3, QOS2);
     assert_eq!(rig.publish(2, QOS2), InboundDecision::Repeat, "the newer ID is still known");
-    assert_eq!(rig.publish(4, QOS2), InboundDecision::Refuse(0x97));
+    assert_eq!(rig.publish(4, QOS2), InboundDecision::Refuse(0x97.into()));
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn busy() -> Rig {
     }
     rig.pump();
     rig.session.on_puback(3, &mut rig.ops);
-    rig.session.on_pubrec(2, 0, &mut rig.ops);
+    rig.session.on_pubrec(2, 0.into(), &mut rig.ops);
     let crate::InboundDecision::Route(flow) = rig.session.on_publish(9, QOS2, &mut rig.ops) else {
         panic!("a new packet id");
     };

@@ -25,8 +25,8 @@ fn reconnect_resends_pubrels_in_pubrec_order_without_their_publishes() {
         rig.deliver(number, QOS2);
     });
     rig.pump();
-    rig.session.on_pubrec(3, 0, &mut rig.ops);
-    rig.session.on_pubrec(1, 0, &mut rig.ops);
+    rig.session.on_pubrec(3, 0.into(), &mut rig.ops);
+    rig.session.on_pubrec(1, 0.into(), &mut rig.ops);
     rig.reconnect();
     assert_eq!(rig.pumped(), [(255, 3, false), (255, 1, false), (2, 2, true)]);
 }

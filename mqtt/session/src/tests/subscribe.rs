@@ -39,7 +39,7 @@ fn no_local_on_a_shared_subscription_is_a_protocol_error() {
     let mut rig = Rig::clean();
     let options = SubscriptionOptions { no_local: true, ..Default::default() };
     let refused = rig.session.subscribe(filter("$share/g/a"), options, &mut rig.ops).unwrap_err();
-    assert_eq!((refused.reason_code(), refused.closes()), (0x82, true));
+    assert_eq!((refused.reason_code(), refused.closes()), (0x82.into(), true));
     assert_eq!(rig.session.subscription_count(), 0);
 }
 
@@ -51,7 +51,7 @@ fn one_subscription_above_the_limit_is_answered_0x97_and_not_stored() {
     rig.subscribe("a", options);
     let refused = rig.session.subscribe(filter("b"), options, &mut rig.ops).unwrap_err();
     assert_eq!(refused, SubscribeError::TooMany { max: 1 });
-    assert_eq!((refused.reason_code(), refused.closes()), (0x97, false));
+    assert_eq!((refused.reason_code(), refused.closes()), (0x97.into(), false));
     rig.subscribe("a", SubscriptionOptions { qos: QOS1, ..options });
     assert_eq!(rig.session.subscription_count(), 1);
 }

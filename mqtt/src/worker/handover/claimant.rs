@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{decode_export, encode_export};
-use spanmq_session::reason::SERVER_UNAVAILABLE;
 use spanmq_session::{
     ConnectTerms, JournalOp, Message, MessageId, Origin, ProtocolVersion, Publisher, QoS,
     SessionExport,
@@ -66,7 +66,7 @@ pub(crate) async fn take_from_node(
     terms: &ConnectTerms,
     claimed: &Claimed,
     previous: Holder,
-) -> Result<(), u8> {
+) -> Result<(), ReasonCode> {
     remove_stale_copy(shared, &client.client_id).await;
     let here = worker.borrow().id;
     let (client_id, epoch) = (&client.client_id, claimed.epoch);
@@ -118,10 +118,10 @@ pub(crate) async fn take_from_node(
     match install(shared, client_id, claimed, handover).await {
         Install::Done => Ok(()),
         // It is unknown whether the install was committed. Directory events will resolve that.
-        Install::Unknown => Err(SERVER_UNAVAILABLE),
+        Install::Unknown => Err(ReasonCode::SERVER_UNAVAILABLE),
         Install::Stale => {
             worker.borrow_mut().drop_copy(key);
-            Err(SERVER_UNAVAILABLE)
+            Err(ReasonCode::SERVER_UNAVAILABLE)
         }
     }
 }
@@ -165,10 +165,10 @@ async fn give_up(
     shared: &Shared,
     buffer: SlotKey,
     (client_id, epoch): (&Arc<str>, Epoch),
-) -> u8 {
+) -> ReasonCode {
     worker.borrow_mut().refuse_buffered(buffer);
     abandon(shared, client_id, epoch).await;
-    SERVER_UNAVAILABLE
+    ReasonCode::SERVER_UNAVAILABLE
 }
 
 /// Waits until a batch of routes is visible on all nodes except the unresponsive former owner. That

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
     ConnectTerms, DropReason, JournalOp, MatchedOptions, Message, MessageId, Overflow, QoS,
     RetainFlag, Session, SessionExport, SessionMeta,
@@ -254,7 +254,7 @@ impl Worker {
             if is_lost {
                 refused.iter().for_each(|_| self.shared.metrics.count_drop(DropReason::Evicted));
             }
-            let code = if is_lost { QUOTA_EXCEEDED } else { BUSY };
+            let code = if is_lost { ReasonCode::QUOTA_EXCEEDED } else { BUSY };
             answer_all(&self.shared, refused, Outcome::Refused(code));
         }
         wanted > 0
@@ -309,7 +309,7 @@ pub(crate) fn keep_for(
     arrived: Vec<(Arc<Message>, MatchedOptions)>,
 ) {
     let given_up = shared.late_messages.keep(client_id, subscriptions, pending_sources, arrived);
-    answer_all(shared, given_up, Outcome::Refused(QUOTA_EXCEEDED));
+    answer_all(shared, given_up, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
 }
 
 /// The queued messages of an export from sequence number `from` on, skipping those whose body is

@@ -128,7 +128,7 @@ impl LinkOut for OutsidePort {
 
 impl LinkIn for OutsidePort {
     fn receive(&self, _: Arc<LinkClient>, batch: Vec<ControlPublish>, done: Done<Vec<Verdict>>) {
-        let verdict = self.0.verdict.lock().clone().unwrap_or(Verdict::Ack(0x10));
+        let verdict = self.0.verdict.lock().clone().unwrap_or(Verdict::Ack(0x10.into()));
         let verdicts = vec![verdict; batch.len()];
         self.0.control.lock().extend(batch);
         done.answer(verdicts);
@@ -148,7 +148,7 @@ impl Authenticate for Users {
             let username = credentials.username.as_deref().unwrap_or("anonymous");
             match username {
                 "patient" => std::future::pending().await,
-                "nobody" => Authenticated::Denied(0x86),
+                "nobody" => Authenticated::Denied(0x86.into()),
                 name => Authenticated::Allowed {
                     principal: format!("user:{name}").into(),
                     is_superuser: false,

@@ -1,19 +1,17 @@
 //! The result of an authenticator.
 
 use spanmq_access::Accepted;
+use spanmq_reason_code::ReasonCode;
 
 use super::services::Failure;
 
-pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
-pub(crate) const SERVER_BUSY: u8 = 0x89;
-
-/// The decision of one authenticator, or of a chain of them, about a client. The numbers are
-/// CONNACK reason codes.
+/// The decision of one authenticator, or of a chain of them, about a client. The codes are for
+/// CONNACK.
 pub(crate) enum AuthResult<T = Accepted> {
     Accepted(T),
-    Denied(u8, String),
+    Denied(ReasonCode, String),
     Unknown(String),
-    Failed(u8, String),
+    Failed(ReasonCode, String),
 }
 
 impl AuthResult {
@@ -21,12 +19,9 @@ impl AuthResult {
         let why = format!("{service}: {failure}");
         match failure {
             // Deny outright: a client could provoke these two failures to bypass the service.
-            Failure::Unsendable(_) => Self::Denied(BAD_LOGIN, why),
-            Failure::Busy => Self::Denied(SERVER_BUSY, why),
-            _ => Self::Failed(SERVER_UNAVAILABLE, why),
+            Failure::Unsendable(_) => Self::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why),
+            Failure::Busy => Self::Denied(ReasonCode::SERVER_BUSY, why),
+            _ => Self::Failed(ReasonCode::SERVER_UNAVAILABLE, why),
         }
     }
 }
-
-/// CONNACK code: bad user name or password.
-pub(crate) const BAD_LOGIN: u8 = 0x86;

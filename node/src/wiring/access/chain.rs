@@ -7,12 +7,11 @@ use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{Accepted, Values};
 use spanmq_config::{AuthBackend, Authenticator, Config, Mechanism, TokenField, UserIdType};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
+use spanmq_reason_code::ReasonCode;
 
 use super::auth_result::AuthResult;
 use super::services::{Priority, Service, Settings, Stats};
 use super::tokens::Tokens;
-
-const NOT_AUTHORIZED: u8 = 0x87;
 
 #[derive(Default)]
 pub(crate) struct ChainStats {
@@ -142,13 +141,14 @@ async fn ask(service: &Arc<Service>, values: &Values<'_>, priority: Priority) ->
     let origin = &service.origin;
     match service.call(values, priority, Response::authentication).await {
         Ok(HttpDecision::Allow(accepted)) => match accepted.grant.expires_at_ms() {
-            Some(at) if at <= spanmq_mqtt::unix_ms() => {
-                AuthResult::Denied(NOT_AUTHORIZED, format!("{origin}: `expire_at` is in the past"))
-            }
+            Some(at) if at <= spanmq_mqtt::unix_ms() => AuthResult::Denied(
+                ReasonCode::NOT_AUTHORIZED,
+                format!("{origin}: `expire_at` is in the past"),
+            ),
             _ => AuthResult::Accepted(accepted),
         },
         Ok(HttpDecision::Deny) => {
-            AuthResult::Denied(NOT_AUTHORIZED, format!("{origin} denied the client"))
+            AuthResult::Denied(ReasonCode::NOT_AUTHORIZED, format!("{origin} denied the client"))
         }
         Ok(HttpDecision::Ignore { status }) => {
             AuthResult::Unknown(format!("{origin} does not know the client (status {status})"))

@@ -8,8 +8,8 @@ use spanmq_access::{
 };
 use spanmq_config::{Authenticator, BootstrapType, Config, HashName};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
+use spanmq_reason_code::ReasonCode;
 
-use super::auth_result::BAD_LOGIN;
 use super::chain::{ChainStats, External};
 
 /// The principal shared by all unauthenticated clients, which cannot be told apart (A6).
@@ -124,7 +124,7 @@ impl Logins {
             // A certificate proves only its own name, and rules match on the username.
             let other = credentials.username.as_ref().is_some_and(|username| username != name);
             return Claim::Decided(match other && !credentials.username_is_proved {
-                true => Authenticated::Denied(BAD_LOGIN),
+                true => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
                 false => allowed(format!("cert:{name}"), false),
             });
         }
@@ -134,7 +134,7 @@ impl Logins {
             let is_borrowed = username.is_some() && self.names_need_proof
                 || self.position(credentials, replicated).is_some();
             return Claim::Decided(if is_borrowed {
-                Authenticated::Denied(BAD_LOGIN)
+                Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
             } else {
                 self.without_login()
             });
@@ -153,7 +153,7 @@ impl Logins {
         }
         let decoy = self.files.iter().find_map(|users| users.decoy.clone());
         match decoy.or_else(|| has_replicated().then(argon2id)) {
-            None => Claim::Decided(Authenticated::Denied(BAD_LOGIN)),
+            None => Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)),
             decoy => Claim::Password { user: None, decoy },
         }
     }
@@ -166,7 +166,7 @@ impl Logins {
     pub(crate) fn without_login(&self) -> Authenticated {
         match self.allow_anonymous {
             true => allowed(ANONYMOUS.to_owned(), false),
-            false => Authenticated::Denied(BAD_LOGIN),
+            false => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
         }
     }
 }
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn unknown_user_is_checked_against_a_slow_decoy_if_users_exist() {
         let nobody = Logins::default();
-        let refused = Claim::Decided(Authenticated::Denied(BAD_LOGIN));
+        let refused = Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
         assert_eq!(claim(&nobody, "ann", None), refused);
         let ann = User {
             user_id: "ann".into(),

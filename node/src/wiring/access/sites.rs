@@ -7,11 +7,10 @@ use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_mqtt::query::ClientQuery;
 use spanmq_mqtt::{BrokerHandle, unix_ms};
 use spanmq_raft::RaftNode;
+use spanmq_reason_code::ReasonCode;
 use spanmq_sites::{Identity, LOGIN_PREFIX, LoginDecision, Password, Site, login_name, site_of};
 use spanmq_state::{Command, State};
 use tokio::sync::Semaphore;
-
-use super::auth_result::{BAD_LOGIN, SERVER_BUSY, SERVER_UNAVAILABLE};
 
 /// Limits the site logins that wait for the leader. Unauthenticated clients can trigger these, so
 /// further ones are refused as busy.
@@ -32,9 +31,11 @@ pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Au
     let password = credentials.password.as_deref().and_then(Password::parse);
     let Some((name, password)) = site_of(&credentials.client_id).zip(password) else {
         let why = format!("names that begin with {LOGIN_PREFIX} are reserved for invited sites");
-        return Authenticated::DeniedBecause(BAD_LOGIN, why);
+        return Authenticated::DeniedBecause(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why);
     };
-    admit(&raft, name, &password).await.unwrap_or(Authenticated::Denied(SERVER_UNAVAILABLE))
+    admit(&raft, name, &password)
+        .await
+        .unwrap_or(Authenticated::Denied(ReasonCode::SERVER_UNAVAILABLE))
 }
 
 /// Authenticates a site. Returns `None` if the cluster cannot decide at the moment.
@@ -52,7 +53,7 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
         return granted(&site);
     }
     let Ok(_turn) = PENDING_LOGINS.try_acquire() else {
-        return Some(Authenticated::Denied(SERVER_BUSY));
+        return Some(Authenticated::Denied(ReasonCode::SERVER_BUSY));
     };
     // Another member may have issued the invitation a moment ago.
     raft.read_barrier().await.ok()?;

@@ -9,9 +9,10 @@ use spanmq_access::Values;
 use spanmq_access::jwt::{BadToken, ClaimRules, Claims, Expiry, KeySet, Token};
 use spanmq_clock::Instant;
 use spanmq_config::{Authenticator, TokenField};
+use spanmq_reason_code::ReasonCode;
 use tokio::sync::Mutex;
 
-use super::auth_result::{AuthResult, BAD_LOGIN};
+use super::auth_result::AuthResult;
 use super::services::{Failure, Priority, Service, Settings, Stats};
 
 /// Minimum interval between JWKS fetches triggered by tokens with unknown keys.
@@ -139,7 +140,9 @@ impl Tokens {
         }
         match claims.map(|claims| self.rules.check(&claims, values, spanmq_mqtt::unix_ms())) {
             Ok(Ok(accepted)) => AuthResult::Accepted(accepted),
-            Ok(Err(error)) => AuthResult::Denied(BAD_LOGIN, error.to_string()),
+            Ok(Err(error)) => {
+                AuthResult::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD, error.to_string())
+            }
             Err(error) => AuthResult::Unknown(error.to_string()),
         }
     }

@@ -22,7 +22,7 @@ fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<S
         let mut sent = rig.offer_records(open.iter().map(|it| records[*it].clone()).collect());
         while let Some(at) = sent.iter().position(|(_, number)| answers(*number)) {
             let (id, _) = sent.remove(at);
-            for command in rig.step(Event::PubAck { id, code: 0 }) {
+            for command in rig.step(Event::PubAck { id, code: 0.into() }) {
                 if let Command::Publish { id: Some(id), record, .. } = command {
                     sent.push((id, record.payload[0]));
                 }
@@ -44,14 +44,14 @@ fn never_acknowledged_message_is_dropped_and_later_ones_are_delivered() {
     let records: Vec<_> = (0..=100).map(record).collect();
     let (results, has_warned) = send_all(&records, |number| number > 0);
     assert_eq!(results[0], Some(SendResult::Ignored));
-    assert!(has_warned && results[1..].iter().all(|it| *it == Some(SendResult::Code(0))));
+    assert!(has_warned && results[1..].iter().all(|it| *it == Some(SendResult::Code(0.into()))));
 }
 
 #[test]
 fn a_window_full_of_unacknowledged_messages_does_not_block_other_topics() {
     let records: Vec<_> = (0..100).map(|it| on(if it < 90 { "bad" } else { "good" }, it)).collect();
     let (results, _) = send_all(&records, |number| number >= 90);
-    assert!(results[90..].iter().all(|it| *it == Some(SendResult::Code(0))), "{results:?}");
+    assert!(results[90..].iter().all(|it| *it == Some(SendResult::Code(0.into()))), "{results:?}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn unauthorized_heartbeat_puback_marks_the_link_rejected() {
     });
     assert_eq!(rig.ack(first.unwrap()), []);
     let second = heartbeat(&rig.after(HEARTBEAT_INTERVAL)).unwrap();
-    let commands = rig.feed(Event::PubAck { token: second, code: 0x87 });
+    let commands = rig.feed(Event::PubAck { token: second, code: 0x87.into() });
     assert!(commands.contains(&Command::Close), "{commands:?}");
     assert_eq!((rig.actor.phase().0, rig.word()), (Phase::Rejected, Some(ReasonWord::AclDenied)));
 }
@@ -46,7 +46,7 @@ fn repeated_handshake_changes_the_status_only_if_refused() {
         let commands = rig.feed(Event::Doubt);
         assert!(matches!(commands[..], [Command::Close, Command::Connect { .. }]), "{commands:?}");
         rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
-        let token = token(&rig.feed(Event::SubAck { code: 1 }));
+        let token = token(&rig.feed(Event::SubAck { code: 1.into() }));
         rig.ack(token);
         assert_eq!(rig.actor.phase(), (Phase::Online, None));
         let accepts = matches!(result, InitResult::Accepted { .. });
