@@ -5,16 +5,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_auth::Access;
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_raft::RaftNode;
 use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
 use spanmq_supervisor::Supervisor;
+use spanmq_transport::PeerPort;
 
 use crate::revocation::CrlProblems;
-use crate::wiring::access::Access;
-use crate::wiring::peers::PeerPort;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// An alarm is cleared once its limit has not been hit for this long.

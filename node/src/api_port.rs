@@ -8,7 +8,6 @@ pub(crate) mod debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::wiring::access::Access;
 use bytes::Bytes;
 use certificates::Certificates;
 use parking_lot::Mutex;
@@ -18,6 +17,7 @@ use spanmq_api::ports::{
     JoinTokenView, LocalAlarm, MemberView, NoQuorum, Node, PasswordsView, ProcessView, RulesView,
 };
 use spanmq_api::{AuditLog, HealthChecks, History};
+use spanmq_auth::Access;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
@@ -123,7 +123,7 @@ impl Node for ApiPort {
     }
 
     fn hash(&self, work: HashWork) -> BoxFuture<()> {
-        self.access.passwords.hash(work)
+        self.access.hash(work)
     }
 
     fn auth_services(&self) -> Vec<spanmq_api::ports::AuthServiceView> {
@@ -131,7 +131,7 @@ impl Node for ApiPort {
     }
 
     fn passwords(&self) -> PasswordsView {
-        self.access.passwords.view()
+        self.access.passwords()
     }
 
     fn process(&self) -> ProcessView {
@@ -236,8 +236,9 @@ impl Node for ApiPort {
     }
 
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()> {
-        let (bans, raft) = (self.access.bans.clone(), self.raft.clone());
-        let updating = tokio::task::spawn_blocking(move || bans.update(&raft, name.as_deref()));
+        let (access, raft) = (self.access.clone(), self.raft.clone());
+        let updating =
+            tokio::task::spawn_blocking(move || access.update_bans(&raft, name.as_deref()));
         Box::pin(async { drop(updating.await) })
     }
 
@@ -272,11 +273,11 @@ impl Node for ApiPort {
     }
 
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
-        self.access.rules.check(client, action, topic)
+        self.access.check(client, action, topic)
     }
 
     fn access_rules(&self) -> RulesView {
-        self.access.rules.view()
+        self.access.rules()
     }
 
     #[cfg(feature = "testing")]

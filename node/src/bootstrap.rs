@@ -16,8 +16,8 @@ use spanmq_mqtt::ServerCertificate;
 use spanmq_port::JoinToken;
 use spanmq_raft::{JoinError, Phase, RaftNode};
 
+use crate::settings;
 use crate::systemd;
-use crate::wiring::{access, settings};
 
 /// A node that becomes ready within this time skips the temporary API and the "not serving yet"
 /// message.
@@ -46,7 +46,7 @@ pub(crate) async fn until_member(
         return Ok((api, None));
     }
     let secret = format!("{:032x}", rand::random::<u128>());
-    let mut keys = access::api_keys(config)?;
+    let mut keys = spanmq_auth::api_keys(config)?;
     keys.push(ApiKeyLine {
         key: KEY.to_owned(),
         secret: secret.as_str().into(),

@@ -19,7 +19,7 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
 use spanmq_supervisor::{Critical, Supervisor};
 
-use crate::wiring::settings;
+use crate::settings;
 
 /// Interval between disk checks.
 const PERIOD: Duration = Duration::from_secs(1);

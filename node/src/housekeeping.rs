@@ -3,13 +3,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{Hash, Hasher};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use siphasher::sip::SipHasher13;
-use spanmq_access::{Action, ClientInfo, Permission};
-use spanmq_api::ports::Node as _;
+use spanmq_auth::{Access, AccessPort};
 use spanmq_config::Config;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
 use spanmq_mqtt::{BrokerHandle, Countdown, expiry_clock_ms};
@@ -21,10 +19,8 @@ use spanmq_state::{Command, Epoch, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
 
-use crate::api_port::ApiPort;
-use crate::wiring::access::AccessPort;
-use crate::wiring::sessions::countdown::{self, Key};
-use crate::wiring::sessions::lost_clients;
+use crate::sessions::countdown::{self, Key};
+use crate::sessions::lost_clients;
 
 /// Interval between housekeeping rounds for sessions and wills.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -46,7 +42,7 @@ const WILLS_LIMIT: Duration = Duration::from_secs(1);
 pub(crate) fn start(
     raft: &RaftNode,
     broker: &BrokerHandle,
-    port: &Arc<ApiPort>,
+    access: &Arc<Access>,
     config: &Config,
     supervisor: &Supervisor,
 ) {
@@ -61,13 +57,14 @@ pub(crate) fn start(
             }
         }
     });
-    let (raft, broker, port) = (raft.clone(), broker.clone(), port.clone());
+    let access = AccessPort::new(access.clone(), raft.clone());
+    let (raft, broker) = (raft.clone(), broker.clone());
     let lost_after = config.cluster.lost_after;
     supervisor.spawn("housekeeping", move || {
         Housekeeping {
             raft: raft.clone(),
             broker: broker.clone(),
-            port: port.clone(),
+            access: access.clone(),
             absent: WithoutLease::new(lost_after),
             swept: None,
             waiting: HashMap::new(),
@@ -99,7 +96,7 @@ async fn clear_retained(raft: &RaftNode) {
 struct Housekeeping {
     raft: RaftNode,
     broker: BrokerHandle,
-    port: Arc<ApiPort>,
+    access: AccessPort,
     absent: WithoutLease,
     /// The live members and their homes at the last sweep for connections of lost nodes.
     swept: Option<BTreeSet<NodeId>>,
@@ -243,7 +240,7 @@ impl Housekeeping {
         let running = self.running_wills().await;
         for DueWill { client_id, epoch, message, principal } in self.abandoned_wills(&running) {
             let key = (client_id, epoch);
-            match message.filter(|message| self.is_allowed(message, &principal)) {
+            match message.filter(|message| self.access.allows_will(message, &principal)) {
                 Some(message) => in_flight
                     .push((earlier.remove(&key).unwrap_or_else(|| self.publish(message)), key)),
                 None => done.push(key),
@@ -335,34 +332,6 @@ impl Housekeeping {
         let state = self.raft.state();
         let served = state.cluster().homes().filter(|home| nodes.contains(&home.server));
         served.map(|home| home.id).chain(nodes.iter().copied()).collect()
-    }
-
-    /// Authorizes a will again when it is published (A6), using the client details that its node
-    /// stored.
-    fn is_allowed(&self, message: &Message, principal: &str) -> bool {
-        let access = AccessPort { access: self.port.access.clone(), raft: self.raft.clone() };
-        if access.access.has_external_sources()
-            || access.access.rules.in_force.load().acl.needs_connection()
-        {
-            // Only the client's node knew its token, listener and certificate, so rely on the
-            // CONNECT check.
-            return true;
-        }
-        let publisher = &message.publisher;
-        let nowhere = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-        let client = ClientInfo {
-            client_id: message.from.clone(),
-            username: publisher.username.clone(),
-            peer_ip: publisher.peer.map_or(nowhere, |peer| peer.ip()),
-            cert_common_name: None,
-            client_attrs: Default::default(),
-            listener: "".into(),
-            zone: "default".into(),
-            is_superuser: access.is_superuser(principal),
-        };
-        let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
-        let topic = access.access.rules.in_force.load().seen(principal, &message.topic);
-        self.port.check_access(&client, action, topic).permission == Permission::Allow
     }
 
     async fn propose(&self, commands: Vec<Command>) {

@@ -9,9 +9,10 @@ use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 
-use crate::watch;
 use crate::wiring::links::{self, LinkPort};
 
+/// Minimum interval between two reads of the link list, as the replicated state changes constantly.
+const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
 /// Query kind for heartbeat reports.
@@ -83,7 +84,7 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
             seen = Some(version);
         }
         // Debounce: a single change is handled immediately, and rapid changes are handled together.
-        tokio::time::sleep(watch::DEBOUNCE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         if applied.changed().await.is_err() {
             return;
         }

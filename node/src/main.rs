@@ -16,6 +16,8 @@ mod process;
 mod reload;
 mod revocation;
 mod seed;
+mod sessions;
+mod settings;
 mod start;
 mod systemd;
 mod unreachable;

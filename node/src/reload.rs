@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use spanmq_auth::Access;
 use spanmq_config::{Config, Effective, Inputs, Loaded, load};
 use spanmq_mqtt::config::{ClientCertificates, Transport};
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
@@ -16,8 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::log::SetLevel;
 use crate::seed::seed_keys;
-use crate::wiring::access::Access;
-use crate::wiring::settings;
+use crate::settings;
 
 /// Configuration keys that a reload applies, including all keys below them.
 const RELOADABLE: &[&str] = &[

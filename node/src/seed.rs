@@ -16,7 +16,7 @@ use spanmq_state::command::{ClusterCommand, LinkCommand, LinkReply, LinkSpec};
 use spanmq_state::{Command, Reply, SecretText, State};
 
 use crate::api_port::ApiPort;
-use crate::wiring::{access, settings};
+use crate::settings;
 
 /// Creates the first administrator. There is no default password: it comes from the configuration,
 /// or is random and printed once (A1, D-4).
@@ -125,7 +125,7 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
 /// # Errors
 /// The file cannot be used, or the cluster cannot commit the change.
 pub(crate) async fn seed_keys(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
-    let lines = access::api_keys(config)?;
+    let lines = spanmq_auth::api_keys(config)?;
     loop {
         let plan = keys::plan(&raft.state(), config.node.name.as_str(), &lines, rand::random);
         if plan.commands.is_empty() {

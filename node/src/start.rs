@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 use spanmq_api::{Api, ApiConfig, AuditLog};
+use spanmq_auth::{Access, AccessPort};
 use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
 use spanmq_forward::Overflow;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_supervisor::Supervisor;
+use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::api_port::{ApiPort, QUESTION, QuorumLoss};
@@ -24,15 +26,11 @@ use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
 use crate::reload::{ClientCas, Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, seed};
+use crate::sessions::{countdown, handover};
+use crate::settings::{self, https};
 use crate::validate::Checked;
-use crate::wiring::Slot;
-use crate::wiring::access::{Access, AccessPort};
-use crate::wiring::home_router::HomeRouter;
 use crate::wiring::links::durable::DurableHub;
-use crate::wiring::links::{LinkPort, LinkingPorts};
-use crate::wiring::peers::{self, PeerPort};
-use crate::wiring::sessions::{countdown, handover};
-use crate::wiring::settings::{self, https};
+use crate::wiring::links::{LinkPort, LinkingPorts, LinkingSlot};
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, systemd, unreachable,
     watch,
@@ -146,8 +144,8 @@ impl Node {
     ) -> anyhow::Result<Self> {
         let supervisor = Supervisor::new(runtime.clone());
         let raft = disk::start_raft(&config).await?;
-        let broker_slot: Slot<BrokerHandle> = Slot::default();
-        let linking_slot: Slot<Arc<Linking>> = Slot::default();
+        let broker_slot = BrokerSlot::default();
+        let linking_slot = LinkingSlot::default();
         handover::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
@@ -155,18 +153,15 @@ impl Node {
         watch::persist_clock(&config, &supervisor);
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
-        let access_port = AccessPort { access: access.clone(), raft: raft.clone() };
-        // Load the cluster's access rules and bans before the first client connects.
-        access.rules.follow(spanmq_api::ClusterRules::find(&raft.state()));
-        access.bans.update(&raft, None);
+        access.catch_up(&raft);
         let launcher =
-            launcher(&config, &runtime, &broker_slot, &supervisor, &link_port, access_port)?;
+            launcher(&config, &raft, &runtime, &broker_slot, &supervisor, &link_port, &access)?;
         let peers = launcher.peers.clone();
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.get_or_init(|| broker.clone());
         reload.on_hangup(ReloadTargets::new(&raft, &access, &broker, https.clone()));
-        watch::follow_rules(&raft, &access, &broker, &supervisor);
+        access.follow(&raft, &broker, &supervisor);
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
@@ -197,7 +192,7 @@ impl Node {
         let crls = revocation::watch(&broker, &config.crl_cache, &supervisor);
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
-        housekeeping::start(&raft, &broker, &port, &config, &supervisor);
+        housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let sockets = sockets.map_or_else(|| bootstrap::bind(&api), Ok)?;
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, sockets, port)?;
@@ -290,18 +285,18 @@ impl Node {
 /// node.
 fn launcher(
     config: &Config,
+    raft: &RaftNode,
     runtime: &tokio::runtime::Handle,
-    broker: &Slot<BrokerHandle>,
+    broker: &BrokerSlot,
     supervisor: &Supervisor,
     links: &Arc<LinkPort>,
-    access: AccessPort,
+    access: &Arc<Access>,
 ) -> anyhow::Result<Launcher> {
-    let (raft, name) = (access.raft.clone(), Arc::<str>::from(config.node.name.as_str()));
+    let name = Arc::<str>::from(config.node.name.as_str());
     let router = HomeRouter::new(raft.clone(), name.clone());
-    let parts = peers::Parts {
+    let parts = Parts {
         raft: raft.clone(),
         router: router.clone(),
-        runtime: runtime.clone(),
         broker: broker.clone(),
         supervisor: supervisor.clone(),
         fsync: config.durability == Durability::LocalFsync,
@@ -313,11 +308,11 @@ fn launcher(
     };
     Ok(Launcher {
         peers: PeerPort::new(parts, &config.node.data_dir)?,
-        raft,
+        raft: raft.clone(),
         name,
         router,
         links: links.clone(),
-        access: Arc::new(access),
+        access: Arc::new(AccessPort::new(access.clone(), raft.clone())),
         lost_after: config.cluster.lost_after,
         runtime: runtime.clone(),
         supervisor: supervisor.clone(),

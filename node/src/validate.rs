@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use spanmq_access::{api_key_file_warnings, user_file_warning};
+use spanmq_auth::Access;
 use spanmq_config::{
     Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
 use spanmq_mqtt::config::Transport;
 
-use crate::wiring::access::{self, Access};
-use crate::wiring::settings::{self, https, oidc};
+use crate::settings::{self, https, oidc};
 
 /// A validated configuration that a node can start with.
 pub(crate) struct Checked {
@@ -87,7 +87,7 @@ fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
     let mut check = |key: &str, error: Option<anyhow::Error>| {
         wrong.extend(error.map(|error| (KeyPath::of(key), error)));
     };
-    check("api_key.bootstrap_file", access::api_keys(config).err());
+    check("api_key.bootstrap_file", spanmq_auth::api_keys(config).err());
     check("banned.bootstrap_file", crate::seed::bans::read(config).err());
     check("dashboard.listeners.https.ssl_options", https::certificate(config).err());
     check("dashboard.oidc", config.dashboard.oidc.as_ref().and_then(|set| oidc::config(set).err()));

@@ -1,66 +1,23 @@
-//! Background monitors of a running node: the cluster's access rules (A7), the node's memory usage
-//! (L10), and the clock used for session expiry.
+//! Background monitors of a running node: its memory usage (L10), and the clock used for session
+//! expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_config::Config;
+use spanmq_mqtt::KeptClock;
 use spanmq_mqtt::config::MemoryGauge;
-use spanmq_mqtt::{BrokerHandle, KeptClock};
-use spanmq_raft::RaftNode;
 use spanmq_supervisor::{Supervisor, restarting};
 
 use crate::process::{machine_memory, resident_memory};
-use crate::wiring::access::Access;
 
-/// Minimum interval between two reads of the replicated state, which changes constantly.
-pub(crate) const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval between checks that the persisted expiry clock is still accurate.
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between memory usage samples.
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
 /// Memory usage counts as normal again below this percentage of the threshold.
 const LOW_PERCENT: u64 = 90;
-
-/// Applies the cluster's access rules and bans whenever they change, and ends the subscriptions and
-/// connections that they forbid. Also refreshes the keys of JWKS endpoints.
-pub(crate) fn follow_rules(
-    raft: &RaftNode,
-    access: &Arc<Access>,
-    broker: &BrokerHandle,
-    supervisor: &Supervisor,
-) {
-    let keys = access.clone();
-    supervisor.spawn("JWKS", move || keys.clone().refresh_keys());
-    let (bans, node) = (access.bans.clone(), raft.clone());
-    supervisor.spawn("bans", move || bans.clone().follow(node.clone()));
-    let (bans, node) = (access.bans.clone(), raft.clone());
-    supervisor.spawn("expiry of bans", move || bans.clone().expire(node.clone()));
-    let (bans, clients) = (access.bans.clone(), broker.clone());
-    supervisor.spawn("banned connections", move || bans.clone().sweep(clients.clone()));
-    let (hub, sessions) = (raft.clone(), broker.clone());
-    supervisor
-        .spawn("sites", move || crate::wiring::access::sites::sweep(hub.clone(), sessions.clone()));
-    let (raft, access, broker) = (raft.clone(), access.clone(), broker.clone());
-    supervisor.spawn("access rules", move || rules(raft.clone(), access.clone(), broker.clone()));
-}
-
-async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
-    let mut applied = raft.applied();
-    loop {
-        let rules = spanmq_api::ClusterRules::find(&raft.state());
-        if access.rules.follow(rules) {
-            tracing::info!("the cluster's rules have changed; subscriptions they forbid now end");
-            broker.rights_changed();
-        }
-        // Debounce: a single change is handled immediately, and rapid changes are handled together.
-        tokio::time::sleep(DEBOUNCE).await;
-        if applied.changed().await.is_err() {
-            return;
-        }
-    }
-}
 
 /// Resumes the session expiry clock from the previous run, and keeps persisting it.
 pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {

@@ -39,6 +39,8 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-linking", 3),
     ("spanmq-api", 4),
     ("spanmq-cli", 4),
+    ("spanmq-transport", 4),
+    ("spanmq-auth", 5),
     ("spanmq-demo", 5),
     ("spanmq", 6),
     ("cluster-tests", 7),

@@ -8,8 +8,8 @@ use anyhow::bail;
 use syn::visit::Visit;
 
 const MODEL: &str = "node/config/src/model/";
-/// The source folder that must read each setting.
-const USERS: &str = "node/src/";
+/// The source folders, one of which must read each setting.
+const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 /// Keys that are exempt from the check. They group other settings, allow only one value, or are
 /// used within the configuration crate, such as a name that is only validated or a switch that the
 /// listener iterator reads.
@@ -21,7 +21,7 @@ const EXEMPT: [&str; 7] =
 pub(crate) fn check(root: &Path, files: &[String]) -> anyhow::Result<()> {
     let read = |name: &String| fs::read_to_string(root.join(name));
     let mut used = HashSet::new();
-    for name in files.iter().filter(|name| name.starts_with(USERS)) {
+    for name in files.iter().filter(|name| USERS.iter().any(|folder| name.starts_with(folder))) {
         used.extend(accessed(&read(name)?)?);
     }
     let mut unused = Vec::new();

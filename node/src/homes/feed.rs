@@ -18,11 +18,11 @@ use spanmq_port::{WireSession, WireTx};
 use spanmq_replica::{Append, History, Primary};
 use spanmq_segment::SegmentReader;
 use spanmq_state::{Home, NodeId, Replica};
+use spanmq_transport::Channel;
 use tokio::sync::Notify;
 
 use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, json};
 use super::{Homes, blocking};
-use crate::wiring::home_router::Channel;
 
 /// Bytes read from the files at a time.
 const READ_BYTES: u64 = 512 << 10;

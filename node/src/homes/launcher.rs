@@ -3,24 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_auth::AccessPort;
 use spanmq_config::Config;
 use spanmq_mqtt::ports::{Identity, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Role, Standby};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Home, NodeId};
 use spanmq_supervisor::Supervisor;
+use spanmq_transport::{Fence, HomeRouter, PeerPort, Served};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{RETURN_LIMIT, blocking};
-use crate::wiring::access::AccessPort;
+use crate::sessions::directory::DirectoryFollower;
+use crate::sessions::handover::HandoverPort;
+use crate::settings;
 use crate::wiring::broker::RaftPort;
-use crate::wiring::home_router::{HomeRouter, Served};
+use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
-use crate::wiring::peers::{Inherited, InstancePeers, PeerPort};
-use crate::wiring::sessions::directory::DirectoryFollower;
-use crate::wiring::sessions::handover::HandoverPort;
-use crate::wiring::{Fence, settings};
 
 /// The home ID of a gateway instance. No node has this ID, so every route is treated as non-local.
 const NO_HOME: NodeId = 0;
@@ -167,7 +167,14 @@ impl Launcher {
         let raft =
             Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
         let inherited = planned.inherited.clone();
-        let peers = InstancePeers { port: self.peers.clone(), home, inherited };
+        let peers = InstancePeers {
+            raft: self.raft.clone(),
+            router: self.router.clone(),
+            runtime: self.runtime.clone(),
+            port: self.peers.clone(),
+            home,
+            inherited,
+        };
         let handover =
             HandoverPort { raft: self.raft.clone(), runtime: self.runtime.clone(), home };
         let ports = Ports {
@@ -188,13 +195,12 @@ impl Launcher {
     /// Registers a running broker instance, so that peers can send it messages and relayed clients.
     async fn open(&self, planned: Planned, broker: BrokerHandle, is_in_step: bool) -> Served {
         let Planned { home, fence, .. } = planned;
-        let served =
-            Served { broker: broker.clone(), fence: fence.clone(), inboxes: Arc::default() };
+        let served = Served::new(broker.clone(), fence.clone());
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
         DirectoryFollower { raft, home, broker, fence, runtime }
             .follow(self.lost_after, is_in_step, &self.supervisor)
             .await;
-        self.router.served.send_modify(|all| drop(all.insert(home, served.clone())));
+        self.router.start_serving(home, served.clone());
         served
     }
 }

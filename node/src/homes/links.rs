@@ -75,7 +75,7 @@ impl Homes {
 impl BufferCopies for LinkCopies {
     fn are_wanted(&self) -> bool {
         self.homes.copies_asked() > 1
-            && self.homes.router.registers.borrow().contains_key(&self.homes.raft.id())
+            && self.homes.router.registers().contains_key(&self.homes.raft.id())
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {
@@ -135,8 +135,7 @@ impl LinkCopies {
     }
 
     async fn keep_here(&self, batch: LinkBatch) -> bool {
-        let Some(served) = self.homes.router.served.borrow().get(&batch.buffer.node).cloned()
-        else {
+        let Some(served) = self.homes.router.served().get(&batch.buffer.node).cloned() else {
             return false;
         };
         tokio::select! {
@@ -190,7 +189,7 @@ impl LinkCopies {
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
             seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
             let served: Vec<_> =
-                homes.router.served.borrow().values().map(|it| it.broker.clone()).collect();
+                homes.router.served().values().map(|it| it.broker.clone()).collect();
             for broker in served {
                 // List the batches before querying progress, so that none is from a later run than
                 // the response.

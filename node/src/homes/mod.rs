@@ -31,10 +31,10 @@ use spanmq_raft::RaftNode;
 use spanmq_state::command::{ClusterCommand, ClusterReply};
 use spanmq_state::{Command, Home, NodeId, Reply};
 use spanmq_supervisor::Critical;
+use spanmq_transport::{Channel, HomeRouter};
 
 use self::copy::JournalCopy;
 pub(crate) use self::launcher::Launcher;
-use crate::wiring::home_router::{Channel, HomeRouter};
 use role::HomeRole;
 
 /// Interval between checks of a home when no event occurs.
@@ -99,7 +99,7 @@ impl Homes {
         homes.spawn(homes.clone().announce_zone(config.node.zone.clone()));
         homes.spawn(HomeRole::new(homes.clone(), me, own).run(first));
         homes.spawn(homes.clone().follow());
-        let mut served = homes.router.served.subscribe();
+        let mut served = homes.router.watch_served();
         let back = served.wait_for(|served| served.contains_key(&me));
         if tokio::time::timeout(RETURN_LIMIT, back).await.is_err() {
             tracing::warn!(
@@ -120,7 +120,7 @@ impl Homes {
         let on_disk = std::fs::read_dir(&dir).into_iter().flatten().flatten();
         let mut ids: Vec<NodeId> =
             on_disk.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        let mut registers = self.router.registers.subscribe();
+        let mut registers = self.router.watch_registers();
         loop {
             ids.extend(registers.borrow_and_update().keys());
             for id in ids.drain(..) {
@@ -193,7 +193,7 @@ impl Homes {
     /// Returns the homes that this node serves and should move to other nodes before it stops.
     fn to_hand_over(&self) -> Vec<Home> {
         let me = self.raft.id();
-        let mut homes: Vec<_> = self.router.registers.borrow().values().cloned().collect();
+        let mut homes: Vec<_> = self.router.registers().values().cloned().collect();
         homes.retain(|home| {
             home.server == me && home.in_sync.len() > 1 && self.has_sessions(home.id)
         });

@@ -57,7 +57,7 @@ impl Homes {
 
     fn report(&self, id: NodeId) -> Option<Report> {
         let (copy, home) = (self.copies.lock().get(&id)?.clone(), self.router.register(id)?);
-        let is_served = self.router.served.borrow().contains_key(&id);
+        let is_served = self.router.served().contains_key(&id);
         let feeds = copy.feeds.lock().upgrade().filter(|_| is_served);
         let copies = feeds.map(|feeds| {
             let nodes = self.place(&home, &self.members()).into_iter().chain(feeds.nodes());
@@ -108,7 +108,7 @@ impl Homes {
     /// Returns the status of all homes, each as reported by its primary.
     pub(crate) async fn status(self: Arc<Self>) -> HomesInfo {
         let mut ids: BTreeSet<_> = self.members().into_iter().collect();
-        ids.extend(self.router.registers.borrow().keys());
+        ids.extend(self.router.registers().keys());
         let asked = ids.into_iter().map(|id| {
             let homes = self.clone();
             async move {
@@ -191,7 +191,7 @@ impl Homes {
 
     /// Returns the primaries of all under-replicated homes.
     pub(crate) fn short_of_copies(&self) -> BTreeSet<NodeId> {
-        let (due, registers) = (self.copies_due(), self.router.registers.borrow().clone());
+        let (due, registers) = (self.copies_due(), self.router.registers().clone());
         let is_short =
             |home: &&Home| home.in_sync.iter().filter(|it| self.is_up(it.node)).count() < due;
         let alone = self.members().into_iter().filter(|id| due > 1 && !registers.contains_key(id));
@@ -201,7 +201,7 @@ impl Homes {
     /// Counts the homes that still depend on this node: it is their primary, or too few in-sync
     /// copies are on other nodes.
     pub(crate) fn depending(&self) -> usize {
-        let (me, registers) = (self.raft.id(), self.router.registers.borrow().clone());
+        let (me, registers) = (self.raft.id(), self.router.registers().clone());
         let elsewhere = (self.copies_asked() - 1).min(self.members().len().saturating_sub(1));
         let depends = |home: &&Home| {
             let others =

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use spanmq_replica::{CopyStatus, Position, hand_over, take_over};
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
 use spanmq_state::{Command, Home, NodeId, Replica};
+use spanmq_transport::Registers;
 use tokio::sync::watch;
 
 use super::copy::JournalCopy;
 use super::launcher::Unregistered;
 use super::report::{Report, Unanswered};
 use super::{COPIES, Homes, TICK, blocking};
-use crate::wiring::home_router::Registers;
 
 /// How long a mirror is without a primary before it asks the other copies whether they have lost it
 /// too.
@@ -39,7 +39,7 @@ pub(super) struct HomeRole {
 
 impl HomeRole {
     pub(super) fn new(homes: Arc<Homes>, id: NodeId, copy: Arc<JournalCopy>) -> Self {
-        let registers = homes.router.registers.subscribe();
+        let registers = homes.router.watch_registers();
         Self { homes, id, copy, registers, served: 0, quiet: (0, Instant::now()) }
     }
 

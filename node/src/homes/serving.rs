@@ -8,13 +8,13 @@ use spanmq_mqtt::HomeJournal;
 use spanmq_replica::{Candidate, History, hand_over, place};
 use spanmq_state::{Home, NodeId};
 use spanmq_supervisor::Critical;
+use spanmq_transport::Served;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::feed::Feeds;
 use super::launcher::Unregistered;
 use super::role::HomeRole;
 use super::{Homes, TICK, blocking};
-use crate::wiring::home_router::Served;
 
 /// A copy that has been unhealthy for this long is replaced, if another node is available. A normal
 /// restart takes less time.
@@ -165,7 +165,7 @@ impl HomeRole {
     /// finishes the work in flight, to minimise duplicates.
     async fn close(&self, served: Served, moving: Option<&Serving>) {
         let homes = &self.homes;
-        homes.router.served.send_modify(|all| drop(all.remove(&self.id)));
+        homes.router.stop_serving(self.id);
         if self.id == homes.raft.id() {
             let accepts_after = if homes.is_stopping() { Duration::MAX } else { Duration::ZERO };
             if let Err(error) = homes.launcher.gateway(&homes.broker, accepts_after).await {

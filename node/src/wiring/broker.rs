@@ -12,8 +12,7 @@ use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::view::{Targets, ViewReader};
 use spanmq_state::{Command, NodeId, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
-
-use super::Fence;
+use spanmq_transport::Fence;
 
 /// Gives one broker instance access to the Raft node.
 pub(crate) struct RaftPort {

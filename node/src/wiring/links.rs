@@ -9,8 +9,8 @@ pub(crate) mod records;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
@@ -41,7 +41,6 @@ use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
-use super::Slot;
 use cluster_port::ClusterPort;
 use durable::DurableHub;
 use policy::LinkPolicy;
@@ -55,9 +54,12 @@ const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 const SERVER_BUSY: u8 = 0x89;
 const NOT_AUTHORIZED: u8 = 0x87;
 
+/// `linking`, which starts after the broker. Set once during startup.
+pub(crate) type LinkingSlot = Arc<OnceLock<Arc<Linking>>>;
+
 /// Implements the broker's traits for outbound and inbound link traffic.
 pub(crate) struct LinkPort {
-    linking: Slot<Arc<Linking>>,
+    linking: LinkingSlot,
     /// Traffic held at startup until the links are loaded and their buffers are open; `None`
     /// afterwards.
     early: Mutex<Option<Early>>,
@@ -92,7 +94,7 @@ struct Received {
 }
 
 impl LinkPort {
-    pub(crate) fn new(linking: Slot<Arc<Linking>>, raft: &RaftNode) -> Self {
+    pub(crate) fn new(linking: LinkingSlot, raft: &RaftNode) -> Self {
         let early = Mutex::new(Some(Early::default()));
         Self { linking, early, is_open: AtomicBool::new(false), policy: LinkPolicy::new(raft) }
     }

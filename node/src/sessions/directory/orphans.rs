@@ -6,9 +6,9 @@ use spanmq_state::Command;
 use spanmq_state::command::{Holder, SessionCommand};
 
 use super::DirectoryFollower;
-use crate::wiring::sessions::handover::late::LATE_RETRY;
-use crate::wiring::sessions::handover::requests::{others, send_late};
-use crate::wiring::sessions::wills;
+use crate::sessions::handover::late::LATE_RETRY;
+use crate::sessions::handover::requests::{others, send_late};
+use crate::sessions::wills;
 
 impl DirectoryFollower {
     /// Sends the remaining messages of a session that another node took over while this node was

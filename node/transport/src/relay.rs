@@ -25,7 +25,7 @@ const WIRE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns the home to relay a client to: the home of its session, if that is not `own` and accepts
 /// relayed clients.
-pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<NodeId> {
+pub fn relay_target(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<NodeId> {
     let node = {
         let state = raft.state();
         let session = state.sessions().get(client_id)?;

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use spanmq_mqtt::{BrokerHandle, Countdown};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
-
-use crate::wiring::Slot;
+use spanmq_transport::BrokerSlot;
 
 const COUNTDOWN: u16 = spanmq_raft::APPLICATION_KINDS + 7;
 const VERSION: u8 = 1;
@@ -53,7 +52,7 @@ fn decode(question: &[u8]) -> Option<Vec<Key>> {
 
 /// Registers the handler for the leader's timer queries. The response has one byte of flags per
 /// client.
-pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
+pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let slot = broker.clone();
     raft.peers().on_query(COUNTDOWN, move |_, body| {
         let slot = slot.clone();

@@ -168,15 +168,16 @@ impl PeerQueue {
 #[cfg(test)]
 mod tests {
     use spanmq_session::codec::encode_message;
+    use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
     use spanmq_state::command::{
         SessionCommand, SessionReply, Subscription as Put, SubscriptionChange,
     };
     use spanmq_state::{Batch, Changes, Command, Reply};
+    use spanmq_topic::TopicName;
 
     use bytes::Bytes;
 
     use super::*;
-    use crate::wiring::links::records;
 
     fn subscribe(state: &mut State, index: u64, client_id: &str, filter: &str) {
         let mut apply = |index, command| {
@@ -203,7 +204,24 @@ mod tests {
 
     fn item(sequence: u64, topic: &str, groups: &[(&str, &str)]) -> Item {
         let mut message = Vec::new();
-        let made = records::answer(topic, Bytes::new(), Bytes::new(), "n1").unwrap();
+        let made = Message {
+            id: MessageId(1),
+            topic: TopicName::new(topic).unwrap(),
+            payload: Bytes::new(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            properties: Properties {
+                correlation_data: Some(Bytes::new()),
+                ..Properties::default()
+            }
+            .into(),
+            from: "n1".into(),
+            publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
+            timestamp_ms: spanmq_clock::wall_ms(),
+            received: spanmq_clock::Instant::now(),
+            origin: Origin::Local,
+            repeated: false,
+        };
         encode_message(&made, spanmq_clock::Instant::now(), &mut message).unwrap();
         Item {
             sequence,

@@ -1,16 +1,16 @@
 //! Authorizes publishes and subscriptions: first by the ACL granted at login, then the cluster's
 //! rules, then `authorization.sources` in order, then `no_match`.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
-use spanmq_access::{Action, ClientInfo, Decision, Values, is_reserved};
+use spanmq_access::{Action, ClientInfo, Decision, Permission, Values, is_reserved};
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
-use spanmq_session::QoS;
+use spanmq_session::{Message, QoS};
 
-use super::AccessPort;
+use super::access::AccessPort;
 use super::chain::external_principal;
 use super::rules::{InForce, Source};
 use super::services::{Failure, Priority, Service};
@@ -111,6 +111,33 @@ impl InForce {
 }
 
 impl AccessPort {
+    /// Authorizes a will again when it is published (A6), using the client details that its node
+    /// stored.
+    pub fn allows_will(&self, message: &Message, principal: &str) -> bool {
+        if self.access.has_external_sources()
+            || self.access.rules.in_force.load().acl.needs_connection()
+        {
+            // Only the client's node knew its token, listener and certificate, so rely on the
+            // CONNECT check.
+            return true;
+        }
+        let publisher = &message.publisher;
+        let nowhere = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+        let client = ClientInfo {
+            client_id: message.from.clone(),
+            username: publisher.username.clone(),
+            peer_ip: publisher.peer.map_or(nowhere, |peer| peer.ip()),
+            cert_common_name: None,
+            client_attrs: Default::default(),
+            listener: "".into(),
+            zone: "default".into(),
+            is_superuser: self.is_superuser(principal),
+        };
+        let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
+        let topic = self.access.rules.in_force.load().seen(principal, &message.topic);
+        self.access.check(&client, action, topic).permission == Permission::Allow
+    }
+
     /// Whether to authorize this client's subscriptions at delivery. An ACL granted at login is not
     /// stored with the session, so HTTP, JWT and site clients are checked at SUBSCRIBE instead.
     fn checks_on_delivery(&self, client: &Client) -> bool {

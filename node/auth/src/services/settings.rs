@@ -76,7 +76,7 @@ impl<'a> Settings<'a> {
         }
     }
 
-    pub(in crate::wiring) fn build(&self, stats: &Arc<Stats>) -> anyhow::Result<Arc<Service>> {
+    pub(crate) fn build(&self, stats: &Arc<Stats>) -> anyhow::Result<Arc<Service>> {
         let (origin, target) = split(self.url.unwrap_or_default())?;
         let headers: Vec<_> =
             self.headers.iter().map(|(name, value)| (name.as_str(), value.reveal())).collect();

@@ -3,9 +3,6 @@
 
 mod batch;
 mod eviction;
-mod port;
-
-pub(crate) use port::{Inherited, InstancePeers};
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -18,9 +15,9 @@ use parking_lot::Mutex;
 use spanmq_forward::{
     Command, Event, Frame, Item, Limits, Overflow, Process, Sender, Stats, Version, first_sequence,
 };
+use spanmq_mqtt::FullQueues;
 use spanmq_mqtt::metrics::Counter;
-use spanmq_mqtt::ports::Outcome;
-use spanmq_mqtt::{BrokerHandle, FullQueues};
+use spanmq_mqtt::ports::{BUSY, BoxFuture, Done, Forward, Outcome, Outcomes, Pipe};
 use spanmq_port::WireSession;
 use spanmq_queue::Gather;
 use spanmq_raft::RaftNode;
@@ -30,11 +27,12 @@ use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
 use self::batch::{Batch, Entry, Waiting};
+use super::fail_points::duration_at;
 use super::home_router::{Channel, HomeRouter, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
-use super::{Slot, duration_at, regroup};
+use super::{BrokerSlot, regroup};
 
 /// Maximum number of batches waiting for a peer's task. Each batch is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 4_096;
@@ -47,9 +45,8 @@ const CHOSEN_WAITING_MAX: usize = 256;
 const TICK: Duration = Duration::from_millis(100);
 
 /// The sending side of this node's wires to peers: message queues and client relays.
-pub(crate) struct PeerPort {
+pub struct PeerPort {
     common: Arc<Common>,
-    runtime: tokio::runtime::Handle,
     supervisor: Supervisor,
     queues: Mutex<HashMap<NodeId, mpsc::Sender<Batch>>>,
     relays: Relays,
@@ -63,7 +60,7 @@ struct Common {
     fsync: bool,
     limits: Limits,
     refused: Counter,
-    broker: Slot<BrokerHandle>,
+    broker: BrokerSlot,
     /// The peers whose queue is full, each with its sessions that lose messages.
     full: Mutex<BTreeMap<NodeId, FullQueues>>,
     /// Spools left by the node's previous run, held here until their queues take them.
@@ -71,19 +68,18 @@ struct Common {
 }
 
 /// The dependencies and settings of the peer queues.
-pub(crate) struct Parts {
-    pub(crate) raft: RaftNode,
-    pub(crate) router: Arc<HomeRouter>,
-    pub(crate) runtime: tokio::runtime::Handle,
+pub struct Parts {
+    pub raft: RaftNode,
+    pub router: Arc<HomeRouter>,
     /// The broker, used to reroute messages. Empty until the broker has started.
-    pub(crate) broker: Slot<BrokerHandle>,
-    pub(crate) supervisor: Supervisor,
+    pub broker: BrokerSlot,
+    pub supervisor: Supervisor,
     /// Whether spooled messages are synced to disk before they are acknowledged (`durability =
     /// local+fsync`).
-    pub(crate) fsync: bool,
+    pub fsync: bool,
     /// Size limit of one peer queue, in bytes.
-    pub(crate) bytes_max: usize,
-    pub(crate) overflow: Overflow,
+    pub bytes_max: usize,
+    pub overflow: Overflow,
 }
 
 impl PeerPort {
@@ -91,8 +87,8 @@ impl PeerPort {
     ///
     /// # Errors
     /// [`SegmentError`]: a spool cannot be read, and it may hold acknowledged messages.
-    pub(crate) fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
-        let Parts { raft, router, runtime, broker, supervisor, fsync, bytes_max, overflow } = parts;
+    pub fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
+        let Parts { raft, router, broker, supervisor, fsync, bytes_max, overflow } = parts;
         let spools = data_dir.join("peers");
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
@@ -114,18 +110,33 @@ impl PeerPort {
             opened: Mutex::new(opened),
         };
         let (common, queues) = (Arc::new(common), Mutex::new(HashMap::new()));
-        let port = Arc::new(Self { common, runtime, supervisor, queues, relays });
+        let port = Arc::new(Self { common, supervisor, queues, relays });
         left.into_iter().for_each(|node| drop(port.queue(node)));
         Ok(port)
     }
 
+    /// Queues one tick's messages for the home `node`, or refuses them if its task is behind.
+    pub fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let refused = self.queue(node).try_send(Batch::encode(batch, done));
+        if let Err(refused) = refused {
+            let batch = refused.into_inner();
+            self.common.refused.add(batch.messages() as u64);
+            batch.done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        }
+    }
+
+    /// Opens a pipe for one relayed client to the home `to`, waiting until a wire is available.
+    pub fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
+        Box::pin(self.relays.open_pipe(to, handshake))
+    }
+
     /// Messages refused because a queue was full.
-    pub(crate) fn refused(&self) -> u64 {
+    pub fn refused(&self) -> u64 {
         self.common.refused.get()
     }
 
     /// Returns the peers whose queue is full, each with its sessions that lose messages.
-    pub(crate) fn full(&self) -> Vec<(NodeId, FullQueues)> {
+    pub fn full(&self) -> Vec<(NodeId, FullQueues)> {
         self.common.full.lock().iter().map(|(node, queues)| (*node, queues.clone())).collect()
     }
 
@@ -213,7 +224,7 @@ impl PeerQueue {
     ) {
         let mut batches = batches.lock().await;
         let mut queue = Self::new(common, node, next, files).await;
-        let mut registers = queue.common.router.registers.subscribe();
+        let mut registers = queue.common.router.watch_registers();
         queue.tick().await;
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

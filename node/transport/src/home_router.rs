@@ -15,7 +15,8 @@ use spanmq_state::{Event, Home, NodeId};
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 
-use super::{Fence, inbox};
+use super::fence::Fence;
+use super::inbox;
 
 /// The first per-home channel number. Lower channels lead to a node's own home, as in releases
 /// without homes.
@@ -30,20 +31,20 @@ const CLOSE_GRACE: Duration = Duration::from_millis(200);
 
 /// What a wire is for. The numbers are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Channel {
+pub enum Channel {
     Messages = 0,
     Clients = 1,
     Journal = 2,
 }
 
 impl Channel {
-    pub(crate) fn of_home(self, number: u16) -> u16 {
+    pub fn of_home(self, number: u16) -> u16 {
         FIRST_HOME_CHANNEL + number * CHANNELS_PER_HOME + self as u16
     }
 
     /// Splits a channel number into its kind and the home's number. The latter is `None` for the
     /// node's own home.
-    pub(crate) fn parse(channel: u16) -> Option<(Self, Option<u16>)> {
+    pub fn parse(channel: u16) -> Option<(Self, Option<u16>)> {
         let kind = [Self::Messages, Self::Clients, Self::Journal]
             .get(usize::from(channel % CHANNELS_PER_HOME))?;
         Some((
@@ -55,7 +56,7 @@ impl Channel {
 
 /// Where a home is served. When this changes, wires to the home are reconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Location {
+pub struct Location {
     primary: NodeId,
     epoch: u64,
     /// The home's number, which selects its channels. `None` while the home's own node is its
@@ -65,32 +66,39 @@ pub(crate) struct Location {
 
 /// A home that this node serves.
 #[derive(Clone)]
-pub(crate) struct Served {
-    pub(crate) broker: BrokerHandle,
-    pub(crate) fence: Fence,
+pub struct Served {
+    pub broker: BrokerHandle,
+    pub fence: Fence,
     /// The receive state for the messages from each peer.
-    pub(crate) inboxes: Arc<Mutex<HashMap<NodeId, Arc<Mutex<inbox::Inbox>>>>>,
+    inboxes: Arc<Mutex<HashMap<NodeId, Arc<Mutex<inbox::Inbox>>>>>,
+}
+
+impl Served {
+    pub fn new(broker: BrokerHandle, fence: Fence) -> Self {
+        Self { broker, fence, inboxes: Arc::default() }
+    }
 }
 
 /// The Raft registers (primary, epoch and in-sync copies) of all homes, by home ID.
-pub(crate) type Registers = BTreeMap<NodeId, Home>;
+pub type Registers = BTreeMap<NodeId, Home>;
 
-pub(crate) struct HomeRouter {
+/// Knows where each home is served, and connects wires to it.
+pub struct HomeRouter {
     raft: RaftNode,
     name: Arc<str>,
-    pub(crate) registers: watch::Sender<Registers>,
-    pub(crate) served: watch::Sender<BTreeMap<NodeId, Served>>,
+    registers: watch::Sender<Registers>,
+    served: watch::Sender<BTreeMap<NodeId, Served>>,
 }
 
 impl HomeRouter {
-    pub(crate) fn new(raft: RaftNode, name: Arc<str>) -> Arc<Self> {
+    pub fn new(raft: RaftNode, name: Arc<str>) -> Arc<Self> {
         let router = Self { raft, name, registers: Default::default(), served: Default::default() };
         router.read_registers();
         Arc::new(router)
     }
 
     /// Keeps `registers` in sync with the replicated state.
-    pub(crate) async fn follow(self: Arc<Self>) {
+    pub async fn follow(self: Arc<Self>) {
         let mut events = self.raft.events(|event| *event == Event::Cluster);
         loop {
             self.read_registers();
@@ -109,11 +117,39 @@ impl HomeRouter {
         });
     }
 
-    pub(crate) fn register(&self, home: NodeId) -> Option<Home> {
+    pub fn register(&self, home: NodeId) -> Option<Home> {
         self.registers.borrow().get(&home).cloned()
     }
 
-    pub(crate) fn location(&self, home: NodeId) -> Location {
+    /// The registers of all homes. Updates wait until the guard is dropped.
+    pub fn registers(&self) -> watch::Ref<'_, Registers> {
+        self.registers.borrow()
+    }
+
+    pub fn watch_registers(&self) -> watch::Receiver<Registers> {
+        self.registers.subscribe()
+    }
+
+    /// The homes that this node serves. Updates wait until the guard is dropped.
+    pub fn served(&self) -> watch::Ref<'_, BTreeMap<NodeId, Served>> {
+        self.served.borrow()
+    }
+
+    pub fn watch_served(&self) -> watch::Receiver<BTreeMap<NodeId, Served>> {
+        self.served.subscribe()
+    }
+
+    /// Passes new wires for `home` to a broker instance of this node.
+    pub fn start_serving(&self, home: NodeId, served: Served) {
+        self.served.send_modify(|all| drop(all.insert(home, served)));
+    }
+
+    /// Stops accepting wires for `home`. Its open wires end when its fence is raised.
+    pub fn stop_serving(&self, home: NodeId) {
+        self.served.send_modify(|all| drop(all.remove(&home)));
+    }
+
+    pub fn location(&self, home: NodeId) -> Location {
         location(&self.registers.borrow(), home)
     }
 
@@ -146,7 +182,7 @@ impl HomeRouter {
 
     /// Handles an incoming wire with messages or relayed clients for as long as this node serves
     /// its home.
-    pub(crate) async fn accept(
+    pub async fn accept(
         self: Arc<Self>,
         (from, name): (NodeId, Arc<str>),
         channel: Channel,

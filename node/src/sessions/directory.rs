@@ -11,12 +11,12 @@ use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId};
 use spanmq_supervisor::Supervisor;
+use spanmq_transport::Fence;
 use tokio::runtime::Handle;
 use tokio::task::coop::consume_budget;
 
 use super::handover::{self, orphan};
 use super::{presence, wills};
-use crate::wiring::Fence;
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);

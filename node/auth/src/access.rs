@@ -1,23 +1,12 @@
 //! A node's access control and client authentication. Authorization is in `authorize`.
 
-pub(crate) mod auth_result;
-pub(crate) mod authorize;
-pub(crate) mod bans;
-pub(crate) mod chain;
-pub(crate) mod logins;
-pub(crate) mod passwords;
-pub(crate) mod rules;
-pub(crate) mod services;
-pub(crate) mod sites;
-pub(crate) mod tokens;
-
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use spanmq_access::{LoginIdentity, Scratch};
-use spanmq_api::ports::AuthServiceView;
+use spanmq_access::{Action, ClientInfo, Decision, LoginIdentity, Scratch};
+use spanmq_api::ports::{AuthServiceView, HashWork, PasswordsView, RulesView};
 use spanmq_config::{Config, KeyPath};
 use spanmq_mqtt::mountpoint;
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
@@ -26,21 +15,22 @@ use spanmq_raft::RaftNode;
 use spanmq_session::reason::BANNED;
 use spanmq_state::command::BANS_LEVEL;
 
-use auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
-use bans::Bans;
-use chain::{ChainStats, External};
-use logins::{Claim, Logins};
-use passwords::{Busy, Check, Passwords};
-use rules::Rules;
+use super::auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
+use super::bans::Bans;
+use super::chain::{self, ChainStats, External};
+use super::logins::{Claim, Logins};
+use super::passwords::{Busy, Check, Passwords};
+use super::rules::Rules;
+use super::sites;
 
 /// Interval between checks for whether a JWKS refresh is due.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
 
 /// The authentication, authorization and ban state of one node.
-pub(crate) struct Access {
+pub struct Access {
     logins: ArcSwap<Logins>,
     stats: ChainStats,
-    pub(crate) passwords: Passwords,
+    passwords: Passwords,
     pub(crate) bans: Arc<Bans>,
     /// The authorization rules.
     pub(crate) rules: Rules,
@@ -52,7 +42,7 @@ impl Access {
     /// # Errors
     /// The configuration keys whose files are invalid, each with file, line and problem. The node
     /// must not start in that case (A8).
-    pub(crate) fn load(config: &Config) -> Result<Arc<Self>, Vec<(KeyPath, anyhow::Error)>> {
+    pub fn load(config: &Config) -> Result<Arc<Self>, Vec<(KeyPath, anyhow::Error)>> {
         let stats = ChainStats::default();
         match (Logins::load(config, &stats), Rules::load(config)) {
             (Ok(logins), Ok(rules)) => Ok(Arc::new(Self {
@@ -74,7 +64,7 @@ impl Access {
     ///
     /// # Errors
     /// Same as [`Access::load`]. The previous users and rules stay in effect.
-    pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<usize> {
+    pub fn reload(&self, config: &Config) -> anyhow::Result<usize> {
         let logins = Logins::load(config, &self.stats)?;
         for former in self.logins.load().external.iter().filter_map(External::tokens) {
             logins
@@ -103,20 +93,46 @@ impl Access {
         self.rules.has_services() || !self.logins.load().external.is_empty()
     }
 
-    pub(crate) fn services(&self) -> Vec<AuthServiceView> {
+    /// The counters of the HTTP and JWKS services.
+    pub fn services(&self) -> Vec<AuthServiceView> {
         vec![
             self.stats.http.view("authentication"),
             self.rules.stats.view("authorization"),
             self.stats.jwks.view("jwks"),
         ]
     }
+
+    /// The counters of the password threads.
+    pub fn passwords(&self) -> PasswordsView {
+        self.passwords.view()
+    }
+
+    /// The rules in force, by source.
+    pub fn rules(&self) -> RulesView {
+        self.rules.view()
+    }
+
+    /// Runs a hashing job on the password threads. The job is dropped if their queue is full.
+    pub fn hash(&self, work: HashWork) -> BoxFuture<()> {
+        self.passwords.hash(work)
+    }
+
+    /// Decides by the rules of the cluster and of files; services are not asked.
+    pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
+        self.rules.in_force.load().acl.check(client, action, topic)
+    }
+
+    /// Reloads the named ban from the replicated state, or all bans if `name` is `None`. May block.
+    pub fn update_bans(&self, raft: &RaftNode, name: Option<&str>) {
+        self.bans.update(raft, name);
+    }
 }
 
 /// Implements the broker's authentication and authorization traits.
 #[derive(Clone)]
-pub(crate) struct AccessPort {
+pub struct AccessPort {
     pub(crate) access: Arc<Access>,
-    pub(crate) raft: RaftNode,
+    raft: RaftNode,
 }
 
 impl Access {
@@ -128,6 +144,10 @@ impl Access {
 }
 
 impl AccessPort {
+    pub fn new(access: Arc<Access>, raft: RaftNode) -> Self {
+        Self { access, raft }
+    }
+
     /// Whether a principal is a built-in superuser.
     pub(crate) fn is_superuser(&self, principal: &str) -> bool {
         mountpoint::split(principal).0.strip_prefix("user:").is_some_and(|name| {
@@ -268,7 +288,7 @@ impl Authenticate for AccessPort {
 /// # Errors
 /// The file is unreadable or invalid. The error names the file, the line and the problem, but never
 /// shows file content.
-pub(crate) fn api_keys(config: &Config) -> anyhow::Result<Vec<spanmq_access::ApiKeyLine>> {
+pub fn api_keys(config: &Config) -> anyhow::Result<Vec<spanmq_access::ApiKeyLine>> {
     let Some(path) = &config.api_key.bootstrap_file else { return Ok(Vec::new()) };
     let name = path.display();
     let text = spanmq_text::read(path)

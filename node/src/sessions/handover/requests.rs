@@ -10,8 +10,7 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
-
-use crate::wiring::Slot;
+use spanmq_transport::BrokerSlot;
 
 /// Query kinds of the hand-over protocol.
 const TAKE_OVER: u16 = spanmq_raft::APPLICATION_KINDS + 1;
@@ -191,7 +190,7 @@ pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<H
 type PartialTransfers = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
 
 /// Registers the handlers for hand-over requests from peers.
-pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
+pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let peers = raft.peers();
     let slot = broker.clone();
     peers.on_query(FREEZE, move |_, body| {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use spanmq_access::{Acl, Action, ClientInfo, Decision, Permission};
+use spanmq_access::{Acl, Permission};
 use spanmq_api::ClusterRules;
 use spanmq_api::ports::{RuleFileView, RulesView};
 use spanmq_config::{AclSourceType, Config, ConnectionCache};
@@ -169,11 +169,6 @@ impl Rules {
         self.checks_on_delivery.load(Ordering::Acquire)
     }
 
-    /// Decides by the rules of the cluster and of files; services are not asked.
-    pub(crate) fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
-        self.in_force.load().acl.check(client, action, topic)
-    }
-
     pub(crate) fn view(&self) -> RulesView {
         self.in_force.load().view.clone()
     }
@@ -268,6 +263,8 @@ fn read_sources(
 
 #[cfg(test)]
 mod tests {
+    use spanmq_access::{Action, ClientInfo};
+
     use super::*;
 
     fn client(id: &str, ip: &str) -> ClientInfo {

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_forward::Item;
-use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes, UNREACHABLE};
 use spanmq_session::codec::decode_message;
 use spanmq_state::NodeId;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Slot;
+use super::BrokerSlot;
 
 /// Delay between attempts to find another group member.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -23,7 +22,7 @@ const EMPTY_ROUNDS_MAX: u32 = 10;
 /// `chosen`. The items stay in the peer queue until then, so its size bounds this work.
 pub(super) async fn choose_again(
     from: NodeId,
-    broker: Slot<BrokerHandle>,
+    broker: BrokerSlot,
     items: Vec<Item>,
     chosen: mpsc::Sender<Vec<u64>>,
 ) {
@@ -87,7 +86,7 @@ fn forward_of(item: &Item) -> Option<Forward> {
     Some(Forward::to_groups(Arc::new(message), groups.collect(), item.lane, true))
 }
 
-async fn ask(broker: &Slot<BrokerHandle>, left: &[Held<Forward>]) -> Outcomes {
+async fn ask(broker: &BrokerSlot, left: &[Held<Forward>]) -> Outcomes {
     let refused = Outcomes::All(Outcome::Refused(UNREACHABLE));
     let Some(broker) = broker.get() else { return refused };
     let (sender, receiver) = oneshot::channel();

@@ -14,6 +14,8 @@ use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
+use super::fail_points::duration_at;
+
 /// Maximum number of answer frames queued for a peer's socket. Each received frame causes one, plus
 /// one if it contains duplicates.
 const ANSWERS_WAITING_MAX: usize = 16_384;
@@ -121,7 +123,7 @@ pub(super) async fn receive(
     mut wire: WireInbound,
 ) {
     let (answers, outgoing) = inbox.lock().open();
-    let delay = super::duration_at("peers::answer-delay", ANSWER_DELAY);
+    let delay = duration_at("peers::answer-delay", ANSWER_DELAY);
     tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), delay));
     loop {
         let frame = tokio::select! {

@@ -1,0 +1,25 @@
+//! Logins and authorization: who may connect to a node, publish and subscribe.
+//!
+//! [`Access`] holds a node's users, rules and bans, and [`AccessPort`] answers the broker's
+//! questions from them. The formats and algorithms are in the pure crate `spanmq-access`. This
+//! crate adds the I/O: files, the replicated state, password threads and HTTP services.
+//!
+//! A login starts in `access`, which checks `bans` and then asks `sites`, the `chain` of HTTP and
+//! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` to
+//! publishes and subscriptions. `tasks` keeps all of them up to date.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+mod access;
+mod auth_result;
+mod authorize;
+mod bans;
+mod chain;
+mod logins;
+mod passwords;
+mod rules;
+mod services;
+mod sites;
+mod tasks;
+mod tokens;
+
+pub use access::{Access, AccessPort, api_keys};

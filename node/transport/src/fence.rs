@@ -1,0 +1,38 @@
+//! Stops the work of a broker instance whose home has moved to another node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
+
+/// A flag that is raised when a broker instance may no longer act for its home. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Fence(Arc<(AtomicBool, Notify)>);
+
+impl Fence {
+    pub fn raise(&self) {
+        self.0.0.store(true, Ordering::Release);
+        self.0.1.notify_waiters();
+    }
+
+    #[inline]
+    pub fn is_raised(&self) -> bool {
+        self.0.0.load(Ordering::Acquire)
+    }
+
+    pub async fn raised(&self) {
+        let raised = self.0.1.notified();
+        if !self.is_raised() {
+            raised.await;
+        }
+    }
+
+    /// Runs `work` until it ends or the fence is raised.
+    pub async fn guard(self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            () = self.raised() => {}
+            () = work => {}
+        }
+    }
+}
