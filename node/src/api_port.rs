@@ -24,9 +24,7 @@ use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
 use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::disk::Disk;
-
-/// Query kind for API requests from one node to another.
-pub(crate) const QUESTION: u16 = spanmq_raft::APPLICATION_KINDS + 2;
+use crate::query_kind::QueryKind;
 
 /// The components of the node that REST handlers use.
 pub(crate) struct ApiPort {
@@ -208,7 +206,10 @@ impl Node for ApiPort {
         let raft = self.raft.clone();
         Box::pin(async move {
             let limit = std::time::Duration::from_secs(5);
-            let answer = raft.peers().query(node, QUESTION, Bytes::from(question), limit).await;
+            let answer = raft
+                .peers()
+                .query(node, QueryKind::ApiQuestion.into(), Bytes::from(question), limit)
+                .await;
             answer.ok().map(|bytes| bytes.to_vec())
         })
     }

@@ -9,14 +9,13 @@ use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 
+use crate::query_kind::QueryKind;
 use crate::wiring::links::{self, LinkPort};
 
 /// Minimum interval between two reads of the link list, as the replicated state changes constantly.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
-/// Query kind for heartbeat reports.
-const HEARTBEATS: u16 = spanmq_raft::APPLICATION_KINDS + 3;
 
 /// Passes the replicated link list to `linking` whenever it changes. After the first list, messages
 /// that clients have published in the meantime go into the link buffers.
@@ -101,7 +100,7 @@ pub(crate) fn report_heartbeats(
     // At least two reports must fit between a heartbeat and the expiry of the actor's TTL.
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
-    raft.peers().on_query(HEARTBEATS, move |_, body| {
+    raft.peers().on_query(QueryKind::Heartbeats.into(), move |_, body| {
         if let Ok(heartbeats) = serde_json::from_slice::<Vec<Heartbeat>>(&body) {
             receiving.heard(heartbeats);
         }
@@ -127,7 +126,10 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
             // The next report makes up for a lost one.
-            let _ = raft.peers().query(leader, HEARTBEATS, body, HEARTBEATS_PERIOD).await;
+            let _ = raft
+                .peers()
+                .query(leader, QueryKind::Heartbeats.into(), body, HEARTBEATS_PERIOD)
+                .await;
         }
     }
 }

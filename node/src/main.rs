@@ -13,6 +13,7 @@ mod link_topics;
 mod log;
 mod preflight;
 mod process;
+mod query_kind;
 mod reload;
 mod revocation;
 mod seed;

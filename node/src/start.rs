@@ -19,11 +19,12 @@ use spanmq_supervisor::Supervisor;
 use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api_port::{ApiPort, QUESTION, QuorumLoss};
+use crate::api_port::{ApiPort, QuorumLoss};
 use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
+use crate::query_kind::QueryKind;
 use crate::reload::{ClientCas, Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, seed};
 use crate::sessions::{countdown, handover};
@@ -321,7 +322,7 @@ fn launcher(
 }
 
 fn serve_questions(raft: &RaftNode, port: Arc<ApiPort>) {
-    raft.peers().on_query(QUESTION, move |_, body| {
+    raft.peers().on_query(QueryKind::ApiQuestion.into(), move |_, body| {
         let port = port.clone();
         async move { Ok(spanmq_api::answer(&*port, &body).await.unwrap_or_default().into()) }
     });

@@ -14,13 +14,8 @@ use tokio::task::JoinSet;
 
 use super::wire::json;
 use super::{Homes, TICK, blocking};
+use crate::query_kind::QueryKind;
 
-/// Query kind: stores a [`LinkBatch`] in the home of the requesting node. The response says whether
-/// the batch is safely stored.
-const KEEP: u16 = spanmq_raft::APPLICATION_KINDS + 17;
-/// Query kind: the request is the name from a [`BufferId`], and the response is the progress of
-/// that log, if known.
-const PROGRESS: u16 = spanmq_raft::APPLICATION_KINDS + 18;
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// Interval between polls of the buffers' progress. If a node is lost, messages that it delivered
 /// since the last poll are sent again.
@@ -50,7 +45,7 @@ impl Homes {
         let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), capacity };
         linking.copy_buffers_with(Box::new(copies.clone()));
         let asked = copies.clone();
-        self.raft.peers().on_query(KEEP, move |_, body| {
+        self.raft.peers().on_query(QueryKind::KeepLinkBatch.into(), move |_, body| {
             let (asked, batch) = (asked.clone(), LinkBatch::decode(&body));
             async move {
                 Ok(json(&match batch {
@@ -60,7 +55,7 @@ impl Homes {
             }
         });
         let asked = copies.clone();
-        self.raft.peers().on_query(PROGRESS, move |_, link| {
+        self.raft.peers().on_query(QueryKind::LinkProgress.into(), move |_, link| {
             let (asked, link) = (asked.clone(), Arc::from(String::from_utf8_lossy(&link)));
             async move { Ok(json(&asked.progress_here(link).await)) }
         });
@@ -124,7 +119,12 @@ impl LinkCopies {
                     .homes
                     .raft
                     .peers()
-                    .transfer(home.server, KEEP, body.into(), ANSWER_LIMIT)
+                    .transfer(
+                        home.server,
+                        QueryKind::KeepLinkBatch.into(),
+                        body.into(),
+                        ANSWER_LIMIT,
+                    )
                     .await;
                 if answer.is_ok_and(|answer| answer == json(&true)) {
                     return;
@@ -175,7 +175,12 @@ impl LinkCopies {
             .homes
             .raft
             .peers()
-            .query(buffer.node, PROGRESS, buffer.link.to_string().into(), ANSWER_LIMIT)
+            .query(
+                buffer.node,
+                QueryKind::LinkProgress.into(),
+                buffer.link.to_string().into(),
+                ANSWER_LIMIT,
+            )
             .await;
         serde_json::from_slice(&answer.ok()?).ok()?
     }

@@ -14,9 +14,8 @@ use tokio::task::JoinSet;
 
 use super::wire::json;
 use super::{COPIES, Homes};
+use crate::query_kind::QueryKind;
 
-/// Query kind for a status report. The request body is a home ID, as JSON.
-const REPORT: u16 = spanmq_raft::APPLICATION_KINDS + 16;
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,7 +36,7 @@ pub(super) enum Unanswered {
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
-    homes.raft.peers().on_query(REPORT, move |_, body| {
+    homes.raft.peers().on_query(QueryKind::HomeReport.into(), move |_, body| {
         let report = serde_json::from_slice(&body).ok().and_then(|home| asked.report(home));
         async move { Ok(json(&report)) }
     });
@@ -48,7 +47,12 @@ impl Homes {
         if node == self.raft.id() {
             return self.report(home).ok_or(Unanswered::Gone);
         }
-        match self.raft.peers().query(node, REPORT, json(&home), ANSWER_LIMIT).await {
+        match self
+            .raft
+            .peers()
+            .query(node, QueryKind::HomeReport.into(), json(&home), ANSWER_LIMIT)
+            .await
+        {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Unanswered::Slow),
             Err(RequestError::Deadline) if self.is_up(node) => Err(Unanswered::Slow),
             Err(_) => Err(Unanswered::Gone),

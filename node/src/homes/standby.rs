@@ -16,10 +16,8 @@ use super::launcher::Prepared;
 use super::preparation::{READY_LIMIT, WANTED_FOR};
 use super::wire::json;
 use super::{Homes, blocking};
+use crate::query_kind::QueryKind;
 
-/// Query kind that requests a standby. The request is a home ID and the epoch to prepare for, as
-/// JSON. The response says whether the standby is ready.
-const PREPARE: u16 = spanmq_raft::APPLICATION_KINDS + 19;
 /// Pause between a standby's catch-up rounds. The standby is ready once a round takes no longer
 /// than this.
 const ROUND: Duration = Duration::from_millis(5);
@@ -35,7 +33,7 @@ const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
-    homes.raft.peers().on_query(PREPARE, move |_, body| {
+    homes.raft.peers().on_query(QueryKind::PrepareStandby.into(), move |_, body| {
         let (home, epoch): (NodeId, u64) = serde_json::from_slice(&body).unwrap_or_default();
         let copy = asked.copies.lock().get(&home).cloned();
         async move {
@@ -49,7 +47,12 @@ impl Homes {
     /// Asks `successor` to start a standby. Returns false if the standby is not ready yet.
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
-        match self.raft.peers().query(successor, PREPARE, question, READY_LIMIT * 2).await {
+        match self
+            .raft
+            .peers()
+            .query(successor, QueryKind::PrepareStandby.into(), question, READY_LIMIT * 2)
+            .await
+        {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
             // An older release has no standbys, and reads the journal when it becomes primary.
             Err(error) => matches!(error, RequestError::UnknownKind { .. }),

@@ -12,7 +12,8 @@ use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
 use spanmq_transport::BrokerSlot;
 
-const COUNTDOWN: u16 = spanmq_raft::APPLICATION_KINDS + 7;
+use crate::query_kind::QueryKind;
+
 const VERSION: u8 = 1;
 /// Timeout of a timer query. A node that misses it counts as having no running timers: it is dead,
 /// or another node will be asked soon.
@@ -54,7 +55,7 @@ fn decode(question: &[u8]) -> Option<Vec<Key>> {
 /// client.
 pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let slot = broker.clone();
-    raft.peers().on_query(COUNTDOWN, move |_, body| {
+    raft.peers().on_query(QueryKind::Countdown.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(clients)) = (slot.get(), decode(&body)) else {
@@ -85,7 +86,10 @@ pub(crate) async fn running(
             let answer = if node == raft.id() {
                 broker.countdowns(some.to_vec()).await
             } else {
-                let asked = raft.peers().query(node, COUNTDOWN, encode(some), ANSWER_LIMIT).await;
+                let asked = raft
+                    .peers()
+                    .query(node, QueryKind::Countdown.into(), encode(some), ANSWER_LIMIT)
+                    .await;
                 let Ok(answer) = asked else { break };
                 let flags = answer
                     .iter()

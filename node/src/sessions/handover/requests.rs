@@ -12,11 +12,7 @@ use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 use spanmq_transport::BrokerSlot;
 
-/// Query kinds of the hand-over protocol.
-const TAKE_OVER: u16 = spanmq_raft::APPLICATION_KINDS + 1;
-const FREEZE: u16 = spanmq_raft::APPLICATION_KINDS + 4;
-const FENCE: u16 = spanmq_raft::APPLICATION_KINDS + 5;
-const LATE: u16 = spanmq_raft::APPLICATION_KINDS + 6;
+use crate::query_kind::QueryKind;
 
 /// Format version of all hand-over requests.
 const VERSION: u8 = 2;
@@ -84,7 +80,11 @@ pub(crate) async fn freeze(
 ) -> Option<Bytes> {
     let request =
         HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let answer = raft.peers().transfer(from.node, FREEZE, request, ANSWER_LIMIT).await.ok()?;
+    let answer = raft
+        .peers()
+        .transfer(from.node, QueryKind::Freeze.into(), request, ANSWER_LIMIT)
+        .await
+        .ok()?;
     (!answer.is_empty()).then_some(answer)
 }
 
@@ -103,8 +103,11 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let answer =
-            raft.peers().transfer(from.node, TAKE_OVER, request, ANSWER_LIMIT).await.ok()?;
+        let answer = raft
+            .peers()
+            .transfer(from.node, QueryKind::TakeOver.into(), request, ANSWER_LIMIT)
+            .await
+            .ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
             return None;
@@ -133,7 +136,8 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     let mut request = vec![VERSION];
     request.extend(to.to_be_bytes());
     request.extend(raft.applied().borrow().to_be_bytes());
-    let answer = raft.peers().query(node, FENCE, request.into(), FENCE_LIMIT).await;
+    let answer =
+        raft.peers().query(node, QueryKind::Fence.into(), request.into(), FENCE_LIMIT).await;
     match answer {
         Ok(answer) => *answer == [1],
         Err(error) => {
@@ -175,7 +179,10 @@ pub(crate) async fn send_late(
     if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let answer = raft.peers().transfer(primary, LATE, batch.into(), ANSWER_LIMIT).await;
+    let answer = raft
+        .peers()
+        .transfer(primary, QueryKind::LateMessages.into(), batch.into(), ANSWER_LIMIT)
+        .await;
     answer.is_ok_and(|answer| *answer == [1])
 }
 
@@ -193,7 +200,7 @@ type PartialTransfers = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
 pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let peers = raft.peers();
     let slot = broker.clone();
-    peers.on_query(FREEZE, move |_, body| {
+    peers.on_query(QueryKind::Freeze.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -204,7 +211,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, transfers) = (broker.clone(), PartialTransfers::default());
-    peers.on_query(TAKE_OVER, move |_, body| {
+    peers.on_query(QueryKind::TakeOver.into(), move |_, body| {
         let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -214,7 +221,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, node) = (broker.clone(), raft.clone());
-    peers.on_query(FENCE, move |_, body| {
+    peers.on_query(QueryKind::Fence.into(), move |_, body| {
         let (slot, node) = (slot.clone(), node.clone());
         async move {
             let passed = match slot.get() {
@@ -225,7 +232,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let slot = broker.clone();
-    peers.on_query(LATE, move |_, body| {
+    peers.on_query(QueryKind::LateMessages.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let taken = match slot.get() {

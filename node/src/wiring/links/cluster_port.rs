@@ -13,8 +13,7 @@ use spanmq_session::codec::decode_message;
 use spanmq_state::{NodeId, RetainedMessage, State};
 use tokio::sync::watch;
 
-/// Query kind for requests that [`Linking::answer`] handles.
-const RELAY: u16 = spanmq_raft::APPLICATION_KINDS + 24;
+use crate::query_kind::QueryKind;
 
 pub(crate) struct ClusterPort {
     raft: RaftNode,
@@ -28,7 +27,7 @@ impl ClusterPort {
 }
 
 pub(crate) fn serve(raft: &RaftNode, linking: Arc<Linking>) {
-    raft.peers().on_query(RELAY, move |_, request| {
+    raft.peers().on_query(QueryKind::Linking.into(), move |_, request| {
         let linking = linking.clone();
         async move { Ok(linking.answer(request).await) }
     });
@@ -52,7 +51,9 @@ impl Cluster for ClusterPort {
 
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
         let raft = self.raft.clone();
-        Box::pin(async move { raft.peers().query(node, RELAY, request, limit).await.ok() })
+        Box::pin(async move {
+            raft.peers().query(node, QueryKind::Linking.into(), request, limit).await.ok()
+        })
     }
 
     fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)> {

@@ -1,0 +1,69 @@
+//! The queries that nodes send to each other over the cluster port, apart from Raft's own.
+
+use spanmq_raft::APPLICATION_KINDS;
+
+/// The kind of a query, which selects its handler on the other node.
+///
+/// The numbers are part of the wire format between versions: never change or reuse one.
+#[derive(Debug, Clone, Copy)]
+#[repr(u16)]
+pub(crate) enum QueryKind {
+    /// Second step of a hand-over: fetches a part of a session's state from its previous owner.
+    TakeOver = APPLICATION_KINDS + 1,
+    /// An API request for what only the other node knows.
+    ApiQuestion = APPLICATION_KINDS + 2,
+    /// Reports the heartbeats of remote link actors to the leader, as JSON.
+    Heartbeats = APPLICATION_KINDS + 3,
+    /// First step of a hand-over: asks the previous owner to freeze a session.
+    Freeze = APPLICATION_KINDS + 4,
+    /// Asks a node to flush its messages to the previous owner of a session.
+    Fence = APPLICATION_KINDS + 5,
+    /// Passes late messages to the home that now owns their session.
+    LateMessages = APPLICATION_KINDS + 6,
+    /// Asks whether the session expiry and will delay timers of clients are still running.
+    Countdown = APPLICATION_KINDS + 7,
+    /// Asks for the status of a copy of a home. The request is the home ID, as JSON.
+    HomeReport = APPLICATION_KINDS + 16,
+    /// Stores a batch of a link buffer in the home of the requesting node. The response says
+    /// whether the batch is safely stored.
+    KeepLinkBatch = APPLICATION_KINDS + 17,
+    /// Asks for the progress of a link buffer's log. The request is the name of the log.
+    LinkProgress = APPLICATION_KINDS + 18,
+    /// Requests a standby. The request is a home ID and the epoch to prepare for, as JSON. The
+    /// response says whether the standby is ready.
+    PrepareStandby = APPLICATION_KINDS + 19,
+    /// A request to `linking` on another node, such as the leader, which runs the MQTT links.
+    Linking = APPLICATION_KINDS + 24,
+}
+
+impl From<QueryKind> for u16 {
+    fn from(kind: QueryKind) -> Self {
+        kind as Self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_kinds_keep_their_numbers_on_the_wire() {
+        let pinned = [
+            (QueryKind::TakeOver, 257),
+            (QueryKind::ApiQuestion, 258),
+            (QueryKind::Heartbeats, 259),
+            (QueryKind::Freeze, 260),
+            (QueryKind::Fence, 261),
+            (QueryKind::LateMessages, 262),
+            (QueryKind::Countdown, 263),
+            (QueryKind::HomeReport, 272),
+            (QueryKind::KeepLinkBatch, 273),
+            (QueryKind::LinkProgress, 274),
+            (QueryKind::PrepareStandby, 275),
+            (QueryKind::Linking, 280),
+        ];
+        for (kind, number) in pinned {
+            assert_eq!(u16::from(kind), number, "{kind:?}");
+        }
+    }
+}
