@@ -51,23 +51,13 @@ pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
 /// Warns at startup about low memory, because a process that is killed for lack of memory cannot
 /// log the cause.
 pub(crate) fn memory() {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
-    let least = limit.into_iter().chain(crate::process::available_memory()).min();
-    if let Some(mib) = least.map(|bytes| bytes >> 20).filter(|mib| *mib < MEMORY_MIN_MIB) {
+    let available = crate::process::available_memory();
+    if let Some(mib) = available.map(|bytes| bytes >> 20).filter(|mib| *mib < MEMORY_MIN_MIB) {
         tracing::error!(
             "too little memory: {mib} MiB are available, and below {MEMORY_MIN_MIB} MiB the node may \
              refuse clients or be killed; raise MemoryMax= or the container's limit, or add memory"
         );
     }
-}
-
-/// The lowest `memory.max` of this process's cgroup (v2) and its parents.
-fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
-    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    let limit =
-        |group| fs::read_to_string(mount.join(group).join("memory.max")).ok()?.trim().parse().ok();
-    own.ancestors().filter_map(limit).min()
 }
 
 /// Adds advice to a startup error if permission was denied for a file in the data folder.
@@ -94,20 +84,6 @@ pub(crate) fn advise(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn memory_limit_of_a_systemd_slice_applies_to_its_services() {
-        let mount = tempfile::tempdir().unwrap();
-        let service = mount.path().join("system.slice/spanmq.service");
-        fs::create_dir_all(&service).unwrap();
-        fs::write(service.join("memory.max"), "max\n").unwrap();
-        let limit = || cgroup_limit(mount.path(), "0::/system.slice/spanmq.service\n");
-        assert_eq!(limit(), None);
-        fs::write(service.join("../memory.max"), "2000\n").unwrap();
-        assert_eq!(limit(), Some(2000));
-        fs::write(service.join("memory.max"), "1000\n").unwrap();
-        assert_eq!(limit(), Some(1000));
-    }
 
     #[test]
     fn only_permission_errors_in_the_data_folder_get_chown_advice() {
