@@ -2,7 +2,8 @@
 //! → common/topic`.
 //!
 //! A crate may depend only on crates in lower layers, so `mqtt`, `raft` and `linking` never use
-//! each other. Pure crates must not depend on runtimes or sockets.
+//! each other. Pure crates must not depend on runtimes or sockets. The top-level folders import in
+//! one direction too: `node → api → linking → mqtt → raft → common`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -49,6 +50,10 @@ const LAYERS: &[(&str, u8)] = &[
     ("xtask", 8),
 ];
 
+/// The top-level folders of the product, lowest first. A crate must not depend on one in a later
+/// folder.
+const FOLDERS: &[&str] = &["common", "raft", "mqtt", "linking", "api", "node"];
+
 /// Pure crates: no runtime, no sockets, no TLS.
 const PURE: &[&str] = &[
     "spanmq-topic",
@@ -71,11 +76,21 @@ const PURE: &[&str] = &[
 const SHELL_ONLY: &[&str] =
     &["actix", "actix-rt", "actix-web", "openraft", "tokio", "rustls", "socket2", "redb"];
 
-/// Checks every workspace crate against the layers.
+/// A crate of the workspace.
+struct Package {
+    name: String,
+    /// The top-level folder that contains the crate.
+    folder: String,
+    /// The names of its normal dependencies.
+    dependencies: Vec<String>,
+}
+
+/// Checks every workspace crate against the layers and the order of the folders.
 pub(crate) fn check(root: &Path) -> anyhow::Result<()> {
     let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
-    let mut problems = Vec::new();
-    for (name, dependencies) in packages(root)? {
+    let packages = packages(root)?;
+    let mut problems = folder_violations(&packages);
+    for Package { name, dependencies, .. } in packages {
         let Some(&layer) = layers.get(name.as_str()) else {
             problems.push(format!("{name}: not in the layers of xtask/src/edges.rs; add it there"));
             continue;
@@ -104,8 +119,25 @@ fn violation(
     (lower >= layer).then(|| format!("{name} must not use {dependency}: not a lower layer"))
 }
 
-/// Workspace packages with the names of their normal dependencies.
-fn packages(root: &Path) -> anyhow::Result<Vec<(String, Vec<String>)>> {
+/// Lists the dependencies that point to a higher top-level folder. Tests and tools, which are
+/// outside [`FOLDERS`], may use any folder.
+fn folder_violations(packages: &[Package]) -> Vec<String> {
+    let rank = |package: &Package| FOLDERS.iter().position(|folder| *folder == package.folder);
+    let mut problems = Vec::new();
+    for user in packages {
+        for used in packages.iter().filter(|used| user.dependencies.contains(&used.name)) {
+            if rank(user).zip(rank(used)).is_some_and(|(user, used)| user < used) {
+                problems.push(format!(
+                    "{} must not use {}: {}/ is below {}/",
+                    user.name, used.name, user.folder, used.folder
+                ));
+            }
+        }
+    }
+    problems
+}
+
+fn packages(root: &Path) -> anyhow::Result<Vec<Package>> {
     let output = Command::new("cargo")
         .args(["metadata", "--format-version=1", "--no-deps"])
         .current_dir(root)
@@ -113,18 +145,28 @@ fn packages(root: &Path) -> anyhow::Result<Vec<(String, Vec<String>)>> {
         .context("cannot run cargo metadata")?;
     let metadata: Value = serde_json::from_slice(&output.stdout).context("cargo metadata")?;
     let packages = metadata["packages"].as_array().context("no packages in the metadata")?;
-    Ok(packages.iter().map(package).collect())
+    let root = metadata["workspace_root"].as_str().context("no root in the metadata")?;
+    packages.iter().map(|one| package(one, Path::new(root))).collect()
 }
 
-fn package(package: &Value) -> (String, Vec<String>) {
+fn package(package: &Value, root: &Path) -> anyhow::Result<Package> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let normal = |d: &&Value| d["kind"].is_null();
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();
-    (text(&package["name"]), dependencies.iter().filter(normal).map(|d| text(&d["name"])).collect())
+    let manifest = text(&package["manifest_path"]);
+    let folder = Path::new(&manifest).strip_prefix(root).ok().and_then(|path| path.iter().next());
+    let folder = folder.with_context(|| format!("{manifest} is outside the workspace"))?;
+    Ok(Package {
+        name: text(&package["name"]),
+        folder: folder.to_string_lossy().into_owned(),
+        dependencies: dependencies.iter().filter(normal).map(|d| text(&d["name"])).collect(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -132,6 +174,30 @@ mod tests {
         let layers = LAYERS.iter().copied().collect();
         assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-raft").is_some());
         assert!(violation(&layers, "spanmq-mqtt", 3, "spanmq-topic").is_none());
+    }
+
+    #[test]
+    fn only_a_dependency_on_a_higher_folder_is_rejected() {
+        let at = |folder: &str, name: &str, uses: &[&str]| {
+            let uses: Vec<_> = uses.iter().map(|name| json!({ "name": name })).collect();
+            let metadata = json!({
+                "name": name,
+                "manifest_path": format!("/repo/{folder}/Cargo.toml"),
+                "dependencies": uses,
+            });
+            package(&metadata, Path::new("/repo")).expect("the crate is in the workspace")
+        };
+        let packages = [
+            at("common/topic", "topic", &["bytes"]),
+            at("raft", "raft", &["topic", "session"]),
+            at("mqtt/session", "session", &["topic"]),
+            at("mqtt", "mqtt", &["session"]),
+            at("bench", "bench", &["mqtt"]),
+        ];
+        assert_eq!(
+            folder_violations(&packages),
+            ["raft must not use session: raft/ is below mqtt/"]
+        );
     }
 
     #[test]
