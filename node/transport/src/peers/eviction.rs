@@ -205,7 +205,7 @@ mod tests {
     fn item(sequence: u64, topic: &str, groups: &[(&str, &str)]) -> Item {
         let mut message = Vec::new();
         let made = Message {
-            id: MessageId(1),
+            id: MessageId([1; 16]),
             topic: TopicName::new(topic).unwrap(),
             payload: Bytes::new(),
             qos: QoS::AtLeastOnce,
