@@ -206,10 +206,8 @@ impl Node for ApiPort {
         let raft = self.raft.clone();
         Box::pin(async move {
             let limit = std::time::Duration::from_secs(5);
-            let answer = raft
-                .peers()
-                .query(node, QueryKind::ApiQuestion.into(), Bytes::from(question), limit)
-                .await;
+            let kind = QueryKind::ApiQuestion.into();
+            let answer = raft.peers().query(node, kind, Bytes::from(question), limit).await;
             answer.ok().map(|bytes| bytes.to_vec())
         })
     }

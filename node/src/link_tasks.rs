@@ -125,11 +125,9 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
             linking.heard(heartbeats);
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
+            let kind = QueryKind::Heartbeats.into();
             // The next report makes up for a lost one.
-            let _ = raft
-                .peers()
-                .query(leader, QueryKind::Heartbeats.into(), body, HEARTBEATS_PERIOD)
-                .await;
+            let _ = raft.peers().query(leader, kind, body, HEARTBEATS_PERIOD).await;
         }
     }
 }

@@ -115,16 +115,12 @@ impl LinkCopies {
             if home.server != me {
                 let mut body = Vec::new();
                 batch.encode(&mut body);
+                let kind = QueryKind::KeepLinkBatch.into();
                 let answer = self
                     .homes
                     .raft
                     .peers()
-                    .transfer(
-                        home.server,
-                        QueryKind::KeepLinkBatch.into(),
-                        body.into(),
-                        ANSWER_LIMIT,
-                    )
+                    .transfer(home.server, kind, body.into(), ANSWER_LIMIT)
                     .await;
                 if answer.is_ok_and(|answer| answer == json(&true)) {
                     return;
@@ -171,16 +167,12 @@ impl LinkCopies {
                 BufferProgress::DROPPED
             });
         }
+        let kind = QueryKind::LinkProgress.into();
         let answer = self
             .homes
             .raft
             .peers()
-            .query(
-                buffer.node,
-                QueryKind::LinkProgress.into(),
-                buffer.link.to_string().into(),
-                ANSWER_LIMIT,
-            )
+            .query(buffer.node, kind, buffer.link.to_string().into(), ANSWER_LIMIT)
             .await;
         serde_json::from_slice(&answer.ok()?).ok()?
     }

@@ -47,12 +47,8 @@ impl Homes {
         if node == self.raft.id() {
             return self.report(home).ok_or(Unanswered::Gone);
         }
-        match self
-            .raft
-            .peers()
-            .query(node, QueryKind::HomeReport.into(), json(&home), ANSWER_LIMIT)
-            .await
-        {
+        let kind = QueryKind::HomeReport.into();
+        match self.raft.peers().query(node, kind, json(&home), ANSWER_LIMIT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Unanswered::Slow),
             Err(RequestError::Deadline) if self.is_up(node) => Err(Unanswered::Slow),
             Err(_) => Err(Unanswered::Gone),

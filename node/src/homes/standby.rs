@@ -47,12 +47,8 @@ impl Homes {
     /// Asks `successor` to start a standby. Returns false if the standby is not ready yet.
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
-        match self
-            .raft
-            .peers()
-            .query(successor, QueryKind::PrepareStandby.into(), question, READY_LIMIT * 2)
-            .await
-        {
+        let kind = QueryKind::PrepareStandby.into();
+        match self.raft.peers().query(successor, kind, question, READY_LIMIT * 2).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
             // An older release has no standbys, and reads the journal when it becomes primary.
             Err(error) => matches!(error, RequestError::UnknownKind { .. }),

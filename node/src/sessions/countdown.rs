@@ -86,10 +86,8 @@ pub(crate) async fn running(
             let answer = if node == raft.id() {
                 broker.countdowns(some.to_vec()).await
             } else {
-                let asked = raft
-                    .peers()
-                    .query(node, QueryKind::Countdown.into(), encode(some), ANSWER_LIMIT)
-                    .await;
+                let kind = QueryKind::Countdown.into();
+                let asked = raft.peers().query(node, kind, encode(some), ANSWER_LIMIT).await;
                 let Ok(answer) = asked else { break };
                 let flags = answer
                     .iter()

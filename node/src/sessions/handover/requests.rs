@@ -80,11 +80,8 @@ pub(crate) async fn freeze(
 ) -> Option<Bytes> {
     let request =
         HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let answer = raft
-        .peers()
-        .transfer(from.node, QueryKind::Freeze.into(), request, ANSWER_LIMIT)
-        .await
-        .ok()?;
+    let kind = QueryKind::Freeze.into();
+    let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
 
@@ -103,11 +100,8 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let answer = raft
-            .peers()
-            .transfer(from.node, QueryKind::TakeOver.into(), request, ANSWER_LIMIT)
-            .await
-            .ok()?;
+        let kind = QueryKind::TakeOver.into();
+        let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
             return None;
@@ -179,10 +173,8 @@ pub(crate) async fn send_late(
     if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let answer = raft
-        .peers()
-        .transfer(primary, QueryKind::LateMessages.into(), batch.into(), ANSWER_LIMIT)
-        .await;
+    let kind = QueryKind::LateMessages.into();
+    let answer = raft.peers().transfer(primary, kind, batch.into(), ANSWER_LIMIT).await;
     answer.is_ok_and(|answer| *answer == [1])
 }
 
