@@ -8,7 +8,6 @@ pub(crate) mod debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::wiring::access::Access;
 use bytes::Bytes;
 use certificates::Certificates;
 use parking_lot::Mutex;
@@ -18,15 +17,14 @@ use spanmq_api::ports::{
     JoinTokenView, LocalAlarm, MemberView, NoQuorum, Node, PasswordsView, ProcessView, RulesView,
 };
 use spanmq_api::{AuditLog, HealthChecks, History};
+use spanmq_auth::Access;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
 use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::disk::Disk;
-
-/// Query kind for API requests from one node to another.
-pub(crate) const QUESTION: u16 = spanmq_raft::APPLICATION_KINDS + 2;
+use crate::query_kind::QueryKind;
 
 /// The components of the node that REST handlers use.
 pub(crate) struct ApiPort {
@@ -123,7 +121,7 @@ impl Node for ApiPort {
     }
 
     fn hash(&self, work: HashWork) -> BoxFuture<()> {
-        self.access.passwords.hash(work)
+        self.access.hash(work)
     }
 
     fn auth_services(&self) -> Vec<spanmq_api::ports::AuthServiceView> {
@@ -131,7 +129,7 @@ impl Node for ApiPort {
     }
 
     fn passwords(&self) -> PasswordsView {
-        self.access.passwords.view()
+        self.access.passwords()
     }
 
     fn process(&self) -> ProcessView {
@@ -208,7 +206,8 @@ impl Node for ApiPort {
         let raft = self.raft.clone();
         Box::pin(async move {
             let limit = std::time::Duration::from_secs(5);
-            let answer = raft.peers().query(node, QUESTION, Bytes::from(question), limit).await;
+            let kind = QueryKind::ApiQuestion.into();
+            let answer = raft.peers().query(node, kind, Bytes::from(question), limit).await;
             answer.ok().map(|bytes| bytes.to_vec())
         })
     }
@@ -236,8 +235,9 @@ impl Node for ApiPort {
     }
 
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()> {
-        let (bans, raft) = (self.access.bans.clone(), self.raft.clone());
-        let updating = tokio::task::spawn_blocking(move || bans.update(&raft, name.as_deref()));
+        let (access, raft) = (self.access.clone(), self.raft.clone());
+        let updating =
+            tokio::task::spawn_blocking(move || access.update_bans(&raft, name.as_deref()));
         Box::pin(async { drop(updating.await) })
     }
 
@@ -272,11 +272,11 @@ impl Node for ApiPort {
     }
 
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
-        self.access.rules.check(client, action, topic)
+        self.access.check(client, action, topic)
     }
 
     fn access_rules(&self) -> RulesView {
-        self.access.rules.view()
+        self.access.rules()
     }
 
     #[cfg(feature = "testing")]

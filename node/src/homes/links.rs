@@ -14,13 +14,8 @@ use tokio::task::JoinSet;
 
 use super::wire::json;
 use super::{Homes, TICK, blocking};
+use crate::query_kind::QueryKind;
 
-/// Query kind: stores a [`LinkBatch`] in the home of the requesting node. The response says whether
-/// the batch is safely stored.
-const KEEP: u16 = spanmq_raft::APPLICATION_KINDS + 17;
-/// Query kind: the request is the name from a [`BufferId`], and the response is the progress of
-/// that log, if known.
-const PROGRESS: u16 = spanmq_raft::APPLICATION_KINDS + 18;
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// Interval between polls of the buffers' progress. If a node is lost, messages that it delivered
 /// since the last poll are sent again.
@@ -50,7 +45,7 @@ impl Homes {
         let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), capacity };
         linking.copy_buffers_with(Box::new(copies.clone()));
         let asked = copies.clone();
-        self.raft.peers().on_query(KEEP, move |_, body| {
+        self.raft.peers().on_query(QueryKind::KeepLinkBatch.into(), move |_, body| {
             let (asked, batch) = (asked.clone(), LinkBatch::decode(&body));
             async move {
                 Ok(json(&match batch {
@@ -60,7 +55,7 @@ impl Homes {
             }
         });
         let asked = copies.clone();
-        self.raft.peers().on_query(PROGRESS, move |_, link| {
+        self.raft.peers().on_query(QueryKind::LinkProgress.into(), move |_, link| {
             let (asked, link) = (asked.clone(), Arc::from(String::from_utf8_lossy(&link)));
             async move { Ok(json(&asked.progress_here(link).await)) }
         });
@@ -75,7 +70,7 @@ impl Homes {
 impl BufferCopies for LinkCopies {
     fn are_wanted(&self) -> bool {
         self.homes.copies_asked() > 1
-            && self.homes.router.registers.borrow().contains_key(&self.homes.raft.id())
+            && self.homes.router.registers().contains_key(&self.homes.raft.id())
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {
@@ -120,11 +115,12 @@ impl LinkCopies {
             if home.server != me {
                 let mut body = Vec::new();
                 batch.encode(&mut body);
+                let kind = QueryKind::KeepLinkBatch.into();
                 let answer = self
                     .homes
                     .raft
                     .peers()
-                    .transfer(home.server, KEEP, body.into(), ANSWER_LIMIT)
+                    .transfer(home.server, kind, body.into(), ANSWER_LIMIT)
                     .await;
                 if answer.is_ok_and(|answer| answer == json(&true)) {
                     return;
@@ -135,8 +131,7 @@ impl LinkCopies {
     }
 
     async fn keep_here(&self, batch: LinkBatch) -> bool {
-        let Some(served) = self.homes.router.served.borrow().get(&batch.buffer.node).cloned()
-        else {
+        let Some(served) = self.homes.router.served().get(&batch.buffer.node).cloned() else {
             return false;
         };
         tokio::select! {
@@ -172,11 +167,12 @@ impl LinkCopies {
                 BufferProgress::DROPPED
             });
         }
+        let kind = QueryKind::LinkProgress.into();
         let answer = self
             .homes
             .raft
             .peers()
-            .query(buffer.node, PROGRESS, buffer.link.to_string().into(), ANSWER_LIMIT)
+            .query(buffer.node, kind, buffer.link.to_string().into(), ANSWER_LIMIT)
             .await;
         serde_json::from_slice(&answer.ok()?).ok()?
     }
@@ -190,7 +186,7 @@ impl LinkCopies {
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
             seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
             let served: Vec<_> =
-                homes.router.served.borrow().values().map(|it| it.broker.clone()).collect();
+                homes.router.served().values().map(|it| it.broker.clone()).collect();
             for broker in served {
                 // List the batches before querying progress, so that none is from a later run than
                 // the response.

@@ -9,8 +9,8 @@ pub(crate) mod records;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
@@ -42,7 +42,6 @@ use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
-use super::Slot;
 use cluster_port::ClusterPort;
 use durable::DurableHub;
 use policy::LinkPolicy;
@@ -52,9 +51,12 @@ use policy::LinkPolicy;
 const EARLY_MESSAGES_MAX: usize = 10_000;
 const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 
+/// `linking`, which starts after the broker. Set once during startup.
+pub(crate) type LinkingSlot = Arc<OnceLock<Arc<Linking>>>;
+
 /// Implements the broker's traits for outbound and inbound link traffic.
 pub(crate) struct LinkPort {
-    linking: Slot<Arc<Linking>>,
+    linking: LinkingSlot,
     /// Traffic held at startup until the links are loaded and their buffers are open; `None`
     /// afterwards.
     early: Mutex<Option<Early>>,
@@ -89,7 +91,7 @@ struct Received {
 }
 
 impl LinkPort {
-    pub(crate) fn new(linking: Slot<Arc<Linking>>, raft: &RaftNode) -> Self {
+    pub(crate) fn new(linking: LinkingSlot, raft: &RaftNode) -> Self {
         let early = Mutex::new(Some(Early::default()));
         Self { linking, early, is_open: AtomicBool::new(false), policy: LinkPolicy::new(raft) }
     }

@@ -10,14 +10,9 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
+use spanmq_transport::BrokerSlot;
 
-use crate::wiring::Slot;
-
-/// Query kinds of the hand-over protocol.
-const TAKE_OVER: u16 = spanmq_raft::APPLICATION_KINDS + 1;
-const FREEZE: u16 = spanmq_raft::APPLICATION_KINDS + 4;
-const FENCE: u16 = spanmq_raft::APPLICATION_KINDS + 5;
-const LATE: u16 = spanmq_raft::APPLICATION_KINDS + 6;
+use crate::query_kind::QueryKind;
 
 /// Format version of all hand-over requests.
 const VERSION: u8 = 2;
@@ -85,7 +80,8 @@ pub(crate) async fn freeze(
 ) -> Option<Bytes> {
     let request =
         HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let answer = raft.peers().transfer(from.node, FREEZE, request, ANSWER_LIMIT).await.ok()?;
+    let kind = QueryKind::Freeze.into();
+    let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
 
@@ -104,8 +100,8 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let answer =
-            raft.peers().transfer(from.node, TAKE_OVER, request, ANSWER_LIMIT).await.ok()?;
+        let kind = QueryKind::TakeOver.into();
+        let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
             return None;
@@ -134,7 +130,8 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     let mut request = vec![VERSION];
     request.extend(to.to_be_bytes());
     request.extend(raft.applied().borrow().to_be_bytes());
-    let answer = raft.peers().query(node, FENCE, request.into(), FENCE_LIMIT).await;
+    let answer =
+        raft.peers().query(node, QueryKind::Fence.into(), request.into(), FENCE_LIMIT).await;
     match answer {
         Ok(answer) => *answer == [1],
         Err(error) => {
@@ -176,7 +173,8 @@ pub(crate) async fn send_late(
     if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let answer = raft.peers().transfer(primary, LATE, batch.into(), ANSWER_LIMIT).await;
+    let kind = QueryKind::LateMessages.into();
+    let answer = raft.peers().transfer(primary, kind, batch.into(), ANSWER_LIMIT).await;
     answer.is_ok_and(|answer| *answer == [1])
 }
 
@@ -191,10 +189,10 @@ pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<H
 type PartialTransfers = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
 
 /// Registers the handlers for hand-over requests from peers.
-pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
+pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let peers = raft.peers();
     let slot = broker.clone();
-    peers.on_query(FREEZE, move |_, body| {
+    peers.on_query(QueryKind::Freeze.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -205,7 +203,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
         }
     });
     let (slot, transfers) = (broker.clone(), PartialTransfers::default());
-    peers.on_query(TAKE_OVER, move |_, body| {
+    peers.on_query(QueryKind::TakeOver.into(), move |_, body| {
         let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -215,7 +213,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
         }
     });
     let (slot, node) = (broker.clone(), raft.clone());
-    peers.on_query(FENCE, move |_, body| {
+    peers.on_query(QueryKind::Fence.into(), move |_, body| {
         let (slot, node) = (slot.clone(), node.clone());
         async move {
             let passed = match slot.get() {
@@ -226,7 +224,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
         }
     });
     let slot = broker.clone();
-    peers.on_query(LATE, move |_, body| {
+    peers.on_query(QueryKind::LateMessages.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let taken = match slot.get() {

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use spanmq_mqtt::{BrokerHandle, Countdown};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
+use spanmq_transport::BrokerSlot;
 
-use crate::wiring::Slot;
+use crate::query_kind::QueryKind;
 
-const COUNTDOWN: u16 = spanmq_raft::APPLICATION_KINDS + 7;
 const VERSION: u8 = 1;
 /// Timeout of a timer query. A node that misses it counts as having no running timers: it is dead,
 /// or another node will be asked soon.
@@ -53,9 +53,9 @@ fn decode(question: &[u8]) -> Option<Vec<Key>> {
 
 /// Registers the handler for the leader's timer queries. The response has one byte of flags per
 /// client.
-pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
+pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let slot = broker.clone();
-    raft.peers().on_query(COUNTDOWN, move |_, body| {
+    raft.peers().on_query(QueryKind::Countdown.into(), move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(clients)) = (slot.get(), decode(&body)) else {
@@ -86,7 +86,8 @@ pub(crate) async fn running(
             let answer = if node == raft.id() {
                 broker.countdowns(some.to_vec()).await
             } else {
-                let asked = raft.peers().query(node, COUNTDOWN, encode(some), ANSWER_LIMIT).await;
+                let kind = QueryKind::Countdown.into();
+                let asked = raft.peers().query(node, kind, encode(some), ANSWER_LIMIT).await;
                 let Ok(answer) = asked else { break };
                 let flags = answer
                     .iter()
