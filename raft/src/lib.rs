@@ -4,11 +4,25 @@
 //! talk to the other nodes. It lives on a tokio runtime of its own (threads `raft`), with one plain
 //! thread for the log (`raft-log`), so that nothing on the publish path shares a thread with it.
 //!
-//! The decisions are pure: joining, voting and bootstrap (`spanmq-membership`), which nodes may
-//! acknowledge publishes (`lease`), the content of an entry (`batcher`, `group_commit`), and the
-//! effect of a command (`spanmq-state`). The other modules do the I/O: `log` and `machine` are
-//! openraft's storage, `network` and `transfer` connect the nodes, `bootstrap` and `join` turn an
-//! empty directory into a member, and `leader` serves the requests that need the leader.
+//! A node consists of these parts, which `core` connects. Each uses only those listed before it.
+//!
+//! | module | concern |
+//! |---|---|
+//! | `identity` | the data directory and the identity file |
+//! | `consensus` | the openraft instance, with `log` and `machine` as its storage |
+//! | `port` | the cluster port: address, certificate, peers |
+//! | `leader` | the leader's writes to the log |
+//! | `lease` | which nodes may acknowledge publishes |
+//! | `membership` | the leader's changes of the membership |
+//! | `requests` | requests from any node to the leader |
+//! | `proposals` | batching and ordering of this node's proposals |
+//! | `server` | the handlers of the cluster port |
+//! | `member` | this node's phase, and its record in the cluster |
+//! | `joining` | bootstrap, join and restart |
+//!
+//! The decisions are pure: joining, voting and bootstrap (`spanmq-membership`), leases
+//! (`lease::rules`), the content of an entry (`proposals::batcher`, `leader::group_commit`), and
+//! the effect of a command (`spanmq-state`).
 //!
 //! *Invariants:* the log and the vote are fsynced before they are reported to any node
 //! (docs/guarantees.md); a node that lost its Raft data never takes part under its old ID (J4); a
@@ -18,67 +32,50 @@
 // openraft's traits dictate these large error types, which occur only when the node stops.
 #![allow(clippy::result_large_err)]
 
-mod address;
-mod address_change;
-mod batcher;
 mod blocking;
-mod bootstrap;
-mod certificates;
 mod codec;
+mod consensus;
 mod core;
 mod fatal;
-mod group_commit;
-mod handlers;
 mod identity;
-mod join;
+mod joining;
 mod kinds;
 mod leader;
-mod leader_log;
 mod lease;
-mod lease_tasks;
-mod levels;
+mod lease_time;
 mod log;
 mod machine;
-mod members;
-mod network;
+mod member;
+mod membership;
 mod node;
 mod options;
-mod order;
-mod pace;
 mod peers;
-mod propose;
-mod reconfigure;
+mod port;
+mod proposals;
 mod recover;
-mod registry;
-mod route_gc;
-mod sequencer;
-mod stage;
+mod requests;
+mod server;
 mod start;
-mod status;
 mod tasks;
-mod topology;
-mod transfer;
 mod types;
-mod withheld;
-mod write_queue;
 
-pub use batcher::BatchLimits;
-pub use core::Phase;
 pub use fatal::{FatalCause, FatalHook};
 pub use identity::IdentityError;
 pub use kinds::APPLICATION_KINDS;
-pub use lease::{HeldLease, LAG_MAX, LEASE, LeaseTime};
+pub use lease::HeldLease;
+pub use lease_time::LeaseTime;
 pub use machine::{Events, PayloadStore, StateNotification, StateRef};
-pub use node::{MembershipError, RaftNode};
-pub use options::{Announcement, PortSecurity, RaftOptions, StartMode};
+pub use member::{JoinError, Phase};
+pub use membership::Withholding;
+pub use node::{MemberStatus, MembershipError, RaftNode, Role, Status};
+pub use options::{
+    Announcement, BatchLimits, LAG_MAX, LEASE, PortSecurity, RaftOptions, StartMode,
+};
 pub use peers::Peers;
-pub use propose::ProposeError;
+pub use proposals::ProposeError;
 pub use recover::{RecoverError, Stopped};
-pub use stage::JoinError;
 pub use start::StartError;
-pub use status::{MemberStatus, Role, Status};
 pub use types::NodeId;
-pub use withheld::Withholding;
 
 /// Cluster port types that appear in this crate's API.
 pub use spanmq_port::{

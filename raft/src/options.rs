@@ -6,7 +6,12 @@ use spanmq_port::{ClusterSecret, Credentials, DialMap, JoinToken, PortTuning};
 
 use spanmq_state::command::FEATURES;
 
-use crate::{batcher::BatchLimits, fatal::FatalHook};
+use crate::fatal::FatalHook;
+
+/// Default lease duration. This is how long the other nodes wait for an unresponsive lease holder.
+pub const LEASE: Duration = Duration::from_secs(3);
+/// How long a member may lag before its lease is no longer renewed.
+pub const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How a node with an empty data directory gets a cluster. If the directory already belongs to a
 /// cluster, the mode is ignored and a notice is logged (J6).
@@ -62,6 +67,40 @@ impl Default for Announcement {
             mqtt_addrs: Vec::new(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             features: FEATURES,
+        }
+    }
+}
+
+/// Size, timing and queue limits for batching proposals.
+#[derive(Debug, Clone)]
+pub struct BatchLimits {
+    /// Maximum number of commands in one entry. Default: 4,096.
+    pub ops: usize,
+    /// Maximum encoded size of an entry, unless a single proposal is larger. Default: 1 MiB.
+    pub bytes: usize,
+    /// Maximum encoded size of a single proposal. Default: 8 MiB.
+    pub proposal_bytes: usize,
+    /// Minimum interval between batches while one is in flight, unless the next batch is full. The
+    /// leader keeps the same interval between entries. Default: 5 ms.
+    pub gather: Duration,
+    /// Maximum number of batches in flight. Default: 8.
+    pub in_flight: usize,
+    /// Maximum number of queued commands. Default: 262,144.
+    pub waiting_ops: usize,
+    /// Maximum encoded size of all queued proposals. Default: 64 MiB.
+    pub waiting_bytes: usize,
+}
+
+impl Default for BatchLimits {
+    fn default() -> Self {
+        Self {
+            ops: 4_096,
+            bytes: 1 << 20,
+            proposal_bytes: 8 << 20,
+            gather: Duration::from_millis(5),
+            in_flight: 8,
+            waiting_ops: 262_144,
+            waiting_bytes: 64 << 20,
         }
     }
 }
@@ -136,8 +175,8 @@ impl RaftOptions {
             election: Duration::from_secs(1),
             snapshot_after: 20_000,
             voters_max: 5,
-            lease: crate::lease::LEASE,
-            lag_max: crate::lease::LAG_MAX,
+            lease: LEASE,
+            lag_max: LAG_MAX,
             gone_after: Duration::from_secs(2),
             propose_timeout: Duration::from_secs(5),
             batch: BatchLimits::default(),

@@ -4,16 +4,16 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use spanmq_port::{NodeId as PortNodeId, Peer, PeerState, RequestError, Wire, WireHandler};
+use spanmq_port::{Peer, PeerState, RequestError, Wire, WireHandler};
 use tokio::{runtime::Handle, sync::watch};
 
-use crate::{core::Core, kinds::APPLICATION_KINDS, types::NodeId};
+use crate::{kinds::APPLICATION_KINDS, port::ClusterPort, types::NodeId};
 
 /// A handle for communicating with the other members. Cheap to clone; usable from any thread and
 /// runtime.
 #[derive(Clone)]
 pub struct Peers {
-    pub(crate) core: Arc<Core>,
+    pub(crate) port: Arc<ClusterPort>,
     pub(crate) handle: Handle,
 }
 
@@ -54,7 +54,7 @@ impl Peers {
     }
 
     fn member(&self, node: NodeId) -> Result<Peer, RequestError> {
-        self.core.pool.get(PortNodeId(node)).ok_or_else(|| RequestError::NotConnected {
+        self.port.peer(node).ok_or_else(|| RequestError::NotConnected {
             reason: format!("node {node} is not a member"),
         })
     }
@@ -70,28 +70,28 @@ impl Peers {
         A: Future<Output = Result<Bytes, RequestError>> + Send + 'static,
     {
         assert!(kind >= APPLICATION_KINDS, "kinds below {APPLICATION_KINDS} are Raft's own");
-        let mut queries = self.core.handlers.queries.write();
-        queries.insert(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
+        let handlers = self.port.handlers();
+        handlers.set_query(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
     }
 
     /// The wire to `node` on channel `lane`, or `None` if `node` is not a member. Each channel must
     /// have a single owner, which is responsible for resending unacknowledged data.
     pub fn wire(&self, node: NodeId, lane: u16) -> Option<Wire> {
-        self.core.pool.get(PortNodeId(node)).map(|peer| peer.wire(lane))
+        self.port.peer(node).map(|peer| peer.wire(lane))
     }
 
     /// Registers `handler` for the wires that other nodes open.
     pub fn on_wire(&self, handler: impl WireHandler) {
-        *self.core.handlers.wires.write() = Some(Arc::new(handler));
+        self.port.handlers().set_wires(Arc::new(handler));
     }
 
     /// Watches the connection state of `node`. `None` if it is not a member.
     pub fn state(&self, node: NodeId) -> Option<watch::Receiver<PeerState>> {
-        self.core.pool.get(PortNodeId(node)).map(|peer| peer.state())
+        self.port.peer(node).map(|peer| peer.state())
     }
 
     /// IDs of the other members.
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.core.pool.all().into_iter().map(|peer| peer.node().0).collect()
+        self.port.peers().into_iter().map(|peer| peer.node().0).collect()
     }
 }

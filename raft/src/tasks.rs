@@ -1,4 +1,5 @@
-//! The long-running tasks of a member. Their state is in [`Core`], so they can be restarted.
+//! The long-running tasks of a member. Their state is in the parts of [`Core`], so they can be
+//! restarted.
 
 use std::sync::Arc;
 
@@ -6,38 +7,53 @@ use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 
 use crate::core::Core;
-use crate::{
-    address, bootstrap, certificates, group_commit, lease_tasks, levels, members, reconfigure,
-    route_gc,
-};
+use crate::member::{follow_members, maintain_certificate, notice_removal};
+use crate::proposals::{Pipeline, Proposer};
 
-/// Runs `task` under a supervisor, which restarts it after a panic, until it returns or the runtime
-/// stops.
-pub(crate) fn spawn<F>(
-    runtime: &Handle,
-    core: &Arc<Core>,
-    name: &'static str,
-    task: impl Fn(Arc<Core>) -> F + Send + 'static,
-) where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let core = core.clone();
-    Supervisor::new(runtime.clone()).spawn(format!("raft: {name}"), move || task(core.clone()));
+/// Starts all background tasks, and returns the handle that feeds the proposal task.
+pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
+    let Core { options, identity, consensus, leadership, client, .. } = &**core;
+    let (pipeline, proposer) = Pipeline::new(options, identity, consensus, leadership, client);
+    let pipeline = Arc::new(pipeline);
+    let tasks = Tasks { runtime, core };
+    tasks.spawn("proposals", move |_| pipeline.clone().run());
+    tasks.spawn("entries", async |core| core.leadership.write_entries().await);
+    tasks.spawn("members", async |core| {
+        follow_members(&core.consensus, &core.port, &core.lifecycle).await;
+    });
+    tasks.spawn("voters", async |core| core.reconfigurer.settle_voters().await);
+    tasks.spawn("removed members", async |core| core.reconfigurer.forget_removed().await);
+    tasks.spawn("removal", async |core| {
+        notice_removal(&core.consensus, &core.port, &core.lifecycle).await;
+    });
+    tasks.spawn("older cluster", async |core| core.joiner.detect_duplicate().await);
+    tasks.spawn("place", async |core| core.announcer.keep_registered().await);
+    tasks.spawn("levels", async |core| core.leadership.raise_level(&core.identity).await);
+    tasks.spawn("certificates", async |core| {
+        let Core { port, consensus, client, announcer, lifecycle, .. } = &*core;
+        maintain_certificate(port, consensus, client, announcer, lifecycle).await;
+    });
+    tasks.spawn("leadership", async |core| core.leases.follow_leadership().await);
+    tasks.spawn("confirmation", async |core| core.leases.confirm_leadership().await);
+    tasks.spawn("lease", async |core| core.leases.renew_lease().await);
+    tasks.spawn("collection", async |core| core.leases.collect_routes().await);
+    proposer
 }
 
-/// Starts all background tasks that depend only on `core`.
-pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
-    spawn(runtime, core, "entries", group_commit::write_entries);
-    spawn(runtime, core, "members", members::follow_members);
-    spawn(runtime, core, "voters", reconfigure::settle_voters);
-    spawn(runtime, core, "removed members", reconfigure::forget_removed);
-    spawn(runtime, core, "removal", members::notice_removal);
-    spawn(runtime, core, "older cluster", bootstrap::detect_duplicate);
-    spawn(runtime, core, "place", address::keep_registered);
-    spawn(runtime, core, "levels", levels::follow);
-    spawn(runtime, core, "certificates", certificates::maintain);
-    spawn(runtime, core, "leadership", lease_tasks::follow_leadership);
-    spawn(runtime, core, "confirmation", lease_tasks::confirm_leadership);
-    spawn(runtime, core, "lease", lease_tasks::renew_lease);
-    spawn(runtime, core, "collection", route_gc::collect_dead);
+struct Tasks<'a> {
+    runtime: &'a Handle,
+    core: &'a Arc<Core>,
+}
+
+impl Tasks<'_> {
+    /// Runs `task` under a supervisor, which restarts it after a panic, until it returns or the
+    /// runtime stops.
+    fn spawn<F>(&self, name: &'static str, task: impl Fn(Arc<Core>) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let core = self.core.clone();
+        Supervisor::new(self.runtime.clone())
+            .spawn(format!("raft: {name}"), move || task(core.clone()));
+    }
 }

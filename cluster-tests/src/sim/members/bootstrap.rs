@@ -1,4 +1,5 @@
-//! Simulates bootstrapping a cluster, with the same steps as `init` in `raft/src/bootstrap.rs`.
+//! Simulates bootstrapping a cluster, with the same steps as `init` in
+//! `raft/src/joining/bootstrap.rs`.
 
 use rand::Rng as _;
 use spanmq_membership::bootstrap_refusal;

@@ -1,4 +1,4 @@
-//! Simulates joining a cluster, with the same steps as `ask_seeds` in `raft/src/join.rs`.
+//! Simulates joining a cluster, with the same steps as `ask_seeds` in `raft/src/joining/join.rs`.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Simulates nodes that bootstrap or join a cluster while they crash and lose disks and messages.
 //!
 //! The decisions come from `spanmq-membership` and the handshake from `spanmq-port`. The order of
-//! steps follows `raft/src/join.rs` and `bootstrap.rs`. Checked properties (P10):
+//! steps follows `raft/src/joining/join.rs` and `bootstrap.rs`. Checked properties (P10):
 //! - Nodes that list each other in `--join` never form two clusters, even with a correct `--alone`.
 //! - If the first node loses its disk and restarts with `--init`, its second cluster stops as soon
 //!   as a member of the original cluster reaches it.

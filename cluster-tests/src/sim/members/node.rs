@@ -144,7 +144,7 @@ pub(super) fn handshake(dialler: &Node, acceptor: &Node) -> HandshakeOutcome {
 }
 
 impl HandshakeOutcome {
-    /// Converts the outcome for a joining node, as `raft/src/join.rs` does.
+    /// Converts the outcome for a joining node, as `raft/src/joining/join.rs` does.
     pub(super) fn to_joiner(&self) -> HandshakeResult {
         match self {
             Self::Welcome => HandshakeResult::Welcome,
@@ -158,7 +158,7 @@ impl HandshakeOutcome {
         }
     }
 
-    /// Converts the outcome for a bootstrapping node, as `raft/src/bootstrap.rs` does.
+    /// Converts the outcome for a bootstrapping node, as `raft/src/joining/bootstrap.rs` does.
     pub(super) fn to_founder(&self) -> SeedStatus {
         match self {
             Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => SeedStatus::NoCluster,

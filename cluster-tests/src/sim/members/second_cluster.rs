@@ -1,6 +1,6 @@
 //! `--init` asks no other node, so a first node that has lost its disk bootstraps a second cluster.
 //! It detects this when members of the original cluster dial it and name the node that they expect
-//! (see `raft/src/bootstrap.rs`).
+//! (see `raft/src/joining/bootstrap.rs`).
 
 use rand::Rng as _;
 use spanmq_membership::{NodeId, NodeInfo, Stage, is_current, is_duplicate};

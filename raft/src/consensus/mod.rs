@@ -1,0 +1,194 @@
+//! The running openraft instance with its storage, and what it knows of the leader, the members and
+//! the replicated state.
+
+mod topology;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use openraft::ServerState;
+use spanmq_state::command::{FEATURES, NUMBERED_LEVEL};
+use tokio::sync::watch;
+
+use crate::log::LogStore;
+use crate::machine::{PayloadStore, Replica, StateRef};
+use crate::types::{Metrics, NodeId, NodeInfo, Raft};
+
+pub(crate) use topology::{Topology, member_set, membership};
+
+/// How long a shutdown waits for Raft to stop before it continues anyway.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This node's instance of the Raft group.
+pub(crate) struct Consensus {
+    me: NodeId,
+    log: LogStore,
+    replica: Arc<Replica>,
+    payloads: Arc<PayloadStore>,
+    raft: Raft,
+    metrics: watch::Receiver<Metrics>,
+    topology: watch::Receiver<Topology>,
+    /// The highest feature level seen; see [`Self::level`].
+    level: AtomicU32,
+}
+
+impl Consensus {
+    /// Takes over a Raft instance that has just started on the given storage.
+    pub(crate) async fn start(
+        me: NodeId,
+        raft: Raft,
+        log: LogStore,
+        replica: Arc<Replica>,
+        payloads: Arc<PayloadStore>,
+    ) -> Self {
+        elect_at_once_if_alone(&raft, me).await;
+        let metrics = raft.metrics();
+        let topology = Topology::follow(metrics.clone());
+        Self { me, log, replica, payloads, raft, metrics, topology, level: AtomicU32::new(0) }
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.me
+    }
+
+    pub(crate) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub(crate) fn log(&self) -> &LogStore {
+        &self.log
+    }
+
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub(crate) fn payloads(&self) -> &PayloadStore {
+        &self.payloads
+    }
+
+    /// Read-locks the replicated state. Drop the guard quickly, because it blocks applying entries.
+    pub(crate) fn state(&self) -> StateRef<'_> {
+        self.replica.read()
+    }
+
+    /// Read-locks the current metrics. Drop the guard quickly, because it blocks Raft.
+    pub(crate) fn metrics(&self) -> watch::Ref<'_, Metrics> {
+        self.metrics.borrow()
+    }
+
+    pub(crate) fn watch_metrics(&self) -> watch::Receiver<Metrics> {
+        self.metrics.clone()
+    }
+
+    pub(crate) fn watch_topology(&self) -> watch::Receiver<Topology> {
+        self.topology.clone()
+    }
+
+    /// Waits up to `limit` for the Raft metrics to satisfy `holds`, and returns whether they did.
+    pub(crate) async fn metrics_until(
+        &self,
+        limit: Duration,
+        holds: impl FnMut(&Metrics) -> bool,
+    ) -> bool {
+        let mut metrics = self.metrics.clone();
+        tokio::time::timeout(limit, metrics.wait_for(holds)).await.is_ok_and(|found| found.is_ok())
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.metrics.borrow().current_leader
+    }
+
+    /// Waits until a node other than `leader` is the leader.
+    pub(crate) async fn led_by_another(&self, leader: NodeId) {
+        // Read the metrics, because the watched value may lag and still name an earlier leader.
+        let other = |_: &Topology| self.leader().is_some_and(|now| now != leader);
+        if self.topology.clone().wait_for(other).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.metrics.borrow().state == ServerState::Leader
+    }
+
+    /// Whether this node is the leader and only member, and has applied an entry of its own term,
+    /// which implies that all earlier entries are applied.
+    pub(crate) fn is_alone(&self) -> bool {
+        let metrics = self.metrics.borrow();
+        let applied = metrics.last_applied.map(|id| id.leader_id.term);
+        metrics.state == ServerState::Leader
+            && applied == Some(metrics.current_term)
+            && metrics.membership_config.membership().nodes().count() == 1
+    }
+
+    /// The effective Raft membership, including uncommitted changes.
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
+        let metrics = self.metrics.borrow();
+        let membership = metrics.membership_config.membership();
+        membership.nodes().map(|(id, info)| (*id, info.clone())).collect()
+    }
+
+    /// The cluster's feature level. It never decreases, so once it reaches this build's level, the
+    /// cached value is returned without locking the state.
+    pub(crate) fn level(&self) -> u32 {
+        match self.level.load(Ordering::Relaxed) {
+            FEATURES.. => FEATURES,
+            _ => {
+                let level = self.replica.read().cluster().features();
+                self.level.store(level, Ordering::Relaxed);
+                level
+            }
+        }
+    }
+
+    /// Whether all members support numbered batches.
+    pub(crate) fn numbers_batches(&self) -> bool {
+        self.level() >= NUMBERED_LEVEL
+    }
+
+    /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.
+    pub(crate) async fn applied(&self, index: u64) -> bool {
+        self.replica.applied().wait_for(|next| *next > index).await.is_ok()
+    }
+
+    /// Whether something is committed that this node has not applied yet.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.log.committed().is_some_and(|last| last.index >= *self.replica.applied().borrow())
+    }
+
+    /// Stops Raft. The log stays open until [`Self::close_log`].
+    pub(crate) async fn stop(&self) {
+        let log = self.log.clone();
+        // Unblock Raft if a write is waiting on a full disk.
+        let _ = tokio::task::spawn_blocking(move || log.stop_waiting()).await;
+        if tokio::time::timeout(STOP_TIMEOUT, self.raft.shutdown()).await.is_err() {
+            tracing::warn!("raft did not stop in time");
+        }
+    }
+
+    pub(crate) async fn close_log(&self) {
+        let log = self.log.clone();
+        let _ = tokio::task::spawn_blocking(move || log.stop()).await;
+    }
+}
+
+/// Starts an election immediately if this node is the only voter, instead of waiting for the
+/// election timeout.
+async fn elect_at_once_if_alone(raft: &Raft, me: NodeId) {
+    let alone = {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow();
+        let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+        voters == [me] && metrics.current_leader != Some(me)
+    };
+    if alone && let Err(error) = raft.trigger().elect().await {
+        tracing::error!(%error, "raft stopped during startup");
+    }
+}

@@ -1,0 +1,194 @@
+//! Group commit: batches queued at the leader share one log entry, whichever member proposed them.
+//!
+//! openraft syncs the log once per entry and does nothing else meanwhile, so separate entries for
+//! the batches of three members would wait for three syncs. Each entry, however small, also costs
+//! every member a sync and a dozen thread switches, so a second entry starts only if the first is
+//! slow.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use spanmq_state::{Applied, Batch};
+use tokio::{task::JoinSet, time::Instant};
+
+use super::Leadership;
+use super::write_queue::{QueuedBatch, Reply};
+use crate::blocking::sleep_until;
+use crate::{codec, options::BatchLimits};
+
+/// Maximum number of entries in flight: while the followers store one, the leader syncs the next.
+const IN_FLIGHT_MAX: usize = 2;
+
+/// One log entry, with the command count and the reply channel of each batch in it.
+struct CommitGroup {
+    batch: Batch,
+    waiting: Vec<(usize, Reply)>,
+}
+
+impl Leadership {
+    /// Task that turns queued batches into log entries, for as long as the node runs.
+    pub(crate) async fn write_entries(&self) {
+        // A panic of this task releases the lock for the restart. Callers whose batches it held see
+        // their reply channel close.
+        let mut incoming = self.write_queue.receiver.lock().await;
+        let (mut queue, mut in_flight) = (VecDeque::new(), JoinSet::new());
+        let mut started = Instant::now();
+        loop {
+            while let Ok(batch) = incoming.try_recv() {
+                queue.push_back(batch);
+            }
+            let due = pause(in_flight.len(), &self.options.batch).map(|pause| started + pause);
+            let now = Instant::now();
+            if due.is_some_and(|due| due <= now)
+                && let Some(CommitGroup { batch, waiting }) = next(&mut queue, &self.options.batch)
+            {
+                #[cfg(feature = "testing")]
+                fail::fail_point!("raft::entries");
+                started = now;
+                if let Ok(written) = self.consensus.raft().client_write_ff(batch).await {
+                    // openraft never answers for an entry that a snapshot of the next leader
+                    // covers, so time out. The callers have given up by then.
+                    let written = tokio::time::timeout(self.options.propose_timeout, written);
+                    in_flight.spawn(async move {
+                        match written.await {
+                            Ok(Ok(Ok(written))) => share(written.data, waiting),
+                            Ok(Ok(Err(error))) => refuse(&error.to_string(), waiting),
+                            Ok(Err(_)) => {}
+                            Err(_) => refuse("the entry was not committed in time", waiting),
+                        }
+                    });
+                }
+                continue;
+            }
+            tokio::select! {
+                Some(batch) = incoming.recv() => queue.push_back(batch),
+                Some(_) = in_flight.join_next() => {}
+                () = sleep_until(due.filter(|_| !queue.is_empty()).map(Instant::into_std)) => {}
+            }
+        }
+    }
+}
+
+/// Minimum delay between the last entry and the next. `None`: wait until an entry in flight
+/// completes.
+fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
+    match in_flight {
+        0 => Some(Duration::ZERO),
+        1..IN_FLIGHT_MAX => Some(limits.gather),
+        _ => None,
+    }
+}
+
+/// Takes the oldest queued batch, and as many following batches as may share its entry. Batches
+/// whose caller has given up are dropped, or a leader without a quorum would accumulate them
+/// indefinitely.
+fn next(queue: &mut VecDeque<QueuedBatch>, limits: &BatchLimits) -> Option<CommitGroup> {
+    queue.retain(|waiting| !waiting.reply.is_closed());
+    let QueuedBatch { mut batch, shares, reply } = queue.pop_front()?;
+    let mut waiting = vec![(batch.commands.len(), reply)];
+    let mut bytes = None;
+    while let Some(next) = queue.front().filter(|next| shares && next.shares) {
+        let so_far = bytes.unwrap_or_else(|| codec::encoded_bytes(&batch));
+        let sum = so_far + codec::encoded_bytes(&next.batch);
+        if batch.commands.len() + next.batch.commands.len() > limits.ops || sum > limits.bytes {
+            break;
+        }
+        bytes = Some(sum);
+        let Some(next) = queue.pop_front() else { break };
+        waiting.push((next.batch.commands.len(), next.reply));
+        Arc::make_mut(&mut batch.commands).extend(Arc::unwrap_or_clone(next.batch.commands));
+    }
+    Some(CommitGroup { batch, waiting })
+}
+
+/// Splits the replies of an entry among its batches. Callers that have given up are ignored.
+fn share(Applied { index, replies }: Applied, waiting: Vec<(usize, Reply)>) {
+    let mut replies = replies.into_iter();
+    for (count, reply) in waiting {
+        let replies = replies.by_ref().take(count).collect();
+        let _ = reply.send(Ok(Applied { index, replies }));
+    }
+}
+
+/// Fails all batches of an entry. The outcome is unknown: the entry may be in our log, and another
+/// leader may still commit it.
+fn refuse(error: &str, waiting: Vec<(usize, Reply)>) {
+    for (_, reply) in waiting {
+        let _ = reply.send(Err(error.to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spanmq_state::{Command, command::ClusterCommand};
+
+    use super::*;
+    use crate::leader::Written;
+    use tokio::sync::oneshot;
+
+    /// Groups `batches` into entries, and returns the command count of each batch in each entry.
+    fn entries(batches: &[(&str, usize, bool)]) -> Vec<Vec<usize>> {
+        let (mut queue, written) = queue(batches);
+        let counts = |entry: CommitGroup| {
+            let counts: Vec<usize> = entry.waiting.into_iter().map(|(count, _)| count).collect();
+            assert_eq!(entry.batch.commands.len(), counts.iter().sum::<usize>());
+            counts
+        };
+        let all = std::iter::from_fn(|| next(&mut queue, &BatchLimits::default()).map(counts));
+        let all = all.collect();
+        drop(written);
+        all
+    }
+
+    fn queue(batches: &[(&str, usize, bool)]) -> (VecDeque<QueuedBatch>, Vec<Written>) {
+        let waits = |(value, count, shares): &(&str, usize, bool)| {
+            let put = ClusterCommand::PutSetting { key: "k".into(), value: Some((*value).into()) };
+            let batch = Batch::new(vec![Command::Cluster(put); *count]);
+            let (reply, written) = oneshot::channel();
+            (QueuedBatch { batch, shares: *shares, reply }, written)
+        };
+        batches.iter().map(waits).unzip()
+    }
+
+    #[test]
+    fn consecutive_shareable_batches_form_one_entry() {
+        let waiting = [("a", 1, true), ("b", 2, true), ("c", 3, false), ("d", 4, true)];
+        assert_eq!(entries(&waiting), [vec![1, 2], vec![3], vec![4]]);
+    }
+
+    #[test]
+    fn batch_abandoned_by_its_caller_is_dropped() {
+        let (mut queue, mut written) = queue(&[("a", 1, false), ("b", 2, false), ("c", 3, false)]);
+        written.remove(1);
+        let mut next = || next(&mut queue, &BatchLimits::default());
+        let commands = [next(), next(), next()].map(|entry| Some(entry?.batch.commands.len()));
+        assert_eq!(commands, [Some(1), Some(3), None]);
+    }
+
+    #[test]
+    fn entry_is_delayed_only_while_another_is_in_flight() {
+        let limits = BatchLimits::default();
+        let pauses = [0, 1, IN_FLIGHT_MAX].map(|in_flight| pause(in_flight, &limits));
+        assert_eq!(pauses, [Some(Duration::ZERO), Some(limits.gather), None]);
+    }
+
+    #[test]
+    fn entry_respects_the_command_and_byte_limits() {
+        assert_eq!(entries(&[("a", 4_000, true), ("b", 97, true)]), [[4_000], [97]]);
+        let long = "x".repeat(BatchLimits::default().bytes / 2);
+        let waiting = [(&*long, 1, true), (&*long, 1, true), ("c", 1, true)];
+        assert_eq!(entries(&waiting), [vec![1], vec![1, 1]]);
+    }
+
+    #[test]
+    fn each_batch_of_an_entry_gets_its_own_replies() {
+        let (replies, mut answers): (Vec<_>, Vec<_>) = [1, 2]
+            .map(|count| (count, oneshot::channel()))
+            .map(|(n, (tx, rx))| ((n, tx), rx))
+            .into_iter()
+            .unzip();
+        let all: Vec<_> = (7..10).map(|index| spanmq_state::Reply::Numbered { index }).collect();
+        share(Applied { index: 5, replies: all.clone() }, replies);
+        let mut next = || answers.remove(0).try_recv().unwrap().unwrap().replies;
+        assert_eq!([next(), next()], [all[..1].to_vec(), all[1..].to_vec()]);
+    }
+}

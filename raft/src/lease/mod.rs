@@ -1,0 +1,260 @@
+//! Leases: each member renews its lease with the leader, and the leader tracks the grants and
+//! collects the routes of members without one. The decisions are in `rules`.
+
+mod route_gc;
+mod rules;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use spanmq_port::RequestError;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::consensus::Consensus;
+use crate::leader::Leadership;
+use crate::lease_time::LeaseTime;
+use crate::options::RaftOptions;
+use crate::port::ClusterPort;
+use crate::types::NodeId;
+use crate::{codec, kinds};
+use rules::{Grantor, Visibility, held_for};
+
+pub use rules::HeldLease;
+
+/// Minimum interval between progress reports to the leader for entries that change no route.
+const REPORT_GAP: Duration = Duration::from_millis(20);
+
+/// A member's lease renewal request, which also reports its applied index.
+#[derive(Debug, Serialize, Deserialize)]
+struct LeaseRequest {
+    /// Index of the next entry to be applied.
+    applied: u64,
+}
+
+/// The leader's response to a lease request. `None` means denied: the member must catch up first,
+/// or no quorum has confirmed the leader recently.
+#[derive(Debug, Serialize, Deserialize)]
+struct LeaseAnswer {
+    granted_ms: Option<u64>,
+}
+
+/// This node lost its leadership during the wait.
+#[derive(Debug)]
+pub(crate) struct NotLeader;
+
+/// State that the leader keeps for one term.
+struct LeaderState {
+    term: u64,
+    grantor: Grantor,
+}
+
+/// This node's lease and, while it leads, the leases that it has granted.
+pub(crate) struct Leases {
+    options: Arc<RaftOptions>,
+    consensus: Arc<Consensus>,
+    port: Arc<ClusterPort>,
+    leadership: Arc<Leadership>,
+    held: Arc<HeldLease>,
+    leader_state: Mutex<Option<LeaderState>>,
+    /// Notified when a member reports its applied index, or when leadership changes.
+    leader_state_changed: Notify,
+}
+
+impl Leases {
+    pub(crate) fn new(
+        options: &Arc<RaftOptions>,
+        consensus: &Arc<Consensus>,
+        port: &Arc<ClusterPort>,
+        leadership: &Arc<Leadership>,
+        held: Arc<HeldLease>,
+    ) -> Self {
+        Self {
+            options: options.clone(),
+            consensus: consensus.clone(),
+            port: port.clone(),
+            leadership: leadership.clone(),
+            held,
+            leader_state: Mutex::new(None),
+            leader_state_changed: Notify::new(),
+        }
+    }
+
+    /// This node's own lease.
+    pub(crate) fn held(&self) -> &Arc<HeldLease> {
+        &self.held
+    }
+
+    /// Task that resets the leader's lease state whenever this node gains or loses leadership.
+    pub(crate) async fn follow_leadership(&self) {
+        let mut topology = self.consensus.watch_topology();
+        loop {
+            let leader_state = topology.borrow_and_update().leads_in;
+            {
+                let mut known = self.leader_state.lock();
+                if known.as_ref().map(|known| known.term) != leader_state {
+                    *known = leader_state.map(|term| LeaderState { term, grantor: self.grantor() });
+                    self.leader_state_changed.notify_waiters();
+                }
+            }
+            if topology.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Creates the lease state for a newly elected leader.
+    fn grantor(&self) -> Grantor {
+        let (now, options) = (LeaseTime::now(), &self.options);
+        let mut others = self.port.known().ids();
+        others.extend(self.consensus.members().into_keys());
+        others.remove(&self.consensus.me());
+        // A recently removed member may still hold a lease, so the set of holders may be unknown.
+        let is_known =
+            others.is_empty() || now.since(self.port.known().complete_since()) >= options.lease;
+        let last = self.consensus.metrics().last_log_index.unwrap_or(0);
+        let others = is_known.then_some(others);
+        Grantor::new(self.consensus.me(), now, options.lease, options.lag_max, others)
+            .requiring_applied(last)
+    }
+
+    /// Task that periodically confirms this node's leadership with a quorum, and renews its own
+    /// lease.
+    pub(crate) async fn confirm_leadership(&self) {
+        let pause = self.options.lease / 10;
+        loop {
+            if self.leader_state.lock().is_some() && self.leadership.takes_changes() {
+                let sent = LeaseTime::now();
+                if self.leadership.read_index().await.is_ok() {
+                    let mut leader_state = self.leader_state.lock();
+                    if let Some(leader_state) = leader_state.as_mut() {
+                        leader_state.grantor.confirm(sent);
+                        self.held.granted(sent, held_for(self.options.lease));
+                    }
+                }
+                tokio::time::sleep(pause).await;
+            } else {
+                // Use a timeout: the node may have become leader between the check above and this
+                // wait.
+                let _ = tokio::time::timeout(pause, self.leader_state_changed.notified()).await;
+            }
+        }
+    }
+
+    /// Task that renews this node's lease with the leader, periodically and whenever it has applied
+    /// more entries. Route changes are reported immediately, because subscribers wait for them;
+    /// other entries wait for [`REPORT_GAP`].
+    pub(crate) async fn renew_lease(&self) {
+        let pause = self.options.lease / 10;
+        let (mut applied, mut routed) =
+            (self.consensus.replica().applied(), self.consensus.replica().routed());
+        let mut topology = self.consensus.watch_topology();
+        loop {
+            // `routed` is updated before `applied`, so take the maximum of both.
+            let next = *routed.borrow_and_update();
+            let next = next.max(*applied.borrow_and_update());
+            let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
+            #[cfg(feature = "testing")]
+            fail::fail_point!("raft::lease");
+            if let Some(leader) = leader.filter(|leader| *leader != self.consensus.me()) {
+                self.ask_for_lease(leader, next).await;
+            }
+            let applied_more = async {
+                if applied.changed().await.is_ok() {
+                    tokio::time::sleep_until(asked + REPORT_GAP).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                changed = routed.changed() => if changed.is_err() { return },
+                changed = topology.wait_for(|now| now.leader != leader) => if changed.is_err() {
+                    return;
+                },
+                () = applied_more => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    async fn ask_for_lease(&self, leader: NodeId, applied: u64) {
+        let Some(peer) = self.port.peer(leader) else { return };
+        let request = lease_request(applied);
+        let sent = LeaseTime::now();
+        let answer = peer.raft(kinds::LEASE, request, self.options.lag_max).await;
+        let granted = answer.ok().and_then(|bytes| codec::decode::<LeaseAnswer>(&bytes).ok());
+        if let Some(ms) = granted.and_then(|answer| answer.granted_ms) {
+            self.held.granted(sent, Duration::from_millis(ms));
+        }
+    }
+
+    /// Members that have been without a lease for at least `gone_after`. Empty except on the
+    /// leader.
+    pub(crate) fn without_lease(&self) -> Vec<NodeId> {
+        let leader_state = self.leader_state.lock();
+        let Some(leader_state) = leader_state.as_ref() else { return Vec::new() };
+        let (now, after) = (LeaseTime::now(), self.options.gone_after);
+        let (state, me) = (self.consensus.state(), self.consensus.me());
+        let others = state.cluster().members().map(|member| member.id).filter(|id| *id != me);
+        others.filter(|id| leader_state.grantor.without_lease(now, *id) >= after).collect()
+    }
+
+    /// The leader's answer to [`Self::ask_for_lease`].
+    pub(crate) fn answer_lease(&self, from: NodeId, body: &[u8]) -> Result<Bytes, RequestError> {
+        let request: LeaseRequest = codec::decode(body)
+            .map_err(|error| RequestError::failed(kinds::BAD_BODY, error.to_string()))?;
+        let Some(index) = request.applied.checked_sub(1) else {
+            return Ok(codec::encode(&LeaseAnswer { granted_ms: None }).into());
+        };
+        let granted = {
+            let mut leader_state = self.leader_state.lock();
+            let leader_state = leader_state.as_mut().ok_or_else(|| {
+                RequestError::failed(kinds::NOT_LEADER, "this node is not the leader")
+            })?;
+            leader_state.grantor.renew(LeaseTime::now(), from, index)
+        };
+        self.leader_state_changed.notify_waiters();
+        let granted_ms = granted.map(|granted| granted.as_millis() as u64);
+        Ok(codec::encode(&LeaseAnswer { granted_ms }).into())
+    }
+
+    /// On the leader, waits until every lease holder has applied the change at `index`. The member
+    /// `without` is skipped once it is silent.
+    pub(crate) async fn await_visible(
+        &self,
+        index: u64,
+        without: Option<NodeId>,
+    ) -> Result<(), NotLeader> {
+        let term = self.leader_state.lock().as_ref().map(|leader_state| leader_state.term);
+        // The previous leader may have committed the change, so it may not be applied here yet.
+        let applied =
+            tokio::time::timeout(self.options.propose_timeout, self.consensus.applied(index));
+        if applied.await != Ok(true) {
+            return Err(NotLeader);
+        }
+        loop {
+            let progress = self.leader_state_changed.notified();
+            let visibility = {
+                let mut leader_state = self.leader_state.lock();
+                let leader_state = leader_state
+                    .as_mut()
+                    .filter(|known| Some(known.term) == term)
+                    .ok_or(NotLeader)?;
+                leader_state.grantor.visible(LeaseTime::now(), index, without)
+            };
+            match visibility {
+                Visibility::Yes => return Ok(()),
+                Visibility::NotBefore(then) => {
+                    let wait = then.since(LeaseTime::now()) + Duration::from_millis(1);
+                    // Progress reported after the check above is not missed, because `progress` was
+                    // created before the check.
+                    let _ = tokio::time::timeout(wait, progress).await;
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn lease_request(applied: u64) -> Bytes {
+    codec::encode(&LeaseRequest { applied }).into()
+}

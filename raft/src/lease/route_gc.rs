@@ -1,0 +1,143 @@
+//! Garbage collection of dead members' routes (docs/guarantees.md). Some time after a member's
+//! lease has expired, the leader removes its routes, except those that persistent sessions need.
+//! Messages for those sessions must be spooled; without the routes they would be acknowledged and
+//! lost.
+//!
+//! A member that returns announces all its routes again, see [`HeldLease::lapses`].
+//!
+//! [`HeldLease::lapses`]: crate::HeldLease::lapses
+
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use spanmq_state::{
+    Batch, Command,
+    command::{RouteChange, RouteCommand},
+    portions,
+};
+
+use super::Leases;
+use crate::lease_time::LeaseTime;
+use crate::types::NodeId;
+
+/// The time of the last collection for a dead member, and a digest of the routes that it kept.
+struct RemainingRoutes {
+    incarnation: u64,
+    at: LeaseTime,
+    routes: u64,
+}
+
+impl Leases {
+    /// Task that collects the routes of members without a lease. It revisits them periodically,
+    /// because their sessions move to other nodes or expire.
+    pub(crate) async fn collect_routes(&self) {
+        let mut known: HashMap<NodeId, RemainingRoutes> = HashMap::new();
+        loop {
+            tokio::time::sleep(self.options.lease / 6).await;
+            let gone = self.without_lease();
+            known.retain(|node, _| gone.contains(node));
+            for (node, incarnation) in self.due_for_collection(&known) {
+                let index = self.collect(node, incarnation, &mut known).await;
+                if let Some(leader_state) = self.leader_state.lock().as_mut() {
+                    leader_state.grantor.collected(node, index);
+                }
+            }
+        }
+    }
+
+    fn due_for_collection(&self, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
+        let (now, after) = (LeaseTime::now(), self.options.gone_after);
+        // Revisit a member only rarely, because each visit scans the session directory.
+        let pause = self.options.lease * 2;
+        let was_seen = |node, incarnation| {
+            known.get(&node).is_some_and(|left: &RemainingRoutes| {
+                left.incarnation == incarnation && now.since(left.at) < pause
+            })
+        };
+        let mut leader_state = self.leader_state.lock();
+        let Some(leader_state) = leader_state.as_mut() else { return Vec::new() };
+        let state = self.consensus.state();
+        let others = state.cluster().members().filter(|member| member.id != self.consensus.me());
+        // Skip homes that have failed over to another node: their primary manages their routes.
+        let others = others.filter(|member| state.cluster().primary_of(member.id) == member.id);
+        let have = others.filter_map(|member| {
+            let run = state.routes().node(member.id)?;
+            (run.live || run.entries > 0).then_some((member.id, run.incarnation))
+        });
+        have.filter(|(node, incarnation)| {
+            !was_seen(*node, *incarnation)
+                && leader_state.grantor.begin_collecting(now, *node, after)
+        })
+        .collect()
+    }
+
+    /// Removes all routes of a member except those that its persistent sessions need. Returns the
+    /// log index of the last change, if there was one.
+    async fn collect(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        known: &mut HashMap<NodeId, RemainingRoutes>,
+    ) -> Option<u64> {
+        // The clone copies only pointers, and lets the scan run without the state lock.
+        let sessions = self.consensus.state().sessions().clone();
+        let needed = sessions.routes_of(node);
+        drop(sessions);
+        let routes = digest(&needed);
+        let before =
+            known.insert(node, RemainingRoutes { incarnation, at: LeaseTime::now(), routes });
+        if before.is_some_and(|left| (left.incarnation, left.routes) == (incarnation, routes)) {
+            return None;
+        }
+        tracing::info!(
+            node,
+            incarnation,
+            kept = needed.len(),
+            "collecting routes of a lost member"
+        );
+        let mut index = None;
+        for command in commands(node, incarnation, needed) {
+            let Ok(applied) = self.leadership.write(Batch::from(Command::Route(command))).await
+            else {
+                // Retry at the next check.
+                known.remove(&node);
+                break;
+            };
+            index = Some(applied.index);
+        }
+        index
+    }
+}
+
+/// The commands that replace a member's routes with `needed`. Routes that are kept remain active
+/// throughout the replacement.
+fn commands(node: NodeId, incarnation: u64, needed: Vec<RouteChange>) -> Vec<RouteCommand> {
+    if needed.is_empty() {
+        return vec![RouteCommand::NodeGone { node, incarnation }];
+    }
+    let parts: Vec<_> = portions(needed).collect();
+    let count = parts.len();
+    let part = |(part, routes): (usize, Vec<RouteChange>)| RouteCommand::ReplaceNode {
+        node,
+        incarnation,
+        part: u32::try_from(part).unwrap_or(u32::MAX),
+        last: part + 1 == count,
+        routes,
+    };
+    parts.into_iter().enumerate().map(part).collect()
+}
+
+fn digest(routes: &[RouteChange]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for route in routes {
+        match route {
+            RouteChange::Add(filter) | RouteChange::Remove(filter) => filter.hash(&mut hasher),
+            RouteChange::Shared { group, filter, members } => {
+                (group, filter, members).hash(&mut hasher);
+            }
+        }
+    }
+    hasher.finish()
+}

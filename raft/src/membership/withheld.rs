@@ -1,0 +1,73 @@
+//! A single-node cluster may keep routes out of the replicated state until they are needed there,
+//! as when a second node joins (decision 22).
+
+use tokio::sync::watch;
+
+/// Permission to keep routes out of the replicated state. No node is admitted until it is dropped.
+#[derive(Debug)]
+pub struct Withholding(watch::Receiver<bool>);
+
+impl Withholding {
+    /// Waits until the withheld routes are needed. Drop `self` once they are in the replicated
+    /// state.
+    pub async fn needed(&mut self) {
+        // An error means that the node has stopped.
+        let _ = self.0.wait_for(|is_needed| *is_needed).await;
+    }
+}
+
+/// Tracks the holders of withheld routes.
+#[derive(Default)]
+pub(super) struct WithheldRoutes {
+    /// True once all routes must be in the replicated state. Each holder has a receiver.
+    needed: watch::Sender<bool>,
+}
+
+impl WithheldRoutes {
+    /// Permits withholding if this node is the only member and the routes were never requested.
+    pub(super) fn permit(&self, is_only_member: impl FnOnce() -> bool) -> Option<Withholding> {
+        // Subscribe before checking the members, so that any later join waits for this receiver.
+        let needed = self.needed.subscribe();
+        let is_only_member = is_only_member();
+        let is_needed = *needed.borrow();
+        (is_only_member && !is_needed).then_some(Withholding(needed))
+    }
+
+    /// Asks the holders to put their routes into the replicated state.
+    pub(super) fn request(&self) {
+        self.needed.send_replace(true);
+    }
+
+    /// Requests all withheld routes, and waits until they are in the replicated state.
+    pub(super) async fn await_release(&self) {
+        self.request();
+        self.needed.closed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_single_member_may_withhold_until_routes_are_requested() {
+        let routes = WithheldRoutes::default();
+        assert!(routes.permit(|| false).is_none());
+        assert!(routes.permit(|| true).is_some());
+        routes.request();
+        assert!(routes.permit(|| true).is_none());
+    }
+
+    #[test]
+    fn release_waits_until_the_permission_is_dropped() {
+        let routes = WithheldRoutes::default();
+        let mut holder = routes.permit(|| true).unwrap();
+        assert!(holder.needed().now_or_never().is_none());
+        assert!(routes.await_release().now_or_never().is_none());
+        assert!(holder.needed().now_or_never().is_some());
+        drop(holder);
+        assert!(routes.await_release().now_or_never().is_some());
+    }
+}

@@ -1,0 +1,146 @@
+//! `RaftNode`: the handle through which the rest of the broker uses the Raft group. This module
+//! starts and stops it; `state`, `membership` and `status` have the other methods.
+
+mod membership;
+mod state;
+mod status;
+
+use std::sync::{Arc, mpsc as std_mpsc};
+
+use parking_lot::Mutex;
+use spanmq_state::view::ViewReaderFactory;
+use tokio::runtime::{Handle, Runtime};
+
+use crate::core::Core;
+use crate::identity::Identity;
+use crate::member::Phase;
+use crate::options::RaftOptions;
+use crate::peers::Peers;
+use crate::proposals::Proposer;
+use crate::start::{self, StartError};
+use crate::tasks;
+
+pub use membership::MembershipError;
+pub use status::{MemberStatus, Role, Status};
+
+/// Maximum number of threads for Raft and the cluster port. Small machines get only one, because
+/// the threads wake each other constantly.
+const THREADS_MAX: usize = 2;
+
+/// A handle to the node; cheap to clone. Dropping the last handle stops the node abruptly, like a
+/// crash; [`RaftNode::shutdown`] stops it gracefully.
+#[derive(Clone)]
+pub struct RaftNode(Arc<Inner>);
+
+struct Inner {
+    core: Arc<Core>,
+    views: ViewReaderFactory,
+    proposer: Proposer,
+    handle: Handle,
+    runtime: Mutex<Option<Runtime>>,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl RaftNode {
+    /// Opens the data directory and starts Raft. Returns once the local state is loaded; joining
+    /// the cluster continues in the background, see [`RaftNode::ready`]. Blocks briefly, and may be
+    /// called inside or outside a runtime.
+    ///
+    /// # Errors
+    /// [`StartError`] when the data directory cannot or must not be used.
+    pub fn start(options: RaftOptions) -> Result<Self, StartError> {
+        let identity =
+            Identity::open(&options.data_dir, &options.node_name, &options.cluster_name)?;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads((cores / 2).clamp(1, THREADS_MAX))
+            .thread_name("raft")
+            .enable_all()
+            .build()
+            .map_err(StartError::Runtime)?;
+        let handle = runtime.handle().clone();
+        // Not `block_on`: the caller may be inside of another runtime.
+        let (sender, receiver) = std_mpsc::sync_channel(1);
+        handle.spawn(async move {
+            // The send cannot fail, because the caller is waiting on the receiver.
+            let _ = sender.send(start::open(Arc::new(options), Arc::new(identity)).await);
+        });
+        let opened = receiver.recv();
+        let (core, views) =
+            match opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into()))) {
+                Ok(opened) => opened,
+                Err(error) => {
+                    // Dropping the runtime would block, which is not allowed inside another
+                    // runtime.
+                    runtime.shutdown_background();
+                    return Err(error);
+                }
+            };
+        let proposer = tasks::spawn_all(&handle, &core);
+        let joiner = core.joiner.clone();
+        handle.spawn(async move { joiner.enter_cluster().await });
+        let runtime = Mutex::new(Some(runtime));
+        Ok(Self(Arc::new(Inner { core, views, proposer, handle, runtime })))
+    }
+
+    /// Resolves when the node belongs to its cluster, knows a leader and has applied all entries
+    /// committed before.
+    ///
+    /// # Errors
+    /// A message with the reason if the node will never become ready.
+    pub async fn ready(&self) -> Result<(), String> {
+        let mut phase = self.0.core.lifecycle.watch();
+        loop {
+            match &*phase.borrow_and_update() {
+                Phase::Member => break,
+                Phase::Failed(reason) => return Err(reason.clone()),
+                Phase::Removed => return Err("this node was removed from its cluster".into()),
+                Phase::Waiting | Phase::Joining => {}
+            }
+            if phase.changed().await.is_err() {
+                return Err("this node is stopping".into());
+            }
+        }
+        while self.read_barrier().await.is_err() {
+            if let Phase::Failed(reason) = &*phase.borrow() {
+                return Err(reason.clone());
+            }
+            if self.0.handle.spawn(async {}).await.is_err() {
+                return Err("this node is stopping".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A handle for sending queries and opening wires to the other members.
+    pub fn peers(&self) -> Peers {
+        Peers { port: self.0.core.port.clone(), handle: self.0.handle.clone() }
+    }
+
+    /// Stops proposals and Raft, and closes files and connections. Peers notice immediately.
+    pub async fn shutdown(&self) {
+        let core = self.0.core.clone();
+        let stopped = self.0.handle.spawn(async move {
+            core.consensus.stop().await;
+            core.port.close().await;
+            core.consensus.close_log().await;
+        });
+        // The runtime may be gone already: then there is nothing to stop.
+        let _ = stopped.await;
+        if let Some(runtime) = self.0.runtime.lock().take() {
+            runtime.shutdown_background();
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.0.core
+    }
+}

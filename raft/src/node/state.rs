@@ -1,0 +1,137 @@
+//! Changing, reading and watching the replicated state.
+
+use spanmq_state::{Applied, Command, Event, Reply, view::ViewReader};
+use tokio::sync::watch;
+
+use super::{MembershipError, RaftNode};
+use crate::machine::{Events, PayloadStore, StateRef};
+use crate::membership::Withholding;
+use crate::proposals::ProposeError;
+use crate::requests::LeaderRequest;
+use crate::types::NodeId;
+
+impl RaftNode {
+    /// Changes the replicated state. Resolves when the change is applied on *this* node, even if
+    /// another node leads. Commands of many callers share one log entry; those of one call stay
+    /// together and in order.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
+        self.propose_at(commands).await.map(|proposed| proposed.replies)
+    }
+
+    /// [`RaftNode::propose`], with the index of the entry.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose_at(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
+        self.0.proposer.propose(commands).await
+    }
+
+    /// Waits until every lease holder has the routes that this node has now, so that a publish
+    /// through any member matches them (docs/guarantees.md).
+    ///
+    /// # Errors
+    /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
+    pub async fn routes_visible(&self) -> Result<(), ProposeError> {
+        let index = self.0.core.consensus.replica().routed().borrow().saturating_sub(1);
+        self.await_visible(index, None).await
+    }
+
+    /// Waits until every lease holder has applied what this node has applied so far. Skips `member`
+    /// if it is silent, instead of waiting for its lease to expire.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
+    pub async fn visible_without(&self, member: NodeId) -> Result<(), ProposeError> {
+        let index = self.applied().borrow().saturating_sub(1);
+        self.await_visible(index, Some(member)).await
+    }
+
+    async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
+        let core = self.0.core.clone();
+        let request = LeaderRequest::visible(&core.consensus, index, without);
+        // Allow for a lagging member's lease to expire, plus one more lease after a leader change.
+        let limit = core.options.lease * 2 + core.options.lag_max + core.options.propose_timeout;
+        let waited = self.0.handle.spawn(async move { core.client.ask(request, limit).await });
+        match waited.await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ProposeError::NotVisible),
+            Err(_) => Err(ProposeError::Stopping),
+        }
+    }
+
+    /// Waits until [`RaftNode::state`] reflects everything committed before the call.
+    ///
+    /// # Errors
+    /// [`ProposeError::NoQuorum`]: the local state may be stale; [`ProposeError::Stopping`].
+    pub async fn read_barrier(&self) -> Result<u64, ProposeError> {
+        let core = self.0.core.clone();
+        let waited = self.0.handle.spawn(async move { core.announcer.read_barrier().await });
+        waited.await.unwrap_or(Err(ProposeError::Stopping))
+    }
+
+    /// The feature level of the cluster.
+    pub fn level(&self) -> u32 {
+        self.0.core.consensus.level()
+    }
+
+    /// Read-locks the local replicated state. The guard blocks applying entries, so drop it
+    /// quickly, or clone the state for longer use.
+    pub fn state(&self) -> StateRef<'_> {
+        self.0.core.consensus.state()
+    }
+
+    /// Non-blocking [`Self::state`]: returns `None` while an entry is being applied.
+    pub fn try_state(&self) -> Option<StateRef<'_>> {
+        self.0.core.consensus.replica().try_read()
+    }
+
+    /// The store that holds retained payloads on disk.
+    pub fn payloads(&self) -> &PayloadStore {
+        self.0.core.consensus.payloads()
+    }
+
+    /// Creates a reader of the route view that publishers match against, for use by one thread.
+    pub fn reader(&self) -> ViewReader {
+        self.0.views.reader()
+    }
+
+    /// Watches the index of the next entry to be applied; all entries below it are applied.
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.0.core.consensus.replica().applied()
+    }
+
+    /// Subscribes to future events that match the filter `wants`. The filter runs on the thread
+    /// that applies the log, so it must be fast.
+    pub fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
+        self.0.core.consensus.replica().events(wants)
+    }
+
+    /// Whether something is committed that this node has not applied yet.
+    pub fn is_behind(&self) -> bool {
+        self.0.core.consensus.is_behind()
+    }
+
+    /// Returns permission to withhold routes, if this node is the only member and the routes have
+    /// not been needed since it started.
+    pub fn withhold_routes(&self) -> Option<Withholding> {
+        self.0.core.reconfigurer.withhold_routes()
+    }
+
+    /// Ends the withholding of routes: from now on, all routes must be in the replicated state.
+    pub fn need_routes(&self) {
+        self.0.core.reconfigurer.need_routes();
+    }
+
+    /// Triggers a snapshot, after which the entries that it covers can be purged.
+    ///
+    /// # Errors
+    /// [`MembershipError::Stopping`].
+    pub async fn snapshot(&self) -> Result<(), MembershipError> {
+        let raft = self.0.core.consensus.raft().clone();
+        let triggered = self.0.handle.spawn(async move { raft.trigger().snapshot().await });
+        triggered.await.ok().and_then(Result::ok).ok_or(MembershipError::Stopping)
+    }
+}

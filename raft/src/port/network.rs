@@ -1,0 +1,203 @@
+//! How openraft reaches the other members: requests on the port's raft connections, snapshots on
+//! the query connections, where they do not delay a heartbeat.
+//!
+//! A voter that receives no heartbeat starts an election, and then rejects the entry or snapshot
+//! that was in transit in the old term. So while either is crossing a slow network, heartbeats use
+//! the other connection.
+
+use std::{convert::Infallible, future::Future, time::Duration};
+
+use bytes::Bytes;
+use openraft::{
+    AnyError, OptionalSend, RaftNetwork, RaftNetworkFactory, Vote as OpenraftVote,
+    error::{
+        Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+    },
+    network::{Backoff, RPCOption},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    },
+};
+use serde::{Serialize, de::DeserializeOwned};
+use spanmq_port::{NodeId as PortNodeId, Peer, PeerPool, RequestError};
+
+use super::{pace::Pace, snapshots};
+use crate::{
+    codec, kinds,
+    types::{LogId, NodeId, NodeInfo, Snapshot, TypeConfig, Vote},
+};
+
+/// Pause before a peer that is not connected is tried again; the port dials meanwhile.
+const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
+
+type RpcError = RPCError<NodeId, NodeInfo, RaftError<NodeId>>;
+
+/// Makes a [`Network`] per target.
+#[derive(Clone)]
+pub(crate) struct Networks {
+    pub(super) pool: PeerPool,
+    /// Pause between two heartbeats.
+    pub(super) heartbeat: Duration,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Networks {
+    type Network = Network;
+
+    async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Network {
+        self.pool.add(PortNodeId(target), &node.name, &node.addr);
+        Network { pool: self.pool.clone(), target, heartbeat: self.heartbeat, pace: Pace::new() }
+    }
+}
+
+/// The openraft client for RPCs to one member.
+pub(crate) struct Network {
+    pool: PeerPool,
+    target: NodeId,
+    heartbeat: Duration,
+    pace: Pace,
+}
+
+impl Network {
+    async fn ask<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        kind: u16,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<A, RpcError> {
+        // Look up the peer each time, because an address change replaces it in the pool.
+        let Some(peer) = self.pool.get(PortNodeId(self.target)) else {
+            let error = AnyError::error("the node is not among the peers");
+            return Err(Unreachable::new(&error).into());
+        };
+        let body = Bytes::from(codec::encode(request));
+        let answer = peer.raft(kind, body, timeout).await.map_err(rpc_error)?;
+        codec::decode(&answer).map_err(|error| NetworkError::new(&error).into())
+    }
+
+    /// Sends a heartbeat on the query connection, bypassing an unanswered append. Skipped while the
+    /// Raft connection is down: a leader that cannot replicate must not stop the member from
+    /// electing another.
+    fn heartbeat_past_append(&self, vote: Vote) {
+        let peer = self.pool.get(PortNodeId(self.target));
+        if let Some(peer) = peer.filter(|peer| peer.state().borrow().is_up()) {
+            let limit = self.heartbeat;
+            tokio::spawn(async move { peer.query(kinds::HEARTBEAT, heartbeat(vote), limit).await });
+        }
+    }
+}
+
+/// Encodes a heartbeat: an append without a log position or entries, which may safely overtake
+/// other appends.
+fn heartbeat(vote: Vote) -> Bytes {
+    let request = AppendEntriesRequest::<TypeConfig> {
+        vote,
+        prev_log_id: None,
+        leader_commit: None,
+        entries: Vec::new(),
+    };
+    codec::encode(&request).into()
+}
+
+/// Sends heartbeats during a snapshot transfer, because openraft sends none to that member
+/// meanwhile.
+async fn heartbeats_past_snapshot(peer: &Peer, vote: Vote, pause: Duration) -> Infallible {
+    loop {
+        tokio::time::sleep(pause).await;
+        // Ignore the result: the transfer itself reports a dead member or a higher term.
+        drop(peer.raft(kinds::APPEND, heartbeat(vote), pause).await);
+    }
+}
+
+fn rpc_error(error: RequestError) -> RpcError {
+    match error {
+        RequestError::NotConnected { .. } => Unreachable::new(&error).into(),
+        error => NetworkError::new(&error).into(),
+    }
+}
+
+/// The append response for a member that has stored the entries up to `last`, when openraft asked
+/// to replicate up to `end`.
+fn up_to(last: LogId, end: LogId) -> AppendEntriesResponse<NodeId> {
+    if last == end {
+        AppendEntriesResponse::Success
+    } else {
+        AppendEntriesResponse::PartialSuccess(Some(last))
+    }
+}
+
+impl RaftNetwork<TypeConfig> for Network {
+    async fn append_entries(
+        &mut self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+        let limit = option.hard_ttl();
+        let Some(end) = request.entries.last().map(|entry| entry.log_id) else {
+            return self.ask(kinds::APPEND, &request, limit).await;
+        };
+        let unanswered = self.pace.check_timeout();
+        let unanswered =
+            unanswered.filter(|last| request.entries.iter().any(|entry| entry.log_id == *last));
+        if let Some(last) = unanswered {
+            self.heartbeat_past_append(request.vote);
+            // Probe whether the unanswered append arrived. This is safe: openraft syncs an append
+            // before it handles the next request, so success means that the entries are durable.
+            let probe = AppendEntriesRequest::<TypeConfig> {
+                vote: request.vote,
+                prev_log_id: Some(last),
+                leader_commit: request.leader_commit,
+                entries: Vec::new(),
+            };
+            match self.ask(kinds::APPEND, &probe, limit).await? {
+                AppendEntriesResponse::Success => {
+                    self.pace.settled();
+                    return Ok(up_to(last, end));
+                }
+                AppendEntriesResponse::Conflict => self.pace.settled(),
+                other => return Ok(other),
+            }
+        }
+        request.entries.truncate(self.pace.take(request.entries.len()));
+        let last = request.entries.last().map_or(end, |entry| entry.log_id);
+        self.pace.sent(request.entries.len(), last);
+        let answer = self.ask(kinds::APPEND, &request, limit).await?;
+        self.pace.answered();
+        Ok(match answer {
+            AppendEntriesResponse::Success => up_to(last, end),
+            other => other,
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<NodeId>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<NodeId>, RpcError> {
+        self.ask(kinds::VOTE, &request, option.hard_ttl()).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: OpenraftVote<NodeId>,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+        let Some(peer) = self.pool.get(PortNodeId(self.target)) else {
+            let error = AnyError::error("the node is not among the peers");
+            return Err(StreamingError::Unreachable(Unreachable::new(&error)));
+        };
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            never = heartbeats_past_snapshot(&peer, vote, self.heartbeat) => match never {},
+            sent = snapshots::send(&peer, vote, &snapshot) => match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => Err(StreamingError::Network(NetworkError::new(&error))),
+            },
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    }
+}

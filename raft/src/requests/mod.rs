@@ -1,0 +1,94 @@
+//! Requests that only the leader can serve. `client` takes them from any node to the leader, and
+//! `service` executes them there.
+
+mod client;
+mod service;
+
+use serde::{Deserialize, Serialize};
+use spanmq_membership::JoinRequest;
+use spanmq_state::{Applied, Batch, Command};
+
+use crate::consensus::Consensus;
+use crate::types::NodeId;
+
+pub(crate) use client::LeaderClient;
+pub(crate) use service::LeaderService;
+
+/// A request that only the leader can serve.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum LeaderRequest {
+    Propose(Batch),
+    AwaitVisible {
+        index: u64,
+    },
+    ReadIndex,
+    Admit(JoinRequest),
+    Remove {
+        node: NodeId,
+    },
+    Transfer {
+        to: Option<NodeId>,
+    },
+    /// Like `AwaitVisible`, but skips member `without` if it is silent. Requires feature level
+    /// [`WITHOUT_LEVEL`].
+    AwaitVisibleWithout {
+        index: u64,
+        without: NodeId,
+    },
+    /// A member reports its address. The member may have been removed by the time this arrives.
+    Move(JoinRequest),
+}
+
+/// The feature level that introduces [`LeaderRequest::AwaitVisibleWithout`].
+const WITHOUT_LEVEL: u32 = 2;
+
+impl LeaderRequest {
+    /// Builds the request to wait until `index` is visible. If the cluster's feature level is too
+    /// low for `without`, the request waits for all members.
+    pub(crate) fn visible(consensus: &Consensus, index: u64, without: Option<NodeId>) -> Self {
+        match without.filter(|_| consensus.level() >= WITHOUT_LEVEL) {
+            Some(without) => Self::AwaitVisibleWithout { index, without },
+            None => Self::AwaitVisible { index },
+        }
+    }
+
+    /// Whether the request is safe to retry when its outcome is unknown.
+    fn is_retryable(&self) -> bool {
+        match self {
+            Self::Propose(batch) => matches!(batch.commands.first(), Some(Command::Numbered(_))),
+            // On a retry the new leader would transfer leadership again, possibly back to this
+            // node.
+            Self::Transfer { to: None } => false,
+            _ => true,
+        }
+    }
+
+    /// Whether the request may be resent to a new leader while the old leader has not responded.
+    fn may_redirect(&self) -> bool {
+        self.is_retryable()
+            && !matches!(
+                self,
+                Self::Admit(_) | Self::Move(_) | Self::Remove { .. } | Self::Transfer { .. }
+            )
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum LeaderAnswer {
+    Applied(Applied),
+    Index(u64),
+    Done,
+}
+
+/// Why a request to the leader failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaderError {
+    #[error("no leader with a quorum of voters could be reached; nothing was changed")]
+    NoLeader,
+    #[error("the leader was lost before it answered; the change may or may not have been made")]
+    Unknown,
+    #[error("{0}")]
+    Refused(String),
+    #[error("the leader's disk is full; nothing was changed")]
+    DiskFull,
+}

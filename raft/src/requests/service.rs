@@ -1,0 +1,71 @@
+//! Execution of requests on the leader.
+
+use std::sync::Arc;
+
+use spanmq_port::RequestError;
+
+use super::{LeaderAnswer, LeaderRequest};
+use crate::consensus::Consensus;
+use crate::leader::{Leadership, not_leader};
+use crate::lease::Leases;
+use crate::membership::Reconfigurer;
+use crate::types::NodeId;
+
+/// Passes each request to the part of the leader that executes it.
+pub(crate) struct LeaderService {
+    consensus: Arc<Consensus>,
+    leadership: Arc<Leadership>,
+    leases: Arc<Leases>,
+    reconfigurer: Arc<Reconfigurer>,
+}
+
+impl LeaderService {
+    pub(crate) fn new(
+        consensus: &Arc<Consensus>,
+        leadership: &Arc<Leadership>,
+        leases: &Arc<Leases>,
+        reconfigurer: &Arc<Reconfigurer>,
+    ) -> Self {
+        Self {
+            consensus: consensus.clone(),
+            leadership: leadership.clone(),
+            leases: leases.clone(),
+            reconfigurer: reconfigurer.clone(),
+        }
+    }
+
+    /// Executes a request, or refuses it if this node does not lead.
+    pub(crate) async fn answer(
+        &self,
+        request: LeaderRequest,
+    ) -> Result<LeaderAnswer, RequestError> {
+        let is_answered = match request {
+            LeaderRequest::Propose(_) | LeaderRequest::ReadIndex => self.leadership.takes_changes(),
+            _ => self.consensus.is_leader(),
+        };
+        if !is_answered {
+            return Err(not_leader());
+        }
+        match request {
+            LeaderRequest::Propose(batch) => {
+                return self.leadership.write(batch).await.map(LeaderAnswer::Applied);
+            }
+            LeaderRequest::ReadIndex => {
+                return self.leadership.read_index().await.map(LeaderAnswer::Index);
+            }
+            LeaderRequest::AwaitVisible { index } => self.await_visible(index, None).await?,
+            LeaderRequest::AwaitVisibleWithout { index, without } => {
+                self.await_visible(index, Some(without)).await?
+            }
+            LeaderRequest::Admit(request) => self.reconfigurer.admit(request).await?,
+            LeaderRequest::Move(request) => self.reconfigurer.change_address(request).await?,
+            LeaderRequest::Remove { node } => self.reconfigurer.remove(node).await?,
+            LeaderRequest::Transfer { to } => self.leadership.transfer(to).await?,
+        }
+        Ok(LeaderAnswer::Done)
+    }
+
+    async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), RequestError> {
+        self.leases.await_visible(index, without).await.map_err(|_| not_leader())
+    }
+}

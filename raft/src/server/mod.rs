@@ -1,0 +1,294 @@
+//! Request handlers for the cluster port. Raft's own requests are handled here; all others are
+//! dispatched to the handlers that other crates register.
+
+mod handshake;
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use openraft::raft::AppendEntriesRequest;
+use serde::de::DeserializeOwned;
+use spanmq_membership::JoinRequest;
+use spanmq_port::{
+    Acceptor, ListenError, PeerId, RequestError, RequestHandler, WireHandler, WireInbound,
+};
+
+use crate::consensus::Consensus;
+use crate::leader::stopping;
+use crate::lease::Leases;
+use crate::machine::SnapshotDir;
+use crate::options::RaftOptions;
+use crate::port::{ClusterPort, SnapshotReceiver};
+use crate::requests::{LeaderClient, LeaderError, LeaderRequest, LeaderService};
+use crate::types::{NodeId, TypeConfig};
+use crate::{codec, kinds};
+
+pub(crate) use handshake::PortMembership;
+
+/// Answers the requests that arrive on the cluster port.
+pub(crate) struct Server {
+    options: Arc<RaftOptions>,
+    consensus: Arc<Consensus>,
+    port: Arc<ClusterPort>,
+    leases: Arc<Leases>,
+    service: Arc<LeaderService>,
+    client: Arc<LeaderClient>,
+    snapshots: SnapshotReceiver,
+}
+
+impl Server {
+    pub(crate) fn new(
+        options: &Arc<RaftOptions>,
+        consensus: &Arc<Consensus>,
+        port: &Arc<ClusterPort>,
+        leases: &Arc<Leases>,
+        service: &Arc<LeaderService>,
+        client: &Arc<LeaderClient>,
+        snapshot_dir: SnapshotDir,
+    ) -> Self {
+        Self {
+            options: options.clone(),
+            consensus: consensus.clone(),
+            port: port.clone(),
+            leases: leases.clone(),
+            service: service.clone(),
+            client: client.clone(),
+            snapshots: SnapshotReceiver::new(snapshot_dir),
+        }
+    }
+
+    /// Opens the cluster port unless it is open already. The port's certificate must be loaded
+    /// first.
+    pub(crate) async fn listen(self: &Arc<Self>) -> Result<(), ListenError> {
+        // The port owns the handlers and the server owns the port, so these references are weak.
+        let acceptor = Acceptor::new()
+            .raft(RaftRequests(Arc::downgrade(self)))
+            .query(Queries(Arc::downgrade(self)))
+            .join(Joins(Arc::downgrade(self)))
+            .wires(Wires(Arc::downgrade(self)));
+        self.port.listen(acceptor).await
+    }
+
+    /// Forwards a member's address change to the leader. A removed member cannot rejoin this way:
+    /// if this node does not know of the removal yet, the leader does.
+    async fn moved(&self, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
+        // Allow extra time for the leader to confirm that the old address is dead.
+        let limit = self.options.propose_timeout + self.port.dead_peer_timeout();
+        match self.consensus.members().contains_key(&from.node_id.0) {
+            true => self.ask_leader(LeaderRequest::Move(own_request(from, body)?), limit).await,
+            false => Err(RequestError::failed(
+                kinds::NOT_LEADER,
+                "the node is not in this member's view of the membership",
+            )),
+        }
+    }
+
+    /// Forwards a membership request to the leader.
+    async fn ask_leader(
+        &self,
+        request: LeaderRequest,
+        limit: Duration,
+    ) -> Result<Bytes, RequestError> {
+        self.client.ask(request, limit).await.map(|_| Bytes::new()).map_err(|error| {
+            let refused = matches!(error, LeaderError::Refused(_));
+            let code = if refused { kinds::REFUSED } else { kinds::NOT_LEADER };
+            RequestError::failed(code, error.to_string())
+        })
+    }
+}
+
+/// Handles append, vote and lease requests on Raft connections.
+struct RaftRequests(Weak<Server>);
+
+impl RequestHandler for RaftRequests {
+    async fn handle(&self, from: PeerId, kind: u16, body: Bytes) -> Result<Bytes, RequestError> {
+        let server = upgrade_for(&self.0, &from)?;
+        match kind {
+            kinds::APPEND => {
+                let request: AppendEntriesRequest<TypeConfig> = body_of(&body)?;
+                let applied = *server.consensus.replica().applied().borrow();
+                if let Some(first) = commits_first(applied, &request) {
+                    server.consensus.raft().append_entries(first).await.map_err(stopping)?;
+                }
+                let answer =
+                    server.consensus.raft().append_entries(request).await.map_err(stopping)?;
+                Ok(codec::encode(&answer).into())
+            }
+            kinds::VOTE => {
+                let request: openraft::raft::VoteRequest<NodeId> = body_of(&body)?;
+                let answer = server.consensus.raft().vote(request).await.map_err(stopping)?;
+                Ok(codec::encode(&answer).into())
+            }
+            kinds::LEASE => server.leases.answer_lease(from.node_id.0, &body),
+            kind => Err(RequestError::UnknownKind { kind }),
+        }
+    }
+}
+
+/// Returns a copy of `request` without entries if its commit index covers entries that are not
+/// applied yet. Delivering the copy first keeps openraft from applying them only after it has
+/// synced the new entries. `applied` is the next index to apply.
+fn commits_first(
+    applied: u64,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Option<AppendEntriesRequest<TypeConfig>> {
+    let committed = request.leader_commit.min(request.prev_log_id)?;
+    let helps = !request.entries.is_empty() && committed.index >= applied;
+    helps.then(|| AppendEntriesRequest {
+        vote: request.vote,
+        prev_log_id: request.prev_log_id,
+        leader_commit: request.leader_commit,
+        entries: Vec::new(),
+    })
+}
+
+/// Handles requests on query connections.
+struct Queries(Weak<Server>);
+
+impl RequestHandler for Queries {
+    async fn handle(&self, from: PeerId, kind: u16, body: Bytes) -> Result<Bytes, RequestError> {
+        let server = upgrade_for(&self.0, &from)?;
+        if kind == kinds::MOVED {
+            return server.moved(&from, &body).await;
+        }
+        let from = from.node_id.0;
+        match kind {
+            kinds::SNAPSHOT_PART => {
+                server.snapshots.part(from, &body).await?;
+                Ok(Bytes::new())
+            }
+            kinds::SNAPSHOT_INSTALL => {
+                // Spawned, so that the installation completes even if the sender gives up.
+                tokio::spawn(async move {
+                    server.snapshots.install(server.consensus.raft(), from, &body).await
+                })
+                .await
+                .map_err(stopping)?
+            }
+            kinds::LEADER => {
+                let request: LeaderRequest = body_of(&body)?;
+                tokio::spawn(async move { server.service.answer(request).await })
+                    .await
+                    .map_err(stopping)?
+                    .map(|answer| codec::encode(&answer).into())
+            }
+            kinds::HEARTBEAT => {
+                server.consensus.raft().append_entries(body_of(&body)?).await.map_err(stopping)?;
+                Ok(Bytes::new())
+            }
+            kinds::ELECT => {
+                server.consensus.raft().trigger().elect().await.map_err(stopping)?;
+                Ok(Bytes::new())
+            }
+            kind => {
+                let handler = server.port.handlers().query(kind);
+                drop(server);
+                let handler = handler.ok_or(RequestError::UnknownKind { kind })?;
+                handler(from, body).await
+            }
+        }
+    }
+}
+
+/// Handles join and address-change requests on join connections.
+struct Joins(Weak<Server>);
+
+impl RequestHandler for Joins {
+    async fn handle(&self, from: PeerId, kind: u16, body: Bytes) -> Result<Bytes, RequestError> {
+        let server = upgrade(&self.0)?;
+        match kind {
+            kinds::JOIN => {
+                let request = LeaderRequest::Admit(own_request(&from, &body)?);
+                server.ask_leader(request, server.options.propose_timeout).await
+            }
+            kinds::MOVED => server.moved(&from, &body).await,
+            kind => Err(RequestError::UnknownKind { kind }),
+        }
+    }
+}
+
+fn own_request(from: &PeerId, body: &[u8]) -> Result<JoinRequest, RequestError> {
+    let request: JoinRequest = body_of(body)?;
+    // A cluster certificate authorises a node to make requests only for itself.
+    if request.node != from.node_id.0 || request.info.instance != from.instance.0 {
+        return Err(RequestError::failed(kinds::REFUSED, "a node can only join as itself"));
+    }
+    Ok(request)
+}
+
+/// Passes incoming wires to the registered wire handler.
+struct Wires(Weak<Server>);
+
+impl Wires {
+    fn handler(&self) -> Option<Arc<dyn WireHandler>> {
+        self.0.upgrade()?.port.handlers().wires()
+    }
+}
+
+impl WireHandler for Wires {
+    fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.handler()?.runtime()
+    }
+
+    fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
+        match self.handler() {
+            Some(handler) => handler.open(from, lane, wire),
+            // Dropping the wire closes it; the peer dials again.
+            None => {
+                tracing::debug!(node = %from.node_id, lane, "no wire handler is registered yet")
+            }
+        }
+    }
+}
+
+fn upgrade(server: &Weak<Server>) -> Result<Arc<Server>, RequestError> {
+    server.upgrade().ok_or_else(|| RequestError::failed(kinds::STOPPING, "this node is stopping"))
+}
+
+/// Returns the server, or an error if `from` was removed. The handshake rejects removed nodes,
+/// but a connection may predate the removal.
+fn upgrade_for(server: &Weak<Server>, from: &PeerId) -> Result<Arc<Server>, RequestError> {
+    let server = upgrade(server)?;
+    if server.port.known().is_removed(from.node_id.0) {
+        return Err(RequestError::failed(kinds::REMOVED, "the node was removed from this cluster"));
+    }
+    Ok(server)
+}
+
+fn body_of<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
+    codec::decode(body).map_err(|error| RequestError::failed(kinds::BAD_BODY, error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{CommittedLeaderId, EntryPayload, Vote};
+
+    use super::*;
+    use crate::types::{Entry, LogId};
+
+    #[test]
+    fn unapplied_commit_index_is_delivered_before_new_entries() {
+        let at = |index| LogId::new(CommittedLeaderId::new(1, 1), index);
+        let request = |committed, entries: &[u64]| AppendEntriesRequest::<TypeConfig> {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(at(7)),
+            leader_commit: Some(at(committed)),
+            entries: entries
+                .iter()
+                .map(|index| Entry { log_id: at(*index), payload: EntryPayload::Blank })
+                .collect(),
+        };
+        let first = commits_first(6, &request(6, &[8])).unwrap();
+        assert_eq!((first.prev_log_id, first.leader_commit), (Some(at(7)), Some(at(6))));
+        assert!(first.entries.is_empty());
+        assert!(commits_first(7, &request(6, &[8])).is_none(), "applied already");
+        assert!(commits_first(6, &request(6, &[])).is_none(), "nothing to sync");
+        assert!(
+            commits_first(8, &request(9, &[8, 9])).is_none(),
+            "the committed entries arrive in this request"
+        );
+    }
+}
