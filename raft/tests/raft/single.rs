@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use spanmq_raft::{IdentityError, Phase, ProposeError, RaftNode, Role, StartError, StartMode};
-use spanmq_state::{Reply, command::ClusterReply, view::Targets};
+use spanmq_state::{
+    Reply,
+    command::{ClusterReply, FEATURES},
+    view::Targets,
+};
 
 use crate::common;
 use crate::common::{Site, holds, join, put_once, ready, route, setting, value};
@@ -105,9 +109,11 @@ async fn acknowledged_writes_survive_repeated_crashes() {
 
 #[tokio::test]
 async fn state_is_restored_from_a_snapshot_after_restart() {
-    let site = Site::tuned("n1", |options| options.snapshot_after = 20);
+    let mut site = Site::tuned("n1", |options| options.snapshot_after = 20);
     let node = site.init();
     ready(&[&node]).await;
+    // The announcement and the new feature level are the node's last writes of its own.
+    holds("the feature level is raised", || node.level() == FEATURES).await;
     for n in 0..100 {
         put_once(&node, "n", &n.to_string()).await.unwrap();
     }
@@ -115,13 +121,22 @@ async fn state_is_restored_from_a_snapshot_after_restart() {
     let digest = node.status().digest;
     node.shutdown().await;
     drop(node);
+
+    // Announcing the new incarnation would change the digest. A node whose port is taken restores
+    // its state, but announces nothing.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let own_port = std::mem::replace(&mut site.port, taken.local_addr().unwrap().port());
+    let node = site.restart(StartMode::Wait).await;
+    holds("it cannot listen", || matches!(*node.phase().borrow(), Phase::Failed(_))).await;
+    holds("the log is replayed", || value(&node, "n").as_deref() == Some("99")).await;
+    assert_eq!(node.status().digest, digest);
+    node.shutdown().await;
+    drop(node);
+
+    site.port = own_port;
     let node = site.restart(StartMode::Wait).await;
     ready(&[&node]).await;
     assert_eq!(value(&node, "n").as_deref(), Some("99"));
-    holds("the same state again", || {
-        node.state().cluster().member(node.id()).is_some() || node.status().digest == digest
-    })
-    .await;
 }
 
 #[tokio::test]
