@@ -26,6 +26,7 @@ mod inbound_counters;
 mod incarnation;
 mod latency;
 mod log_limit;
+mod mqtt_handle;
 mod mqtt_link;
 mod nodes;
 pub mod ports;

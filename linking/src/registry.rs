@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use actix::{Addr, Message, Recipient};
+use actix::{Message, Recipient};
 use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::cap::{RateDemand, Volume};
@@ -20,7 +20,7 @@ use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
 
 use crate::buffer::{BufferStats, LinkBuffer, is_late};
-use crate::mqtt_link::MqttLink;
+use crate::mqtt_handle::MqttHandle;
 use crate::status::Status;
 use crate::subacks::Coverage;
 use crate::warnings::Warnings;
@@ -77,7 +77,7 @@ pub(crate) struct LinkState {
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
     pub(crate) backlog: Mutex<Backlog>,
-    pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
+    pub(crate) mqtt: RwLock<Option<Arc<MqttHandle>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<SuspectTopics>,
     /// Recently queued retained messages, to detect superseded ones. Used only with traffic

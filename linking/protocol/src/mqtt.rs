@@ -20,6 +20,7 @@ mod subscriptions;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use crate::config::Variant;
 pub use aliases::{Alias, Aliases};
 pub use echoes::Echoes;
 pub use intake::Intake;
@@ -103,15 +104,4 @@ pub enum Command {
     },
     /// Report a problem that is not visible in the link's connection state.
     Warn(Reason),
-}
-
-/// The MQTT protocol variant of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Variant {
-    V5,
-    /// MQTT 3.1.1 with the bridge bit (the top bit of the protocol level), which requests No Local
-    /// and Retain As Published.
-    Bridge,
-    /// Standard MQTT 3.1.1, where a client receives its own messages if it is subscribed to them.
-    Plain,
 }

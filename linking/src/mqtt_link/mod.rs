@@ -24,7 +24,7 @@ use futures_util::{Stream, stream};
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::mqtt::{
-    Allowance, Command, Event, Intake, Offer, Receipt, Session, UNSENT_BYTES_MAX, Variant,
+    Allowance, Command, Event, Intake, Receipt, Session, UNSENT_BYTES_MAX, Variant,
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 use crate::client::{self, Connected, Connection, OpenInfo, Packet, Purpose, Task, Wire};
 use crate::context::LinkContext;
 use crate::demand;
+use crate::mqtt_handle::{Confirm, Exchange};
 use crate::registry::Wake;
 use crate::retained::Ping;
 use feeder::Feed;
@@ -348,11 +349,6 @@ impl Handler<Wake> for MqttLink {
     }
 }
 
-/// Offers a node's next messages to the actor. The result is `None` unless this node is the runner.
-#[derive(Message)]
-#[rtype(result = "Option<Receipt>")]
-struct Exchange(Offer);
-
 impl Handler<Exchange> for MqttLink {
     type Result = Option<Receipt>;
 
@@ -370,12 +366,6 @@ impl Handler<Exchange> for MqttLink {
         Some(Receipt { line: self.context.state.status.line(false), ..receipt })
     }
 }
-
-/// Asks, for each local filter, whether its SUBACK may be sent: the link has subscribed at the
-/// remote, or cannot do so.
-#[derive(Message)]
-#[rtype(result = "Vec<bool>")]
-struct Confirm(Vec<String>);
 
 impl Handler<Confirm> for MqttLink {
     type Result = MessageResult<Confirm>;

@@ -15,7 +15,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
 
-use super::{Confirm, Exchange, TICK};
+use super::TICK;
 use crate::context::LinkContext;
 use crate::nodes::{self, Kind, json, parse, request};
 use crate::ports::LocalPublish;
@@ -85,7 +85,7 @@ async fn take(
         })
     });
     let offer = Offer { node, stream, first, messages: messages.collect() };
-    actor.send(Exchange(offer)).await.ok().flatten().unwrap_or_else(|| unsent(first, count))
+    actor.exchange(offer).await.unwrap_or_else(|| unsent(first, count))
 }
 
 /// Handles a batch from a version 0.2.0 node, by treating each batch as a separate stream.
@@ -154,7 +154,7 @@ async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[It
 
 async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<bool>> {
     let actor = state.mqtt.read().clone()?;
-    actor.send(Confirm(filters)).await.ok()
+    actor.confirm(filters).await
 }
 
 /// Asks the runner whether the remote has the subscription for each local filter. Returns `None` if

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::Common;
 use crate::context::LinkContext;
+use crate::mqtt_handle::MqttHandle;
 use crate::mqtt_link::{self, MqttLink};
 use crate::registry::LinkState;
 use crate::replicator::{self, Replicator};
@@ -42,9 +43,9 @@ impl Subscriber {
         *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
-            LinkActor::Mqtt(
-                state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone(),
-            )
+            let actor = MqttLink::new(context.clone()).start();
+            *state.mqtt.write() = Some(Arc::new(MqttHandle::new(&actor)));
+            LinkActor::Mqtt(actor)
         } else if link.sink.is_some() {
             LinkActor::Sink
         } else {

@@ -43,7 +43,7 @@ pub use edit::{edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};
 pub use list::check_list;
-pub use mqtt::{MqttOptions, MqttVersion};
+pub use mqtt::{MqttOptions, MqttVersion, Variant};
 pub use parse::{ParseContext, parse_create, parse_file, parse_stored, parse_update};
 pub use prefixes::Prefixes;
 pub use redact::{REDACTED, keep_stored_secrets, redact};

@@ -6,7 +6,6 @@ use spanmq_topic::intersect;
 use super::fields::Fields;
 use super::protocol::Protocol;
 use super::{Prefixes, Span, TopicList, ValidationError};
-use crate::mqtt::Variant;
 use crate::topics::{may_cross, may_leave};
 
 /// The `send` filters and the `mqtt` section of a link with `protocol = mqtt`.
@@ -39,6 +38,17 @@ pub enum MqttVersion {
     Auto,
     V5,
     V311,
+}
+
+/// The MQTT protocol variant of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Variant {
+    V5,
+    /// MQTT 3.1.1 with the bridge bit (the top bit of the protocol level), which requests No Local
+    /// and Retain As Published.
+    Bridge,
+    /// Standard MQTT 3.1.1, where a client receives its own messages if it is subscribed to them.
+    Plain,
 }
 
 impl Default for MqttOptions {

@@ -1,9 +1,6 @@
-//! Route batches: split by entries and by bytes (W-6), encoded without an intermediate tree.
+//! Splits route operations into batches, by entries and by bytes (W-6).
 
-use super::control::{key, operation, signed};
 use super::{RouteAction, RouteOp};
-use crate::term::Encoder;
-use bytes::Bytes;
 
 /// Maximum number of entries in an outgoing route batch (W-6).
 pub const BATCH_ENTRIES_MAX: usize = 4000;
@@ -96,34 +93,4 @@ pub(crate) fn entry_bytes(op: &RouteOp) -> usize {
         .saturating_add(mark)
         .saturating_add(op.key.filter.len())
         .saturating_add(op.key.id.len())
-}
-
-/// Encodes one batch.
-pub(crate) fn encode<'a>(
-    actor: &str,
-    incarnation: u64,
-    ops: impl ExactSizeIterator<Item = &'a RouteOp>,
-) -> Bytes {
-    let mut out = Encoder::with_capacity(ops.len().saturating_mul(48).saturating_add(128));
-    out.map(4);
-    out.int(key::ACTOR);
-    out.text(actor);
-    out.int(key::INCARNATION);
-    out.int(signed(incarnation));
-    out.int(key::ROUTES);
-    out.list(ops.len());
-    for op in ops {
-        match op.action {
-            RouteAction::Add => out.tuple(2),
-            RouteAction::Delete => {
-                out.tuple(3);
-                out.int(key::DELETE);
-            }
-        }
-        out.text(&op.key.filter);
-        out.text(&op.key.id);
-    }
-    out.end_list();
-    operation(&mut out, "route");
-    out.finish()
 }

@@ -8,16 +8,16 @@ use super::{
 use crate::term::{Atom, DecodeLimits, Encoder, Term, decode, unwrap_payload};
 use bytes::Bytes;
 
-pub(super) mod key {
-    pub(in super::super) const ACTOR: i64 = 10;
-    pub(in super::super) const INCARNATION: i64 = 11;
-    pub(in super::super) const ROUTES: i64 = 12;
-    pub(in super::super) const TARGET: i64 = 13;
-    pub(in super::super) const VERSION: i64 = 14;
-    pub(in super::super) const RESULT: i64 = 15;
-    pub(in super::super) const NEED_BOOTSTRAP: i64 = 16;
+mod key {
+    pub(super) const ACTOR: i64 = 10;
+    pub(super) const INCARNATION: i64 = 11;
+    pub(super) const ROUTES: i64 = 12;
+    pub(super) const TARGET: i64 = 13;
+    pub(super) const VERSION: i64 = 14;
+    pub(super) const RESULT: i64 = 15;
+    pub(super) const NEED_BOOTSTRAP: i64 = 16;
     /// The marker that begins the tuple of a route deletion.
-    pub(in super::super) const DELETE: i64 = 100;
+    pub(super) const DELETE: i64 = 100;
 }
 
 /// The handshake request, by which the downstream cluster registers a replication actor.
@@ -124,7 +124,7 @@ impl ControlOp {
             ControlOp::ActorInit(init) => init.encode(),
             ControlOp::ActorInitAck(ack) => ack.encode(),
             ControlOp::Route(batch) => {
-                super::batch::encode(&batch.actor, batch.incarnation, batch.ops.iter())
+                encode_batch(&batch.actor, batch.incarnation, batch.ops.iter())
             }
             ControlOp::Heartbeat(heartbeat) => heartbeat.encode(),
         }
@@ -193,14 +193,44 @@ impl Heartbeat {
     }
 }
 
-pub(super) fn operation(out: &mut Encoder, name: &str) {
+/// Encodes one route batch, without an intermediate tree.
+pub(crate) fn encode_batch<'a>(
+    actor: &str,
+    incarnation: u64,
+    ops: impl ExactSizeIterator<Item = &'a RouteOp>,
+) -> Bytes {
+    let mut out = Encoder::with_capacity(ops.len().saturating_mul(48).saturating_add(128));
+    out.map(4);
+    out.int(key::ACTOR);
+    out.text(actor);
+    out.int(key::INCARNATION);
+    out.int(signed(incarnation));
+    out.int(key::ROUTES);
+    out.list(ops.len());
+    for op in ops {
+        match op.action {
+            RouteAction::Add => out.tuple(2),
+            RouteAction::Delete => {
+                out.tuple(3);
+                out.int(key::DELETE);
+            }
+        }
+        out.text(&op.key.filter);
+        out.text(&op.key.id);
+    }
+    out.end_list();
+    operation(&mut out, "route");
+    out.finish()
+}
+
+fn operation(out: &mut Encoder, name: &str) {
     out.atom(Atom::Op);
     out.text(name);
 }
 
 /// Converts an incarnation to `i64`, saturating. Real ones are millisecond timestamps or small
 /// counters.
-pub(super) fn signed(incarnation: u64) -> i64 {
+fn signed(incarnation: u64) -> i64 {
     i64::try_from(incarnation).unwrap_or(i64::MAX)
 }
 

@@ -16,15 +16,17 @@ mod batch;
 mod bundle;
 mod compact;
 mod control;
+mod decode;
 mod headers;
 mod record;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use batch::entry_bytes;
 pub use batch::{BATCH_ENTRIES_MAX, BatchLimits, Batches};
-pub(crate) use batch::{encode as encode_batch, entry_bytes};
 pub use bundle::{BUNDLE_OFFER, Bundle, CODES, RECEIVE_MAXIMUM, read_codes, unbundle, write_codes};
 pub use compact::{COMPACT_OFFER, LastTexts, in_terms, is_compact};
+pub(crate) use control::encode_batch;
 pub use control::{ActorInit, ActorInitAck, ControlOp, Heartbeat, InitResult, RouteBatch};
 pub use headers::{MessageProperties, Publisher};
 pub use record::{MessageRecord, Qos, Sender};

@@ -1,9 +1,7 @@
 //! A forwarded message, encoded as an Erlang tuple of ten fields (W-54).
 
-use super::{LastTexts, MessageError, MessageProperties, Publisher, Received, compact, headers};
-use crate::term::{
-    Atom, DecodeLimits, Encoder, Term, compress_when_smaller, decode, unwrap_payload,
-};
+use super::{MessageError, MessageProperties, Publisher, headers};
+use crate::term::{Atom, Encoder, Term, compress_when_smaller};
 use bytes::{Bytes, BytesMut};
 use std::fmt;
 use std::sync::Arc;
@@ -96,35 +94,7 @@ impl MessageRecord {
         Some(published_ms.saturating_add(u64::from(seconds).saturating_mul(1_000)))
     }
 
-    /// Decodes the payload of a `msg/` topic, in Erlang term or compact format. Unknown or
-    /// malformed headers are ignored.
-    ///
-    /// # Errors
-    /// [`MessageError`]; the message is then dropped and acknowledged (W-40).
-    pub fn decode(payload: Bytes, limits: DecodeLimits) -> Result<Received<Self>, MessageError> {
-        Self::decode_after(&mut LastTexts::default(), payload, limits)
-    }
-
-    /// Like [`MessageRecord::decode`], but reuses equal strings of the previous message from
-    /// `last`.
-    ///
-    /// # Errors
-    /// The same as for `decode`.
-    pub fn decode_after(
-        last: &mut LastTexts,
-        payload: Bytes,
-        limits: DecodeLimits,
-    ) -> Result<Received<Self>, MessageError> {
-        if compact::is_compact(&payload) {
-            return compact::decode(&payload, last);
-        }
-        let plain = unwrap_payload(payload, limits)?;
-        let decoded = decode(&plain, limits)?;
-        let message = MessageRecord::from_term(&decoded.term, &plain)?;
-        Ok(Received { message, trailing_bytes: decoded.trailing_bytes })
-    }
-
-    fn from_term(term: &Term<'_>, plain: &Bytes) -> Result<MessageRecord, MessageError> {
+    pub(super) fn from_term(term: &Term<'_>, plain: &Bytes) -> Result<MessageRecord, MessageError> {
         let Some([tag, id, qos, from, flags, headers, topic, payload, timestamp, _extra]) =
             term.as_tuple()
         else {
