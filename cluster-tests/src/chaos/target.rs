@@ -17,7 +17,9 @@ use super::arena::Arena;
 use super::grid::Grid;
 use super::history::{Event, Kind, Op};
 use super::plan::{Plan, Workload};
-use super::run::{Done, crossed, drained, under_load};
+use super::report::Done;
+use super::run::under_load;
+use super::wait::{crossed, drained};
 use super::{check, history, report};
 use crate::client::{Client, Connect};
 

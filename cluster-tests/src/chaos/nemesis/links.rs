@@ -12,7 +12,7 @@ use crate::chaos::grid::Hop;
 use crate::chaos::history::{Kind, Op, Outcome, operations, phase};
 use crate::chaos::observer::links_run;
 use crate::chaos::plan::{LinkFault, LinkKind};
-use crate::chaos::run::crossed;
+use crate::chaos::wait::crossed;
 use crate::chaos::workload::publish_bulk;
 use crate::harness::{Fault, Rest, RestResponse, within};
 

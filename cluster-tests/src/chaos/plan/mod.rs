@@ -16,7 +16,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-use super::check::{Promise, Violation};
+use super::promise::{Promise, Violation};
 use draw::{Menu, draw, last_of};
 pub use link::{LINKED_FILTER, LinkKind};
 pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};

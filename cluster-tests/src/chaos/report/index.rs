@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::Done;
 use super::{Part, escaped};
 use crate::chaos::check::Verdict;
-use crate::chaos::run::Done;
 
 /// Writes `index.html` into the output folder `out`, and returns its path.
 ///

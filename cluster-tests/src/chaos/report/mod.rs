@@ -5,14 +5,23 @@ mod timeline;
 
 use std::fmt::Write as _;
 use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use super::check::{Findings, Verdict};
 use super::history::Event;
-use super::plan::{Fault, Step};
-use super::run::Done;
+use super::plan::{Fault, Plan, Step};
 use super::scenarios::Played;
 
 pub use index::index;
+
+/// The result of a run, and the folder that holds its files.
+pub struct Done {
+    pub plan: Plan,
+    pub findings: Findings,
+    pub dir: PathBuf,
+    pub took: Duration,
+}
 
 /// One section of the suite's report, such as the simulation or the fixed scenarios.
 pub struct Part {

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
+use super::Done;
 use super::{details, escaped};
 use crate::chaos::history::{Event, Kind, Op, faults, operations, phase};
-use crate::chaos::run::Done;
 
 const WIDTH: u64 = 1_200;
 /// Width of the left margin, which holds the row labels.

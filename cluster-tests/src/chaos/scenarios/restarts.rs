@@ -12,7 +12,7 @@ use super::{REST_LIMIT, SETTLE};
 use crate::chaos::damage;
 use crate::chaos::grid::Grid;
 use crate::chaos::guest::Guest;
-use crate::chaos::run::slowness;
+use crate::chaos::slowness::slowness;
 use crate::client::{Client, Connect};
 use crate::harness::{on_node, within};
 

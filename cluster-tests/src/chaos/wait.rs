@@ -1,0 +1,80 @@
+//! Waits for milestones of a run, by watching its history.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::arena::Arena;
+use super::history::{self, Op};
+
+/// Timeout for all workloads to subscribe, and for the first messages to cross the link.
+const SUBSCRIBED_LIMIT: Duration = Duration::from_secs(30);
+/// The queues count as drained after this long without a delivery.
+const QUIET: Duration = Duration::from_millis(2_500);
+const DRAIN_LIMIT: Duration = Duration::from_secs(25);
+
+/// Waits until all subscribers of the plan have received a SUBACK.
+pub(super) fn subscribed(arena: &Arena, subscribers: usize) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    loop {
+        let history = arena.recorder.history();
+        let mut names: Vec<&str> = history
+            .iter()
+            .filter(|e| e.op == Op::Subscribe && e.kind == history::Kind::Ok)
+            .filter(|e| !e.proc.starts_with("routes-"))
+            .map(|e| e.proc.as_str())
+            .collect();
+        names.sort_unstable();
+        names.dedup();
+        if names.len() >= subscribers {
+            return Ok(());
+        }
+        anyhow::ensure!(
+            begun.elapsed() < SUBSCRIBED_LIMIT,
+            "only {} of {subscribers} subscribers had a SUBACK within {SUBSCRIBED_LIMIT:?}",
+            names.len()
+        );
+        thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Waits until messages have crossed the link in both directions, ignoring the first `skip` events.
+/// From then on, delivery over the link is checked.
+pub(super) fn crossed(
+    arena: &Arena,
+    skip: usize,
+    links_run: impl Fn() -> bool,
+) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    loop {
+        let history = arena.recorder.history();
+        let delivered = |to: &str, from: &str| {
+            history.iter().skip(skip).any(|e| {
+                e.op == Op::Deliver
+                    && e.proc == to
+                    && e.value["p"].as_str().is_some_and(|p| p.starts_with(from))
+            })
+        };
+        if delivered("link-a-s0", "link-b-") && delivered("link-b-s0", "link-a-") && links_run() {
+            return Ok(());
+        }
+        anyhow::ensure!(
+            begun.elapsed() < SUBSCRIBED_LIMIT,
+            "no messages crossed the link both ways within {SUBSCRIBED_LIMIT:?}"
+        );
+        thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Waits until no message has been delivered for `QUIET`, or `DRAIN_LIMIT` has passed.
+pub(super) fn drained(arena: &Arena) {
+    let begun = Instant::now();
+    let (mut seen, mut quiet_since) = (0, Instant::now());
+    while begun.elapsed() < DRAIN_LIMIT && quiet_since.elapsed() < QUIET {
+        let (new, all) = arena.recorder.count(Op::Deliver, seen);
+        seen = all;
+        if new > 0 {
+            quiet_since = Instant::now();
+        }
+        thread::sleep(Duration::from_millis(100));
+    }
+}
