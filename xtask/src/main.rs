@@ -54,8 +54,7 @@ enum Task {
     /// Checks crate dependencies, module cycles, rule IDs, file and function sizes, and forbidden
     /// words.
     Tidy {
-        /// Records the current sizes in xtask/ratchet.txt, and removes obsolete lines from
-        /// xtask/cycles.txt.
+        /// Records the current sizes in xtask/ratchet.txt.
         #[arg(long)]
         update: bool,
     },

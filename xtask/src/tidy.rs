@@ -30,7 +30,7 @@ pub(crate) fn run(root: &Path, update: bool) -> anyhow::Result<()> {
     edges::check(root)?;
     let rust = sources(root, &["*.rs"])?;
     settings::check(root, &rust.keys().cloned().collect::<Vec<_>>())?;
-    cycles::check(root, &imports::graph(&rust)?, update)?;
+    cycles::check(&imports::graph(&rust)?)?;
     rules::check(root, &rust)?;
     rules::check(root, &sources(root, &["*.ts", "*.tsx", "*.mjs"])?)?;
     let mut sizes = Sizes::new();
