@@ -8,9 +8,10 @@
 #![allow(clippy::panic, reason = "a harness ends a test by panicking")]
 
 pub mod chaos;
-pub mod client;
 pub mod harness;
 pub mod sim;
 pub mod simulator;
 pub mod sites;
 pub mod streams;
+
+pub use spanmq_test_client as client;

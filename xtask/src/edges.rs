@@ -22,6 +22,8 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-topic", 0),
     ("spanmq-queue", 0),
     ("spanmq-compress", 0),
+    // In the lowest layer, so that it cannot share a codec, and its bugs, with the broker.
+    ("spanmq-test-client", 0),
     ("spanmq-session", 1),
     ("spanmq-access", 1),
     ("spanmq-membership", 1),

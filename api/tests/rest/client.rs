@@ -1,11 +1,11 @@
-//! Test clients: HTTP with JSON, and a minimal MQTT 3.1.1 client.
+//! Test clients: HTTP with JSON, and MQTT.
 
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use base64::Engine as _;
 use serde_json::Value;
+use spanmq_test_client::{Client, Connect, Version};
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
@@ -138,63 +138,13 @@ impl Http {
     }
 }
 
-/// An MQTT 3.1.1 client with a clean session.
-pub struct Mqtt(TcpStream);
-
-impl Mqtt {
-    pub fn connect(address: SocketAddr, id: &str, username: Option<&str>) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        let flags = if username.is_some() { 0x82 } else { 0x02 };
-        let mut body = vec![0, 4, b'M', b'Q', b'T', b'T', 4, flags, 0, 60];
-        put(&mut body, id);
-        if let Some(name) = username {
-            put(&mut body, name);
-        }
-        let mut client = Self(stream);
-        client.send(0x10, &body);
-        assert_eq!(client.read(), (0x20, vec![0, 0]));
-        client
-    }
-
-    pub fn subscribe(&mut self, filter: &str, qos: u8) {
-        let mut body = vec![0, 1];
-        put(&mut body, filter);
-        body.push(qos);
-        self.send(0x82, &body);
-        assert_eq!(self.read(), (0x90, vec![0, 1, qos]));
-    }
-
-    /// Topic and payload of the next QoS 0 message.
-    pub fn receive(&mut self) -> (String, Vec<u8>) {
-        let (first, body) = self.read();
-        assert_eq!(first & 0xf6, 0x30, "no QoS 0 PUBLISH");
-        let length = usize::from(u16::from_be_bytes([body[0], body[1]]));
-        let topic = String::from_utf8(body[2..2 + length].to_vec()).unwrap();
-        (topic, body[2 + length..].to_vec())
-    }
-
-    /// Whether the broker closes the connection.
-    pub fn is_closed(&mut self) -> bool {
-        matches!(self.0.read(&mut [0; 16]), Ok(0) | Err(_))
-    }
-
-    fn send(&mut self, first: u8, body: &[u8]) {
-        assert!(body.len() < 128);
-        self.0.write_all(&[&[first, body.len() as u8], body].concat()).unwrap();
-    }
-
-    fn read(&mut self) -> (u8, Vec<u8>) {
-        let mut head = [0; 2];
-        self.0.read_exact(&mut head).unwrap();
-        assert!(head[1] < 128);
-        let mut body = vec![0; usize::from(head[1])];
-        self.0.read_exact(&mut body).unwrap();
-        (head[0], body)
-    }
-}
-
-fn put(into: &mut Vec<u8>, text: &str) {
-    into.extend((text.len() as u16).to_be_bytes());
-    into.extend(text.as_bytes());
+/// Connects an MQTT 3.1.1 client with a clean session.
+pub fn connect_mqtt(address: SocketAddr, id: &str, username: Option<&str>) -> Client {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    let mut client = Client::over(stream, Version::V311);
+    let connect =
+        Connect { keep_alive_s: 60, username: username.map(Into::into), ..Connect::new(id) };
+    assert_eq!(client.handshake(&connect).unwrap().outcome(), (false, 0));
+    client
 }

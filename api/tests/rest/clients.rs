@@ -1,20 +1,21 @@
 //! Clients, subscriptions and routes of two nodes.
 
 use serde_json::{Value, json};
+use spanmq_test_client::Client;
 
-use crate::client::{Http, Mqtt};
+use crate::client::{Http, connect_mqtt};
 use crate::rig::{Rig, eventually};
 
 /// Connects clients `a` and `c` to the first node, and `b` to the second.
-fn three_clients(rig: &Rig) -> Vec<Mqtt> {
+fn three_clients(rig: &Rig) -> Vec<Client> {
     let mut clients = vec![
-        Mqtt::connect(rig.mqtt(0), "a", Some("ann")),
-        Mqtt::connect(rig.mqtt(1), "b", None),
-        Mqtt::connect(rig.mqtt(0), "c", Some("ann")),
+        connect_mqtt(rig.mqtt(0), "a", Some("ann")),
+        connect_mqtt(rig.mqtt(1), "b", None),
+        connect_mqtt(rig.mqtt(0), "c", Some("ann")),
     ];
-    clients[0].subscribe("t/1", 1);
-    clients[0].subscribe("t/+", 0);
-    clients[1].subscribe("$share/g/t/#", 1);
+    assert_eq!(clients[0].try_subscribe("t/1", 1).unwrap(), 1);
+    assert_eq!(clients[0].try_subscribe("t/+", 0).unwrap(), 0);
+    assert_eq!(clients[1].try_subscribe("$share/g/t/#", 1).unwrap(), 1);
     clients
 }
 
@@ -81,7 +82,7 @@ fn a_client_is_kicked_through_any_node() {
     let http = rig.admin();
     assert_eq!(get(&http, "/clients/b")["node"], "n2@127.0.0.1");
     http.delete("/clients/b").expect(204);
-    assert!(clients[1].is_closed());
+    assert!(!matches!(clients[1].read_frame(), Ok(Some(_))), "closed without a packet");
     eventually("the session's end", || http.get("/clients/b").status == 404);
     http.delete("/clients/b").refused(404, "NOT_FOUND");
     rig.viewer().delete("/clients/a").refused(403, "UNAUTHORIZED_ROLE");
@@ -119,8 +120,8 @@ fn subscriptions_are_listed_by_client_and_filter() {
 fn routes_list_the_nodes_with_subscribers_for_each_filter() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
-    clients[2].subscribe("t/1", 0);
-    clients[1].subscribe("t/1", 0);
+    assert_eq!(clients[2].try_subscribe("t/1", 0).unwrap(), 0);
+    assert_eq!(clients[1].try_subscribe("t/1", 0).unwrap(), 0);
     let http = rig.admin();
     eventually("the routes", || http.get("/routes").json()["data"].as_array().unwrap().len() == 3);
     let one = get(&http, "/routes?topic=t/1")["data"][0].clone();
@@ -147,8 +148,8 @@ fn routes_list_the_nodes_with_subscribers_for_each_filter() {
 fn link_connections_are_listed_and_counted_separately() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
-    let mut link = Mqtt::connect(rig.mqtt(1), "a:routesync:e6dfd187", None);
-    link.subscribe("answers", 1);
+    let mut link = connect_mqtt(rig.mqtt(1), "a:routesync:e6dfd187", None);
+    assert_eq!(link.try_subscribe("answers", 1).unwrap(), 1);
     let http = rig.admin();
     assert_eq!(ids(&get(&http, "/clients")).len(), 4);
     assert_eq!(ids(&get(&http, "/clients?links=false&limit=2")), ["a", "b"]);
@@ -164,7 +165,7 @@ fn link_connections_are_listed_and_counted_separately() {
 fn congested_client_is_listed_first_and_only_once() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
-    clients[2].subscribe("flood", 1);
+    assert_eq!(clients[2].try_subscribe("flood", 1).unwrap(), 1);
     let http = rig.admin();
     http.post("/publish/bulk", &json!(vec![json!({ "topic": "flood", "qos": 1 }); 300]))
         .expect(200);

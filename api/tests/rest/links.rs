@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use spanmq_state::Command;
 use spanmq_state::command::{RemoteCommand, RemoteOp};
 
-use crate::client::{Http, Mqtt, RestResponse};
+use crate::client::{Http, RestResponse, connect_mqtt};
 use crate::rig::{Rig, eventually};
 
 const LIST: &str = "/cluster/links";
@@ -267,10 +267,10 @@ fn the_routes_of_a_link_are_shown_in_both_directions() {
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
     learn(&rig, &["a/1", "a/2", "b"]);
-    let mut client = Mqtt::connect(rig.mqtt(0), "c", None);
-    client.subscribe("t/1", 0);
-    client.subscribe("$share/g/#", 0);
-    client.subscribe("other", 0);
+    let mut client = connect_mqtt(rig.mqtt(0), "c", None);
+    assert_eq!(client.try_subscribe("t/1", 0).unwrap(), 0);
+    assert_eq!(client.try_subscribe("$share/g/#", 0).unwrap(), 0);
+    assert_eq!(client.try_subscribe("other", 0).unwrap(), 0);
     let get =
         |query: &str| http.get(&format!("/cluster/links/link/eu/routes{query}")).expect(200).json();
     eventually("our routes", || get("")["sent"].as_array().unwrap().len() == 2);

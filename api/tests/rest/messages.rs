@@ -1,22 +1,30 @@
 //! Publishing over REST, and retained messages.
 
 use serde_json::json;
+use spanmq_test_client::Client;
 
-use crate::client::Mqtt;
+use crate::client::connect_mqtt;
 use crate::rig::{Rig, eventually};
+
+/// The topic and payload of the next packet, which must be a QoS 0 message.
+fn receive(client: &mut Client) -> (String, Vec<u8>) {
+    let message = client.read_publish().unwrap();
+    assert_eq!(message.qos, 0);
+    (message.topic, message.payload)
+}
 
 #[test]
 fn publish_reaches_subscribers_and_is_202_without_any() {
     let rig = Rig::start();
-    let mut client = Mqtt::connect(rig.mqtt(0), "c", None);
-    client.subscribe("t/#", 0);
+    let mut client = connect_mqtt(rig.mqtt(0), "c", None);
+    assert_eq!(client.try_subscribe("t/#", 0).unwrap(), 0);
     let http = rig.admin();
     let answer = http.post("/publish", &json!({ "topic": "t/1", "payload": "hi" })).expect(200);
     assert_eq!(answer.json()["id"].as_str().unwrap().len(), 32);
-    assert_eq!(client.receive(), ("t/1".into(), b"hi".to_vec()));
+    assert_eq!(receive(&mut client), ("t/1".into(), b"hi".to_vec()));
     let bytes = json!({ "topic": "t/2", "payload": "AP8=", "payload_encoding": "base64" });
     http.post("/publish", &bytes).expect(200);
-    assert_eq!(client.receive(), ("t/2".into(), vec![0, 255]));
+    assert_eq!(receive(&mut client), ("t/2".into(), vec![0, 255]));
     let nobody = http.post("/publish", &json!({ "topic": "x", "payload": "hi" })).expect(202);
     assert_eq!(nobody.json()["reason_code"], 16);
     assert_eq!(nobody.json()["message"], "no_matching_subscribers");
@@ -25,14 +33,14 @@ fn publish_reaches_subscribers_and_is_202_without_any() {
 #[test]
 fn bulk_publish_keeps_order_and_returns_a_result_per_message() {
     let rig = Rig::start();
-    let mut client = Mqtt::connect(rig.mqtt(0), "c", None);
-    client.subscribe("t/#", 0);
+    let mut client = connect_mqtt(rig.mqtt(0), "c", None);
+    assert_eq!(client.try_subscribe("t/#", 0).unwrap(), 0);
     let message = |topic: &str, n: u32| json!({ "topic": topic, "payload": n.to_string() });
     let bulk: Vec<_> = (0..20).map(|n| message("t/1", n)).collect();
     let answers = rig.admin().post("/publish/bulk", &json!(bulk)).expect(200).json();
     assert_eq!(answers.as_array().unwrap().len(), 20);
     for n in 0..20 {
-        assert_eq!(client.receive().1, n.to_string().as_bytes());
+        assert_eq!(receive(&mut client).1, n.to_string().as_bytes());
     }
     let mixed = json!([message("t/1", 1), message("x", 2)]);
     let answers = rig.admin().post("/publish/bulk", &mixed).expect(200).json();

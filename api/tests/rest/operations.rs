@@ -5,7 +5,7 @@ use spanmq_api::ports::LocalAlarm;
 use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
 
-use crate::client::Mqtt;
+use crate::client::connect_mqtt;
 use crate::rig::{CLUSTER, Rig};
 
 #[test]
@@ -91,7 +91,7 @@ fn membership_endpoints_validate_input_and_pass_on_cluster_errors() {
 #[test]
 fn metrics_and_stats_are_per_node_or_summed() {
     let rig = Rig::with(2, |_| {});
-    let _clients = [Mqtt::connect(rig.mqtt(0), "a", None), Mqtt::connect(rig.mqtt(1), "b", None)];
+    let _clients = [connect_mqtt(rig.mqtt(0), "a", None), connect_mqtt(rig.mqtt(1), "b", None)];
     let http = rig.admin();
     let stats = http.get("/stats").expect(200).json();
     let rows = stats.as_array().unwrap();
@@ -108,8 +108,8 @@ fn metrics_and_stats_are_per_node_or_summed() {
 #[test]
 fn prometheus_output_follows_naming_conventions_and_omits_client_data() {
     let rig = Rig::start();
-    let mut client = Mqtt::connect(rig.mqtt(0), "secret-client", Some("secret-user"));
-    client.subscribe("secret/topic", 0);
+    let mut client = connect_mqtt(rig.mqtt(0), "secret-client", Some("secret-user"));
+    assert_eq!(client.try_subscribe("secret/topic", 0).unwrap(), 0);
     let link = json!({ "name": "eu", "server": "127.0.0.1:1", "topics": ["t"] });
     rig.admin().post("/cluster/links", &link).expect(201);
     let answer = rig.admin().get("/prometheus/stats").expect(200);

@@ -9,10 +9,11 @@ use spanmq_mqtt::config::BrokerConfig;
 use spanmq_mqtt::ports::{Done, Outcome, PeerMessage};
 use spanmq_session::codec::BurstWriter;
 use spanmq_session::{Message, Overflow, QoS};
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Client, Property};
 
-use crate::support::client::{Client, Connect};
 use crate::support::forward::numbered;
-use crate::support::{TestBroker, eventually};
+use crate::support::{TestBroker, client, eventually};
 
 /// Starts a broker whose peer, node 2, has a route for all topics.
 fn broker(change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
@@ -23,15 +24,15 @@ fn broker(change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
 
 /// Sends all packets that `write` produces in one system call.
 fn at_once(client: &mut Client, write: impl FnOnce(&mut Client<Cursor<Vec<u8>>>)) {
-    let mut packets = Client::over(Cursor::default(), true);
+    let mut packets = Client::over(Cursor::default(), V5);
     write(&mut packets);
-    client.send(packets.stream().get_ref());
+    client.send(packets.stream().get_ref()).unwrap();
 }
 
 /// Publishes to `t` in one write, once per packet ID, with the ID as payload.
 fn series(client: &mut Client, flags: u8, ids: impl IntoIterator<Item = u16>) {
     at_once(client, |it| {
-        ids.into_iter().for_each(|id| it.publish(flags, "t", id, &id.to_be_bytes()))
+        ids.into_iter().for_each(|id| it.publish_raw(flags, "t", id, &id.to_be_bytes()).unwrap())
     });
 }
 
@@ -54,7 +55,7 @@ fn numbers(messages: &[Arc<Message>]) -> Vec<u16> {
 fn batch_spanning_several_bursts_reaches_each_peer_in_order_with_equal_ids() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 0, 1..=600);
     let messages = forwarded(&broker, 2, 600);
     assert_eq!(numbers(&messages), Vec::from_iter(1..=600));
@@ -72,18 +73,18 @@ fn each_puback_of_a_batch_combines_the_outcomes_of_all_peers() {
     let (held, refused) = (Outcome::Held, Outcome::Refused(0x80));
     let by_peer = [[held, refused, held, held], [held, held, refused, held]];
     broker.outside.outcomes.lock().extend(by_peer.concat());
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 2, [65_534, 65_535, 1, 2]);
-    let answers = [(); 4].map(|()| client.read_kind(4)).map(|it| (it.id(), it.code()));
+    let answers = [(); 4].map(|()| client.read_ack(4).unwrap()).map(|it| (it.id, it.code));
     assert_eq!(answers, [(65_534, 0), (65_535, 0x80), (1, 0x80), (2, 0)]);
 }
 
 #[test]
 fn batched_publishes_respect_the_receive_maximum() {
     let broker = broker(|config| config.limits.receive_max = 4);
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 2, 1..=30);
-    (1..=30).for_each(|id| assert_eq!(client.read_kind(4).id(), id));
+    (1..=30).for_each(|id| assert_eq!(client.read_ack(4).unwrap().id, id));
     assert_eq!(numbers(&forwarded(&broker, 2, 30)), Vec::from_iter(1..=30));
     assert_eq!(broker.outside.bursts.lock().iter().max(), Some(&4));
 }
@@ -91,7 +92,7 @@ fn batched_publishes_respect_the_receive_maximum() {
 #[test]
 fn duplicate_packet_id_within_a_batch_is_not_forwarded_twice() {
     let broker = broker(|_| {});
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 2, [1, 2, 2, 3]);
     assert_eq!(numbers(&forwarded(&broker, 2, 3)), [1, 2, 3]);
 }
@@ -99,12 +100,12 @@ fn duplicate_packet_id_within_a_batch_is_not_forwarded_twice() {
 #[test]
 fn topic_alias_remapped_within_a_batch_resolves_to_the_new_topic() {
     let broker = broker(|_| {});
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     let sent =
         [("a", 1), ("b", 2), ("", 1), ("", 1), ("", 2), ("c", 1), ("c", 1), ("", 1), ("", 1)];
     at_once(&mut client, |packets| {
         for (topic, alias) in sent {
-            packets.publish_with(0, topic, 0, &[0x23, 0, alias], b"");
+            packets.publish_raw_with(0, topic, 0, &[Property::Two(0x23, alias)], b"").unwrap();
         }
     });
     let topics: String = forwarded(&broker, 2, 9).iter().map(|it| it.topic.as_str()).collect();
@@ -114,12 +115,12 @@ fn topic_alias_remapped_within_a_batch_resolves_to_the_new_topic() {
 #[test]
 fn denied_topic_is_refused_after_an_allowed_prefix_in_one_batch() {
     let broker = broker(|_| {});
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     let topics = ["sec", "sec", "secret", "secret", "sec"];
     at_once(&mut client, |it| {
-        (1..).zip(topics).for_each(|(id, topic)| it.publish(2, topic, id, b""))
+        (1..).zip(topics).for_each(|(id, topic)| it.publish_raw(2, topic, id, b"").unwrap())
     });
-    assert_eq!(topics.map(|_| client.read_kind(4).code()), [0, 0, 0x87, 0x87, 0]);
+    assert_eq!(topics.map(|_| client.read_ack(4).unwrap().code), [0, 0, 0x87, 0x87, 0]);
     assert!(forwarded(&broker, 2, 3).iter().all(|it| it.topic == "sec"));
 }
 
@@ -127,13 +128,13 @@ fn denied_topic_is_refused_after_an_allowed_prefix_in_one_batch() {
 fn bad_packet_disconnects_but_earlier_publishes_are_still_forwarded() {
     for (id, bytes, code) in [(0, 0, 0x82), (3, 300, 0x95)] {
         let broker = broker(|config| config.listeners[0].packet_bytes_max = 200);
-        let mut client = Client::v5(broker.address(), "c");
+        let mut client = client::v5(broker.address(), "c");
         at_once(&mut client, |packets| {
             for (id, bytes) in [(1, 0), (2, 0), (id, bytes), (4, 0)] {
-                packets.publish(2, "t", id, &vec![0; bytes]);
+                packets.publish_raw(2, "t", id, &vec![0; bytes]).unwrap();
             }
         });
-        assert_eq!(client.closed(), Some(code));
+        assert_eq!(client.read_until_closed().unwrap(), Some(code));
         forwarded(&broker, 2, 2);
     }
 }
@@ -141,9 +142,11 @@ fn bad_packet_disconnects_but_earlier_publishes_are_still_forwarded() {
 #[test]
 fn batch_with_mixed_payload_sizes_is_forwarded_in_order() {
     let broker = broker(|_| {});
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     let sizes = [3_000, 1, 0, 0, 2_040, 2_047, 2_048, 5, 70_000, 6, 7];
-    at_once(&mut client, |it| sizes.iter().for_each(|size| it.publish(0, "t", 0, &vec![7; *size])));
+    at_once(&mut client, |it| {
+        sizes.iter().for_each(|size| it.publish_raw(0, "t", 0, &vec![7; *size]).unwrap())
+    });
     let messages = forwarded(&broker, 2, sizes.len());
     assert_eq!(Vec::from_iter(messages.iter().map(|it| it.payload.len())), sizes);
 }
@@ -151,22 +154,23 @@ fn batch_with_mixed_payload_sizes_is_forwarded_in_order() {
 #[test]
 fn last_retained_message_of_a_batch_is_kept() {
     let broker = broker(|_| {});
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 3, 1..=5);
-    (1..=5).for_each(|id| assert_eq!(client.read_kind(4).id(), id));
-    client.subscribe("t", 0);
-    assert_eq!(client.read_publish().payload, [0, 5]);
+    (1..=5).for_each(|id| assert_eq!(client.read_ack(4).unwrap().id, id));
+    client.try_subscribe("t", 0).unwrap();
+    assert_eq!(client.read_publish().unwrap().payload, [0, 5]);
 }
 
 #[test]
 fn local_subscribers_get_all_of_a_batch_that_is_also_forwarded() {
     for (filter, workers) in [("t", 1), ("t", 2), ("$share/g/t", 2)] {
         let broker = broker(|config| config.workers = workers);
-        let mut subscriber = Client::v5(broker.address(), "s");
-        subscriber.subscribe(filter, 0);
-        let mut client = Client::v5(broker.address(), "c");
+        let mut subscriber = client::v5(broker.address(), "s");
+        subscriber.try_subscribe(filter, 0).unwrap();
+        let mut client = client::v5(broker.address(), "c");
         series(&mut client, 0, 1..=5);
-        (1..=5).for_each(|number| assert_eq!(subscriber.read_publish().payload, [0, number]));
+        (1..=5)
+            .for_each(|number| assert_eq!(subscriber.read_publish().unwrap().payload, [0, number]));
         assert_eq!(numbers(&forwarded(&broker, 2, 5)), [1, 2, 3, 4, 5]);
     }
 }
@@ -175,7 +179,7 @@ fn local_subscribers_get_all_of_a_batch_that_is_also_forwarded() {
 fn messages_for_a_shared_group_on_a_peer_are_forwarded_individually() {
     let broker = broker(|_| {});
     broker.node.add_member(3, "g", "t");
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     series(&mut client, 2, 1..=3);
     assert_eq!(forwarded(&broker, 2, 3), forwarded(&broker, 3, 3));
     assert_eq!(*broker.outside.bursts.lock(), [1, 1, 1, 3]);
@@ -209,9 +213,9 @@ fn bursts_and_single_messages_from_a_peer_stay_in_order_on_any_worker() {
         [&["a"], &["a", "b", "b", "a"], &["b"], &["a", "x", "b"], &["b", "b"]];
     for (workers, lane) in [(1, 0), (2, 0), (2, 1)] {
         let broker = TestBroker::with(|config| config.workers = workers);
-        let mut client = Client::v5(broker.address(), "c");
-        client.subscribe("a", 0);
-        client.subscribe("b", 1);
+        let mut client = client::v5(broker.address(), "c");
+        client.try_subscribe("a", 0).unwrap();
+        client.try_subscribe("b", 1).unwrap();
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             let outcomes = from_peer(&broker, lane, qos, &bursts);
             for ((number, topic), outcome) in (0..).zip(bursts.concat()).zip(outcomes) {
@@ -219,12 +223,12 @@ fn bursts_and_single_messages_from_a_peer_stay_in_order_on_any_worker() {
                     assert!(outcome == Outcome::NoSubscribers || qos == QoS::AtMostOnce);
                     continue;
                 }
-                let got = client.read_publish();
+                let got = client.read_publish().unwrap();
                 let qos = if topic == "a" { 0 } else { qos.as_u8() };
                 assert_eq!((&*got.topic, got.payload[1], got.qos), (topic, number, qos));
                 assert_eq!(outcome, Outcome::Held);
             }
-            client.assert_silent();
+            client.expect_idle().unwrap();
         }
     }
 }
@@ -236,11 +240,11 @@ fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
             (config.limits.inbox_messages_max, config.limits.spill_messages_max) = (3, 0);
             config.limits.overflow = Overflow::DropNewest;
         });
-        let mut client = Client::dial(broker.address(), true);
-        client.connect(&Connect::resume("c", 600));
-        client.subscribe("t", 1);
-        client.packet(0xe0, &[]);
-        client.closed();
+        let mut client = client::dial(broker.address(), V5);
+        client.handshake(&client::resume("c", 600)).unwrap();
+        client.try_subscribe("t", 1).unwrap();
+        client.send_packet(0xe0, &[]).unwrap();
+        client.read_until_closed().unwrap();
         let (held, full) = (Outcome::Held, Outcome::Refused(0x97));
         let outcomes = from_peer(&broker, lane, QoS::AtLeastOnce, &[&["t"; 5]]);
         assert_eq!(outcomes, [held, held, held, full, full]);
@@ -251,9 +255,10 @@ fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
 fn worker_flushes_mid_burst_so_that_a_small_inbox_does_not_overflow() {
     for lane in [0, 1] {
         let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 600);
-        let mut client = Client::v5(broker.address(), "c");
-        client.subscribe("t", 0);
+        let mut client = client::v5(broker.address(), "c");
+        client.try_subscribe("t", 0).unwrap();
         from_peer(&broker, lane, QoS::AtMostOnce, &[&["t"; 250][..]; 3]);
-        (0..750_u16).for_each(|it| assert_eq!(client.read_publish().payload, it.to_be_bytes()));
+        (0..750_u16)
+            .for_each(|it| assert_eq!(client.read_publish().unwrap().payload, it.to_be_bytes()));
     }
 }

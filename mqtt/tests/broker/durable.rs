@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use spanmq_mqtt::config::{Durability, StoreConfig};
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Client, framed, unsubscribe};
 
-use crate::support::client::{Client, Connect, packet};
-use crate::support::{OneNode, TestBroker, eventually};
+use crate::support::{OneNode, TestBroker, client, eventually};
 
 fn start(node: &std::sync::Arc<OneNode>, dir: &Path, durability: Durability) -> TestBroker {
     TestBroker::on(node.clone(), |config| {
@@ -15,8 +16,8 @@ fn start(node: &std::sync::Arc<OneNode>, dir: &Path, durability: Durability) -> 
 }
 
 fn resume(broker: &TestBroker, id: &str) -> (Client, bool) {
-    let mut client = Client::dial(broker.address(), true);
-    let present = client.connect(&Connect::resume(id, 600)).body[0] == 1;
+    let mut client = client::dial(broker.address(), V5);
+    let present = client.handshake(&client::resume(id, 600)).unwrap().session_present;
     (client, present)
 }
 
@@ -26,14 +27,14 @@ fn acknowledged_messages_survive_a_restart() {
         let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
         let broker = start(&node, dir.path(), durability);
         let (mut client, _) = resume(&broker, "keeper");
-        assert_eq!(client.subscribe("t/#", 2), 2);
+        assert_eq!(client.try_subscribe("t/#", 2).unwrap(), 2);
         drop(client);
         eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
-        let mut publisher = Client::v5(broker.address(), "pub");
+        let mut publisher = client::v5(broker.address(), "pub");
         for id in 1..=20 {
-            publisher.publish(if id % 2 == 0 { 2 } else { 4 }, "t/x", id, &[id as u8]);
-            let answer = publisher.read();
-            assert_eq!((answer.id(), answer.code()), (id, 0));
+            publisher.publish_raw(if id % 2 == 0 { 2 } else { 4 }, "t/x", id, &[id as u8]).unwrap();
+            let answer = publisher.read_ack(if id % 2 == 0 { 4 } else { 5 }).unwrap();
+            assert_eq!((answer.id, answer.code), (id, 0));
         }
         drop(publisher);
         drop(broker);
@@ -41,19 +42,19 @@ fn acknowledged_messages_survive_a_restart() {
         let (mut client, present) = resume(&broker, "keeper");
         assert!(present);
         for id in 1..=20u8 {
-            let publish = client.read_publish();
+            let publish = client.read_publish().unwrap();
             assert_eq!((publish.payload, publish.dup), (vec![id], false));
-            client.ack(if publish.qos == 1 { 4 } else { 5 }, publish.id);
+            client.ack(if publish.qos == 1 { 4 } else { 5 }, publish.id).unwrap();
         }
         for _ in 0..10 {
-            let pubrel = client.read_kind(6);
-            client.ack(7, pubrel.id());
+            let pubrel = client.read_ack(6).unwrap();
+            client.ack(7, pubrel.id).unwrap();
         }
-        client.assert_silent();
+        client.expect_idle().unwrap();
         drop(broker);
         let broker = start(&node, dir.path(), durability);
         let (mut client, _) = resume(&broker, "keeper");
-        client.assert_silent();
+        client.expect_idle().unwrap();
     }
 }
 
@@ -64,25 +65,25 @@ fn an_unfinished_qos_2_message_is_not_routed_again_after_a_restart() {
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut publisher, _) = resume(&broker, "pub");
     let (mut keeper, _) = resume(&broker, "keeper");
-    assert_eq!(keeper.subscribe("t", 2), 2);
+    assert_eq!(keeper.try_subscribe("t", 2).unwrap(), 2);
     drop(keeper);
-    publisher.publish(4, "t", 5, b"once");
-    assert_eq!(publisher.read_kind(5).id(), 5);
+    publisher.publish_raw(4, "t", 5, b"once").unwrap();
+    assert_eq!(publisher.read_ack(5).unwrap().id, 5);
     drop((publisher, broker));
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut publisher, present) = resume(&broker, "pub");
     assert!(present);
-    publisher.publish(4 | 8, "t", 5, b"once");
-    assert_eq!(publisher.read_kind(5).id(), 5);
-    publisher.ack(6, 5);
-    assert_eq!(publisher.read_kind(7).id(), 5);
+    publisher.publish_raw(4 | 8, "t", 5, b"once").unwrap();
+    assert_eq!(publisher.read_ack(5).unwrap().id, 5);
+    publisher.ack(6, 5).unwrap();
+    assert_eq!(publisher.read_ack(7).unwrap().id, 5);
     let (mut keeper, _) = resume(&broker, "keeper");
-    let publish = keeper.read_publish();
+    let publish = keeper.read_publish().unwrap();
     assert_eq!(publish.payload, b"once");
-    keeper.ack(5, publish.id);
-    keeper.read_kind(6);
-    keeper.ack(7, publish.id);
-    keeper.assert_silent();
+    keeper.ack(5, publish.id).unwrap();
+    keeper.read_ack(6).unwrap();
+    keeper.ack(7, publish.id).unwrap();
+    keeper.expect_idle().unwrap();
 }
 
 #[test]
@@ -93,21 +94,21 @@ fn messages_beyond_the_memory_limit_are_spilled_and_delivered() {
         config.limits.inbox_messages_max = 10;
     });
     let (mut client, _) = resume(&broker, "keeper");
-    client.subscribe("t", 1);
+    client.try_subscribe("t", 1).unwrap();
     drop(client);
     eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut publisher = client::v5(broker.address(), "pub");
     for id in 1..=200u16 {
-        publisher.publish(2, "t", id, &id.to_be_bytes());
-        assert_eq!(publisher.read_kind(4).code(), 0);
+        publisher.publish_raw(2, "t", id, &id.to_be_bytes()).unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
     }
     let (mut client, _) = resume(&broker, "keeper");
     for id in 1..=200u16 {
-        let publish = client.read_publish();
+        let publish = client.read_publish().unwrap();
         assert_eq!(publish.payload, id.to_be_bytes());
-        client.ack(4, publish.id);
+        client.ack(4, publish.id).unwrap();
     }
-    client.assert_silent();
+    client.expect_idle().unwrap();
 }
 
 #[test]
@@ -115,11 +116,11 @@ fn a_clean_start_leaves_nothing_of_the_old_session_in_the_store() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "c");
-    client.subscribe("t", 1);
+    client.try_subscribe("t", 1).unwrap();
     drop(client);
-    let mut clean = Client::v5(broker.address(), "c");
-    clean.publish(2, "t", 1, b"x");
-    assert_eq!(clean.read_kind(4).code(), 0x10);
+    let mut clean = client::v5(broker.address(), "c");
+    clean.publish_raw(2, "t", 1, b"x").unwrap();
+    assert_eq!(clean.read_ack(4).unwrap().code, 0x10);
     drop((clean, broker));
     let broker = start(&node, dir.path(), Durability::Local);
     assert_eq!(broker.handle.metrics().sessions.get(), 0);
@@ -133,20 +134,20 @@ fn new_and_resumed_clients_can_subscribe_to_a_recovered_filter() {
     let broker = start(&node, dir.path(), Durability::Local);
     for id in ["a", "b", "c"] {
         let (mut client, _) = resume(&broker, id);
-        assert_eq!(client.subscribe("t", 1), 1);
+        assert_eq!(client.try_subscribe("t", 1).unwrap(), 1);
     }
     drop(broker);
     let broker = start(&node, dir.path(), Durability::Local);
     // A new client may land on a worker with or without a recovered subscription to this filter.
     let mut others: Vec<Client> =
-        (0..4).map(|number| Client::v5(broker.address(), &format!("new{number}"))).collect();
+        (0..4).map(|number| client::v5(broker.address(), &format!("new{number}"))).collect();
     for client in &mut others {
-        assert_eq!(client.subscribe("t", 1), 1);
+        assert_eq!(client.try_subscribe("t", 1).unwrap(), 1);
     }
     for id in ["a", "b", "c"] {
         let (mut client, present) = resume(&broker, id);
         assert!(present);
-        assert_eq!(client.subscribe("t", 1), 1);
+        assert_eq!(client.try_subscribe("t", 1).unwrap(), 1);
     }
 }
 
@@ -162,8 +163,8 @@ fn message_reloaded_right_after_spilling_is_not_lost() {
         config.limits.in_flight_max = 2;
     });
     let (mut keeper, _) = resume(&broker, "keeper");
-    assert_eq!(keeper.subscribe("t", 1), 1);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    assert_eq!(keeper.try_subscribe("t", 1).unwrap(), 1);
+    let mut publisher = client::v5(broker.address(), "pub");
     let (mut next, mut sent) = (0u32, 0u32);
     for _ in 0..400 {
         // One write, so that the broker takes them in one tick.
@@ -174,25 +175,25 @@ fn message_reloaded_right_after_spilling_is_not_lost() {
             body.extend(id.to_be_bytes());
             body.push(0);
             body.extend(sent.to_be_bytes());
-            burst.extend(packet(0x32, &body));
+            burst.extend(framed(0x32, &body));
             sent += 1;
         }
-        publisher.send(&burst);
+        publisher.send(&burst).unwrap();
         // Acknowledge all but the last four, so that the in-memory queue drains at times.
         while next + 4 < sent {
-            let publish = keeper.read_publish();
+            let publish = keeper.read_publish().unwrap();
             assert_eq!(publish.payload, next.to_be_bytes());
-            keeper.ack(4, publish.id);
+            keeper.ack(4, publish.id).unwrap();
             next += 1;
         }
         for _ in 0..8 {
-            assert_eq!(publisher.read_kind(4).code(), 0);
+            assert_eq!(publisher.read_ack(4).unwrap().code, 0);
         }
     }
     while next < sent {
-        let publish = keeper.read_publish();
+        let publish = keeper.read_publish().unwrap();
         assert_eq!(publish.payload, next.to_be_bytes());
-        keeper.ack(4, publish.id);
+        keeper.ack(4, publish.id).unwrap();
         next += 1;
     }
     let lost = &broker.handle.metrics().dropped[spanmq_session::DropReason::Lost as usize];
@@ -201,9 +202,9 @@ fn message_reloaded_right_after_spilling_is_not_lost() {
 
 /// Publishes to `topic` at QoS 1, and returns the PUBACK reason code.
 fn publish(broker: &TestBroker, topic: &str, payload: &[u8]) -> u8 {
-    let mut publisher = Client::v5(broker.address(), "pub");
-    publisher.publish(2, topic, 1, payload);
-    publisher.read().code()
+    let mut publisher = client::v5(broker.address(), "pub");
+    publisher.publish_raw(2, topic, 1, payload).unwrap();
+    publisher.read_ack(4).unwrap().code
 }
 
 #[test]
@@ -215,14 +216,14 @@ fn sessions_and_queued_messages_survive_a_durability_change() {
     };
     let broker = start(&node, dir, Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
-    client.subscribe("old", 1);
-    client.subscribe("both", 1);
+    client.try_subscribe("old", 1).unwrap();
+    client.try_subscribe("both", 1).unwrap();
     drop(client);
     gone(&broker);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut publisher = client::v5(broker.address(), "pub");
     for number in 0..2_000u16 {
-        publisher.publish(2, "old", 1, &number.to_be_bytes());
-        assert_eq!(publisher.read().code(), 0);
+        publisher.publish_raw(2, "old", 1, &number.to_be_bytes()).unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
     }
     drop(publisher);
     drop(broker);
@@ -232,12 +233,13 @@ fn sessions_and_queued_messages_survive_a_durability_change() {
     let (mut client, present) = resume(&broker, "keeper");
     assert!(present);
     for number in 0..2_000u16 {
-        let publish = client.read_publish();
+        let publish = client.read_publish().unwrap();
         assert_eq!(publish.payload, number.to_be_bytes());
-        client.ack(4, publish.id);
+        client.ack(4, publish.id).unwrap();
     }
-    client.unsubscribe("old");
-    client.subscribe("new", 1);
+    client.send(&unsubscribe(V5, 9, &[b"old"])).unwrap();
+    client.read().unwrap();
+    client.try_subscribe("new", 1).unwrap();
     drop(client);
     gone(&broker);
     drop(broker);
@@ -249,9 +251,9 @@ fn sessions_and_queued_messages_survive_a_durability_change() {
     let broker = start(&node, dir, Durability::Local);
     let (mut client, present) = resume(&broker, "keeper");
     assert!(present);
-    let received = [client.read_publish().payload, client.read_publish().payload];
+    let received = [client.read_publish().unwrap().payload, client.read_publish().unwrap().payload];
     assert_eq!(received, [b"both".to_vec(), b"new".to_vec()]);
-    client.assert_silent();
+    client.expect_idle().unwrap();
 }
 
 #[test]
@@ -259,7 +261,7 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
-    client.subscribe("t", 1);
+    client.try_subscribe("t", 1).unwrap();
     drop(client);
     eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
     assert_eq!(publish(&broker, "t", &[7; 1_000]), 0);
@@ -275,5 +277,5 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
     assert!(text.contains("TooMuch"), "{text}");
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
-    assert_eq!(client.read_publish().payload, [7; 1_000], "the journal is intact");
+    assert_eq!(client.read_publish().unwrap().payload, [7; 1_000], "the journal is intact");
 }

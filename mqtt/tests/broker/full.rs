@@ -3,9 +3,9 @@
 
 use spanmq_mqtt::config::BrokerConfig;
 use spanmq_session::Overflow;
+use spanmq_test_client::Version::V5;
 
-use crate::support::client::{Client, Connect};
-use crate::support::{TestBroker, eventually};
+use crate::support::{TestBroker, client, eventually};
 
 fn small(config: &mut BrokerConfig) {
     config.limits.inbox_messages_max = 4;
@@ -13,9 +13,9 @@ fn small(config: &mut BrokerConfig) {
 
 /// Creates an offline persistent session that subscribes to `filter`.
 fn leave(broker: &TestBroker, id: &str, filter: &str) {
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::resume(id, 3_600));
-    client.subscribe(filter, 2);
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::resume(id, 3_600)).unwrap();
+    client.try_subscribe(filter, 2).unwrap();
     drop(client);
     eventually("the disconnect", || broker.handle.metrics().clients.get() == 0);
 }
@@ -24,33 +24,33 @@ fn leave(broker: &TestBroker, id: &str, filter: &str) {
 fn full_offline_session_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "away", "#");
-    let mut here = Client::v3(broker.address(), "here");
-    here.subscribe("t", 2);
-    let mut publisher = Client::v3(broker.address(), "publisher");
+    let mut here = client::v3(broker.address(), "here");
+    here.try_subscribe("t", 2).unwrap();
+    let mut publisher = client::v3(broker.address(), "publisher");
     for number in 1..=20_u8 {
         let id = u16::from(number);
         let exactly_once = number % 2 == 0;
-        publisher.publish(if exactly_once { 4 } else { 2 }, "t", id, &[number]);
-        assert_eq!(publisher.read_kind(if exactly_once { 5 } else { 4 }).id(), id);
+        publisher.publish_raw(if exactly_once { 4 } else { 2 }, "t", id, &[number]).unwrap();
+        assert_eq!(publisher.read_ack(if exactly_once { 5 } else { 4 }).unwrap().id, id);
         if exactly_once {
-            publisher.ack(6, id);
-            publisher.read_kind(7);
+            publisher.ack(6, id).unwrap();
+            publisher.read_ack(7).unwrap();
         }
-        let publish = here.read_publish();
+        let publish = here.read_publish().unwrap();
         assert_eq!(publish.payload, [number]);
-        here.ack(if exactly_once { 5 } else { 4 }, publish.id);
+        here.ack(if exactly_once { 5 } else { 4 }, publish.id).unwrap();
         if exactly_once {
-            here.read_kind(6);
-            here.ack(7, publish.id);
+            here.read_ack(6).unwrap();
+            here.ack(7, publish.id).unwrap();
         }
     }
-    here.assert_silent();
-    let mut away = Client::dial(broker.address(), true);
-    away.connect(&Connect::resume("away", 3_600));
+    here.expect_idle().unwrap();
+    let mut away = client::dial(broker.address(), V5);
+    away.handshake(&client::resume("away", 3_600)).unwrap();
     for number in 17..=20 {
-        assert_eq!(away.read_publish().payload, [number], "the newest, in order");
+        assert_eq!(away.read_publish().unwrap().payload, [number], "the newest, in order");
     }
-    away.assert_silent();
+    away.expect_idle().unwrap();
 }
 
 #[test]
@@ -60,42 +60,42 @@ fn refused_3_1_1_publisher_is_disconnected_and_can_reconnect() {
         config.limits.overflow = Overflow::DropNewest;
     });
     leave(&broker, "away", "#");
-    let mut publisher = Client::v3(broker.address(), "publisher");
+    let mut publisher = client::v3(broker.address(), "publisher");
     for id in 1..=5 {
-        publisher.publish(2, "t", id, b"x");
+        publisher.publish_raw(2, "t", id, b"x").unwrap();
     }
     for id in 1..=4 {
-        assert_eq!(publisher.read_kind(4).id(), id);
+        assert_eq!(publisher.read_ack(4).unwrap().id, id);
     }
-    assert_eq!(publisher.closed(), None);
-    let mut publisher = Client::v3(broker.address(), "publisher");
-    publisher.assert_silent();
+    assert_eq!(publisher.read_until_closed().unwrap(), None);
+    let mut publisher = client::v3(broker.address(), "publisher");
+    publisher.expect_idle().unwrap();
 }
 
 #[test]
 fn oversized_retained_message_is_delivered_without_blocking_the_publisher() {
     let broker = TestBroker::with(|config| config.limits.retained_message_bytes_max = 1);
-    let mut here = Client::v3(broker.address(), "here");
-    here.subscribe("t", 1);
-    let mut publisher = Client::v3(broker.address(), "publisher");
-    publisher.publish(3, "t", 1, b"too long");
-    assert_eq!(publisher.read_kind(4).id(), 1);
-    assert_eq!(here.read_publish().payload, b"too long");
-    let mut publisher = Client::v5(broker.address(), "publisher");
-    publisher.publish(3, "t", 1, b"too long");
-    assert_eq!(publisher.read_kind(4).code(), 0x97);
+    let mut here = client::v3(broker.address(), "here");
+    here.try_subscribe("t", 1).unwrap();
+    let mut publisher = client::v3(broker.address(), "publisher");
+    publisher.publish_raw(3, "t", 1, b"too long").unwrap();
+    assert_eq!(publisher.read_ack(4).unwrap().id, 1);
+    assert_eq!(here.read_publish().unwrap().payload, b"too long");
+    let mut publisher = client::v5(broker.address(), "publisher");
+    publisher.publish_raw(3, "t", 1, b"too long").unwrap();
+    assert_eq!(publisher.read_ack(4).unwrap().code, 0x97);
 }
 
 #[test]
 fn full_offline_shared_group_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "member", "$share/g/#");
-    let mut publisher = Client::v3(broker.address(), "publisher");
+    let mut publisher = client::v3(broker.address(), "publisher");
     // So many that a delay of one second per message would exceed the test's timeout.
     for id in 1..=200 {
-        publisher.publish(2, "t", id, b"x");
+        publisher.publish_raw(2, "t", id, b"x").unwrap();
     }
     for id in 1..=200 {
-        assert_eq!(publisher.read_kind(4).id(), id);
+        assert_eq!(publisher.read_ack(4).unwrap().id, id);
     }
 }

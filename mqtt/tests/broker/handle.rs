@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use spanmq_mqtt::query::{ClientQuery, SubscriptionQuery};
+use spanmq_test_client::Version::V5;
 
-use crate::support::client::{Client, Connect};
-use crate::support::{TestBroker, block_on};
+use crate::support::{TestBroker, block_on, client};
 
 #[test]
 fn handle_lists_and_kicks_clients() {
     let broker = TestBroker::start();
-    let mut one = Client::v5(broker.address(), "one");
-    one.subscribe("a/#", 1);
-    let two = Client::v5(broker.address(), "two");
+    let mut one = client::v5(broker.address(), "one");
+    one.try_subscribe("a/#", 1).unwrap();
+    let two = client::v5(broker.address(), "two");
     let clients = block_on(broker.handle.clients(ClientQuery::default()));
     assert_eq!(clients.len(), 2);
     let query = SubscriptionQuery { filter: Some("a/#".into()), ..Default::default() };
     let subscriptions = block_on(broker.handle.subscriptions(query));
     assert_eq!((&*subscriptions[0].client_id, subscriptions[0].qos), ("one", 1));
     assert!(block_on(broker.handle.kick("one".into(), true)));
-    assert_eq!(one.closed(), Some(0x98));
+    assert_eq!(one.read_until_closed().unwrap(), Some(0x98));
     assert!(!block_on(broker.handle.kick("one".into(), true)));
     drop(two);
 }
@@ -27,12 +27,12 @@ fn handle_lists_and_kicks_clients() {
 #[test]
 fn session_can_be_handed_over_to_another_node() {
     let broker = TestBroker::start();
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::resume("c", 600));
-    client.subscribe("t", 1);
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::resume("c", 600)).unwrap();
+    client.try_subscribe("t", 1).unwrap();
     let newer = u64::MAX;
     assert!(block_on(broker.handle.freeze("c".into(), newer)).is_some());
-    assert_eq!(client.closed(), Some(0x8e));
+    assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
     let left = block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap();
     // The requesting node may have failed, so the session is kept until the hand-over is final.
     assert_eq!(block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap(), left);
@@ -44,11 +44,11 @@ fn session_can_be_handed_over_to_another_node() {
 #[test]
 fn broker_stop_disconnects_every_client() {
     let broker = TestBroker::start();
-    let mut v5 = Client::v5(broker.address(), "v5");
-    let mut v3 = Client::v3(broker.address(), "v3");
+    let mut v5 = client::v5(broker.address(), "v5");
+    let mut v3 = client::v3(broker.address(), "v3");
     broker.stop();
-    assert_eq!(v5.closed(), Some(0x8b));
-    assert_eq!(v3.closed(), None);
+    assert_eq!(v5.read_until_closed().unwrap(), Some(0x8b));
+    assert_eq!(v3.read_until_closed().unwrap(), None);
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn client_and_subscription_lists_are_paginated_in_order() {
     let names: Vec<String> = (0..30).map(|n| format!("c{n:02}")).collect();
     let mut clients = Vec::new();
     for (n, name) in names.iter().enumerate().rev() {
-        let mut client = Client::v5(broker.address(), name);
-        client.subscribe(&format!("own/{name}"), 0);
-        client.subscribe(if n % 3 == 0 { "a/+" } else { "$share/g/a/b" }, 1);
+        let mut client = client::v5(broker.address(), name);
+        client.try_subscribe(&format!("own/{name}"), 0).unwrap();
+        client.try_subscribe(if n % 3 == 0 { "a/+" } else { "$share/g/a/b" }, 1).unwrap();
         clients.push(client);
     }
     let mut found: Vec<String> = Vec::new();

@@ -8,10 +8,10 @@ use spanmq_clock::Instant;
 use spanmq_mqtt::config::StoreConfig;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
 use spanmq_session::SessionExport;
+use spanmq_test_client::Version::V5;
 
-use crate::support::client::{Client, Connect};
 use crate::support::forward::forward;
-use crate::support::{OneNode, TestBroker, block_on, eventually};
+use crate::support::{OneNode, TestBroker, block_on, client, eventually};
 
 /// The epoch of another node's claim on the session, newer than any local epoch.
 const CLAIM: u64 = 1_000;
@@ -27,18 +27,18 @@ fn start(node: &Arc<OneNode>, dir: &std::path::Path) -> TestBroker {
 
 /// Creates the offline persistent session `keeper`, subscribed to `t`.
 fn leave_waiting(broker: &TestBroker, qos: u8) {
-    let mut keeper = Client::dial(broker.address(), true);
-    keeper.connect(&Connect::resume("keeper", 600));
-    assert_eq!(keeper.subscribe("t", qos), qos);
+    let mut keeper = client::dial(broker.address(), V5);
+    keeper.handshake(&client::resume("keeper", 600)).unwrap();
+    assert_eq!(keeper.try_subscribe("t", qos).unwrap(), qos);
     drop(keeper);
     eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
 }
 
 fn publish(broker: &TestBroker, numbers: std::ops::RangeInclusive<u16>) {
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut publisher = client::v5(broker.address(), "pub");
     for id in numbers {
-        publisher.publish(2, "t", id, &id.to_be_bytes());
-        assert_eq!(publisher.read_kind(4).code(), 0);
+        publisher.publish_raw(2, "t", id, &id.to_be_bytes()).unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
     }
     drop(publisher);
     eventually("the publisher is gone", || broker.handle.metrics().clients.get() == 0);
@@ -134,10 +134,10 @@ fn restart_during_hand_over_forwards_the_whole_queue_again() {
 fn long_queue_of_a_moved_session_is_forwarded_in_several_batches() {
     let broker = TestBroker::with(|config| config.limits.inbox_bytes_max = 1 << 30);
     leave_waiting(&broker, 1);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut publisher = client::v5(broker.address(), "pub");
     for id in 1..=9u16 {
-        publisher.publish(2, "t", id, &vec![0; 1_000_000]);
-        assert_eq!(publisher.read_kind(4).code(), 0);
+        publisher.publish_raw(2, "t", id, &vec![0; 1_000_000]).unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
     }
     let batches = block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]));
     assert!(batches.len() > 1 && batches.iter().all(|batch| batch.len() < 5 << 20));
@@ -171,18 +171,18 @@ fn late_batch_is_refused_while_the_session_is_being_handed_over() {
 fn late_qos_2_message_is_not_deduplicated_against_a_discarded_session() {
     let broker = TestBroker::with(|config| config.workers = 1);
     leave_waiting(&broker, 2);
-    let mut publisher = Client::v5(broker.address(), "pub");
-    publisher.publish(4, "t", 1, b"once");
-    assert_eq!(publisher.read_kind(5).code(), 0);
+    let mut publisher = client::v5(broker.address(), "pub");
+    publisher.publish_raw(4, "t", 1, b"once").unwrap();
+    assert_eq!(publisher.read_ack(5).unwrap().code, 0);
     let [batch] = &block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]))[..] else {
         panic!("expected one batch");
     };
     block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
     broker.node.take_session("keeper", 2);
-    let mut keeper = Client::dial(broker.address(), true);
-    assert_eq!(keeper.connect(&Connect::resume("keeper", 600)).body[0], 1);
+    let mut keeper = client::dial(broker.address(), V5);
+    assert!(keeper.handshake(&client::resume("keeper", 600)).unwrap().session_present);
     assert!(block_on(broker.handle.take_late(batch)));
-    assert_eq!(keeper.read_publish().payload, b"once");
+    assert_eq!(keeper.read_publish().unwrap().payload, b"once");
     assert!(block_on(broker.handle.take_late(batch)));
-    keeper.assert_silent();
+    keeper.expect_idle().unwrap();
 }

@@ -9,13 +9,14 @@ use spanmq_mqtt::ports::{
 };
 use spanmq_session::codec::{BurstRest, BurstWriter};
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Ack, Client, Packet, Property};
 
-use crate::support::client::{Client, Connect};
-use crate::support::{TestBroker, block_on, eventually};
+use crate::support::{TestBroker, block_on, client, eventually};
 
 fn link_client(broker: &TestBroker) -> Client {
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::new("us-east:routesync:1").user("link"));
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::clean("us-east:routesync:1").user("link")).unwrap();
     client
 }
 
@@ -24,19 +25,19 @@ fn link_client(broker: &TestBroker) -> Client {
 fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
     let broker = TestBroker::start();
     let mut spy = link_client(&broker);
-    spy.subscribe("$LINK/#", 0);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::new("actor").user("link"));
-    let list = b"\x08\x00\x04resp\x09\x00\x02id";
-    client.publish_with(2, "$LINK/cluster/route/us-east", 1, list, b"term");
-    assert_eq!(client.read_kind(4).code(), 0x10);
-    client.publish(5, "$LINK/cluster/msg/us-east", 2, b"record");
-    assert_eq!(client.read_kind(5).code(), 0x10);
-    client.ack(6, 2);
-    assert_eq!(client.read_kind(7).code(), 0);
-    client.publish(0, "$LINK/cluster/route/us-east", 0, b"heartbeat");
-    client.assert_silent();
-    spy.assert_silent();
+    spy.try_subscribe("$LINK/#", 0).unwrap();
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::clean("actor").user("link")).unwrap();
+    let list = [Property::Text(0x08, "resp".into()), Property::Binary(0x09, b"id".into())];
+    client.publish_raw_with(2, "$LINK/cluster/route/us-east", 1, &list, b"term").unwrap();
+    assert_eq!(client.read_ack(4).unwrap().code, 0x10);
+    client.publish_raw(5, "$LINK/cluster/msg/us-east", 2, b"record").unwrap();
+    assert_eq!(client.read_ack(5).unwrap().code, 0x10);
+    client.ack(6, 2).unwrap();
+    assert_eq!(client.read_ack(7).unwrap().code, 0);
+    client.publish_raw(0, "$LINK/cluster/route/us-east", 0, b"heartbeat").unwrap();
+    client.expect_idle().unwrap();
+    spy.expect_idle().unwrap();
     let seen = broker.outside.control.lock().clone();
     assert_eq!(seen.len(), 3);
     assert_eq!((seen[0].kind, &*seen[0].cluster), (ControlKind::Route, "us-east"));
@@ -53,11 +54,10 @@ fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
     let codes = ("spanmq-link-codes", "0*2,151".to_owned());
     *broker.outside.verdict.lock() = Some(Verdict::AckWith(codes));
     let mut client = link_client(&broker);
-    client.publish(2, "$LINK/cluster/msg/us-east", 1, b"bundle");
-    let ack = client.read_kind(4);
-    // The PUBACK after the packet ID: reason code, property length, one user property.
-    let rest = [&[0, 29, 0x26, 0, 17][..], b"spanmq-link-codes", &[0, 7], b"0*2,151"].concat();
-    assert_eq!((ack.id(), &ack.body[2..]), (1, &rest[..]));
+    client.publish_raw(2, "$LINK/cluster/msg/us-east", 1, b"bundle").unwrap();
+    let ack = client.read_ack(4).unwrap();
+    let codes = Property::User("spanmq-link-codes".into(), "0*2,151".into());
+    assert_eq!(ack, Ack { id: 1, code: 0, properties: vec![codes] });
 }
 
 // Covers the link protocol rule W-25.
@@ -66,41 +66,41 @@ fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
     *broker.outside.verdict.lock() = Some(Verdict::Disconnect(0x83));
     let mut client = link_client(&broker);
-    client.publish(2, "$LINK/cluster/route/us-east", 1, b"garbage");
-    let raw = client.read();
-    assert_eq!((raw.kind(), raw.body[0]), (14, 0x83));
+    client.publish_raw(2, "$LINK/cluster/route/us-east", 1, b"garbage").unwrap();
+    let packet = client.read().unwrap();
+    assert!(matches!(packet, Packet::Disconnect { code: 0x83, .. }), "{packet:?}");
 }
 
 // Covers the access rules A4 and A-6.
 #[test]
 fn ordinary_clients_are_denied_reserved_dollar_topics() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     for topic in ["$LINK/cluster/route/x", "$LINK/cluster/msg/x", "$SYS/x", "$LINK/y"] {
-        client.publish(2, topic, 1, b"");
-        assert_eq!(client.read_kind(4).code(), 0x87, "{topic}");
+        client.publish_raw(2, topic, 1, b"").unwrap();
+        assert_eq!(client.read_ack(4).unwrap().code, 0x87, "{topic}");
     }
     for filter in ["$LINK/#", "$share/g/$LINK/cluster/resp/+/+", "secret/#", "$share/g/secret"] {
-        assert_eq!(client.subscribe(filter, 0), 0x87, "{filter}");
+        assert_eq!(client.try_subscribe(filter, 0).unwrap(), 0x87, "{filter}");
     }
     assert!(broker.outside.control.lock().is_empty());
     assert_eq!(broker.handle.metrics().subscriptions.get(), 0, "a refused filter is not stored");
-    let mut old = Client::v3(broker.address(), "old");
-    old.publish(2, "secret/x", 1, b"");
-    assert_eq!(old.read_kind(4).id(), 1, "3.1.1 gets a plain PUBACK");
+    let mut old = client::v3(broker.address(), "old");
+    old.publish_raw(2, "secret/x", 1, b"").unwrap();
+    assert_eq!(old.read_ack(4).unwrap().id, 1, "3.1.1 gets a plain PUBACK");
 }
 
 #[test]
 fn acl_change_invalidates_the_cached_authorization_of_a_topic() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
+    let mut client = client::v5(broker.address(), "c");
     for id in 1..3 {
-        client.publish(2, "closed", id, b"");
-        assert_eq!(client.read_kind(4).code(), 0x10);
+        client.publish_raw(2, "closed", id, b"").unwrap();
+        assert_eq!(client.read_ack(4).unwrap().code, 0x10);
     }
     broker.rules.change();
-    client.publish(2, "closed", 3, b"");
-    assert_eq!(client.read_kind(4).code(), 0x87);
+    client.publish_raw(2, "closed", 3, b"").unwrap();
+    assert_eq!(client.read_ack(4).unwrap().code, 0x87);
 }
 
 fn message(topic: &str, origin: Origin) -> Arc<Message> {
@@ -130,22 +130,22 @@ fn answer<T: Send + 'static>(send: impl FnOnce(Done<T>)) -> T {
 #[test]
 fn messages_from_a_link_are_delivered_and_their_outcomes_reported() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("t/+", 1);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("t/+", 1).unwrap();
     let link = Origin::Link("us-east".into());
     let batch = vec![message("t/1", link.clone()), message("nobody", link)];
     let outcomes = answer(|done| broker.handle.publish(batch, done));
     assert_eq!(outcomes, Outcomes::Each(vec![Outcome::Held, Outcome::NoSubscribers]));
-    assert_eq!(client.read_publish().topic, "t/1");
+    assert_eq!(client.read_publish().unwrap().topic, "t/1");
 }
 
 #[test]
 fn peer_batch_from_several_publishers_reaches_local_sessions() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("#", 0);
-    client.send_subscribe(2, &[("$share/g/s", 0)], &[]);
-    client.read_kind(9);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("#", 0).unwrap();
+    client.send_subscribe(2, &[("$share/g/s", 0)], &[]).unwrap();
+    client.read_suback().unwrap();
     let forward = |lane, plain, topic: &str| PeerMessage {
         plain,
         groups: if plain { vec![] } else { vec![("g".into(), "s".into())] },
@@ -154,7 +154,7 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
     let batch = vec![forward(1, true, "a"), forward(2, true, "b"), forward(2, false, "s")];
     let outcomes = answer(|done| broker.handle.receive_peer(2, batch, done));
     assert!((0..3).all(|index| outcomes.get(index) == Outcome::Held));
-    let mut topics: Vec<_> = (0..3).map(|_| client.read_publish().topic).collect();
+    let mut topics: Vec<_> = (0..3).map(|_| client.read_publish().unwrap().topic).collect();
     topics.sort_unstable();
     assert_eq!(topics, ["a", "b", "s"]);
     assert!(broker.outside.forwards.lock().is_empty(), "never forwarded again");
@@ -165,9 +165,9 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
 fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     broker.outside.outcomes.lock().extend(outcomes);
     broker.outside.forwards.lock().clear();
-    let mut publisher = Client::v5(broker.address(), "pub");
-    publisher.publish(2, "s", 1, b"x");
-    let code = publisher.read_kind(4).code();
+    let mut publisher = client::v5(broker.address(), "pub");
+    publisher.publish_raw(2, "s", 1, b"x").unwrap();
+    let code = publisher.read_ack(4).unwrap().code;
     assert!(broker.outside.outcomes.lock().is_empty(), "all outcomes were used");
     let forwards = broker.outside.forwards.lock();
     (code, forwards.iter().map(|(node, forward)| (*node, forward.elsewhere)).collect())
@@ -194,16 +194,16 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     assert!(asked[0].1 && asked[1].1);
 
     // Add a local member, which takes the messages that the other nodes refuse.
-    let mut member = Client::v5(broker.address(), "member");
-    member.subscribe("$share/g/s", 1);
+    let mut member = client::v5(broker.address(), "member");
+    member.try_subscribe("$share/g/s", 1).unwrap();
     for _ in 0..6 {
         broker.outside.outcomes.lock().clear();
         broker.outside.outcomes.lock().extend([away, away]);
-        let mut publisher = Client::v5(broker.address(), "pub");
-        publisher.publish(2, "s", 1, b"x");
-        assert_eq!(publisher.read_kind(4).code(), 0);
-        let publish = member.read_publish();
-        member.ack(4, publish.id);
+        let mut publisher = client::v5(broker.address(), "pub");
+        publisher.publish_raw(2, "s", 1, b"x").unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
+        let publish = member.read_publish().unwrap();
+        member.ack(4, publish.id).unwrap();
     }
 }
 
@@ -214,8 +214,8 @@ fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
         config.limits.inbox_messages_max = 1;
         config.limits.in_flight_max = 1;
     });
-    let mut member = Client::v5(broker.address(), "member");
-    member.subscribe("$share/g/s", 1);
+    let mut member = client::v5(broker.address(), "member");
+    member.try_subscribe("$share/g/s", 1).unwrap();
     let forward = |lane| PeerMessage {
         plain: false,
         groups: vec![("g".into(), "s".into())],
@@ -225,7 +225,7 @@ fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
     broker.handle.receive_peer(2, (0..4).map(forward).collect(), done);
     // Once the first message arrives, all four have been routed, because that happens in one tick.
-    member.read_publish();
+    member.read_publish().unwrap();
     drop(member);
     let outcomes = receiver.recv().unwrap().unwrap();
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
@@ -235,20 +235,20 @@ fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
 #[test]
 fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("a", 1);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("a", 1).unwrap();
     let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
     let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
     let outcomes = answer(|done| broker.handle.receive_peer(2, vec![cut, good], done));
     assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99), Outcome::Held));
-    assert_eq!(client.read_publish().topic, "a");
+    assert_eq!(client.read_publish().unwrap().topic, "a");
 }
 
 #[test]
 fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("a", 1);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("a", 1).unwrap();
     let first = Message::clone(&message("a", Origin::Local));
     let later = ["b", "a"].map(|topic| Message { topic: topic.parse().unwrap(), ..first.clone() });
     let mut rest = BurstWriter::default();
@@ -263,21 +263,21 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
     let (held, nobody, unread) = (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99));
     let expected = [held, nobody, held, unread, unread, held, nobody, held];
     assert_eq!(std::array::from_fn(|index| outcomes.get(index)), expected);
-    (0..4).for_each(|_| assert_eq!(client.read_publish().topic, "a"));
-    client.assert_silent();
+    (0..4).for_each(|_| assert_eq!(client.read_publish().unwrap().topic, "a"));
+    client.expect_idle().unwrap();
 }
 
 #[test]
 fn local_interest_stream_reports_this_nodes_subscriptions() {
     let broker = TestBroker::start();
-    let mut one = Client::v5(broker.address(), "one");
-    one.subscribe("a/#", 0);
+    let mut one = client::v5(broker.address(), "one");
+    one.try_subscribe("a/#", 0).unwrap();
     let mut interest = broker.handle.local_interest();
     let first = block_on(interest.next());
     assert_eq!(first, InterestEvent::Snapshot(vec!["a/#".parse().unwrap()]));
-    let mut two = Client::v5(broker.address(), "two");
-    two.subscribe("a/#", 0);
-    two.subscribe("$share/g/b", 0);
+    let mut two = client::v5(broker.address(), "two");
+    two.try_subscribe("a/#", 0).unwrap();
+    two.try_subscribe("$share/g/b", 0).unwrap();
     let InterestEvent::Changes(changes) = block_on(interest.next()) else { panic!() };
     assert_eq!(changes.len(), 1);
     assert_eq!((changes[0].filter.to_string().as_str(), changes[0].wanted), ("$share/g/b", true));
@@ -289,17 +289,17 @@ fn local_interest_stream_reports_this_nodes_subscriptions() {
 #[test]
 fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("t", 0);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("t", 0).unwrap();
     broker.node.quorum.store(false, std::sync::atomic::Ordering::SeqCst);
-    assert_eq!(client.subscribe("u", 0), 0x80);
-    let mut other = Client::dial(broker.address(), true);
-    assert_eq!(other.connect(&Connect::new("other")).body[..2], [0, 0x88]);
-    client.publish(0, "t", 0, b"flows");
-    assert_eq!(client.read_publish().payload, b"flows");
+    assert_eq!(client.try_subscribe("u", 0).unwrap(), 0x80);
+    let mut other = client::dial(broker.address(), V5);
+    assert_eq!(other.handshake(&client::clean("other")).unwrap().outcome(), (false, 0x88));
+    client.publish_raw(0, "t", 0, b"flows").unwrap();
+    assert_eq!(client.read_publish().unwrap().payload, b"flows");
     broker.node.quorum.store(true, std::sync::atomic::Ordering::SeqCst);
     eventually("routes are announced again", || {
-        client.subscribe("u", 0) == 0 && broker.node.route_nodes("u") == [1]
+        client.try_subscribe("u", 0).unwrap() == 0 && broker.node.route_nodes("u") == [1]
     });
 }
 
@@ -308,11 +308,11 @@ fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
 #[test]
 fn node_declared_dead_reannounces_its_routes_before_the_next_suback() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("old", 0);
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("old", 0).unwrap();
     broker.node.collect_routes(1);
     assert!(broker.node.route_nodes("old").is_empty());
-    assert_eq!(client.subscribe("new", 0), 0, "granted, not refused");
+    assert_eq!(client.try_subscribe("new", 0).unwrap(), 0, "granted, not refused");
     assert_eq!(
         (broker.node.route_nodes("old"), broker.node.route_nodes("new")),
         (vec![1], vec![1])
@@ -323,53 +323,57 @@ fn node_declared_dead_reannounces_its_routes_before_the_next_suback() {
 #[test]
 fn without_a_lease_qos_1_waits_and_keeps_its_order() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("t", 1);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("t", 1).unwrap();
+    let mut publisher = client::v5(broker.address(), "pub");
     broker.node.lease.store(false, std::sync::atomic::Ordering::SeqCst);
-    publisher.publish(2, "t", 1, b"1");
-    publisher.publish(0, "t", 0, b"0");
-    assert_eq!(client.read_publish().payload, b"0", "QoS 0 flows");
-    publisher.assert_silent();
+    publisher.publish_raw(2, "t", 1, b"1").unwrap();
+    publisher.publish_raw(0, "t", 0, b"0").unwrap();
+    assert_eq!(client.read_publish().unwrap().payload, b"0", "QoS 0 flows");
+    publisher.expect_idle().unwrap();
     broker.node.lease.store(true, std::sync::atomic::Ordering::SeqCst);
-    publisher.publish(2, "t", 2, b"2");
-    assert_eq!((publisher.read_kind(4).id(), publisher.read_kind(4).id()), (1, 2));
-    assert_eq!(client.read_publish().payload, b"1");
-    assert_eq!(client.read_publish().payload, b"2");
+    publisher.publish_raw(2, "t", 2, b"2").unwrap();
+    assert_eq!((publisher.read_ack(4).unwrap().id, publisher.read_ack(4).unwrap().id), (1, 2));
+    assert_eq!(client.read_publish().unwrap().payload, b"1");
+    assert_eq!(client.read_publish().unwrap().payload, b"2");
     broker.node.lease.store(false, std::sync::atomic::Ordering::SeqCst);
-    publisher.publish(2, "t", 3, b"3");
-    assert_eq!(publisher.read_kind(4).code(), 0, "the last known routes apply after a second");
+    publisher.publish_raw(2, "t", 3, b"3").unwrap();
+    assert_eq!(
+        publisher.read_ack(4).unwrap().code,
+        0,
+        "the last known routes apply after a second"
+    );
 }
 
 // docs/guarantees.md: `cluster.minority = strict` refuses a publish instead of using stale routes.
 #[test]
 fn without_a_lease_a_strict_node_refuses_qos_1() {
     let broker = TestBroker::with(|config| config.minority = Minority::Strict);
-    let mut client = Client::v5(broker.address(), "c");
-    client.subscribe("t", 1);
-    let mut publisher = Client::v5(broker.address(), "pub");
+    let mut client = client::v5(broker.address(), "c");
+    client.try_subscribe("t", 1).unwrap();
+    let mut publisher = client::v5(broker.address(), "pub");
     broker.node.lease.store(false, std::sync::atomic::Ordering::SeqCst);
-    publisher.publish(2, "t", 1, b"1");
-    assert_eq!(publisher.read_kind(4).code(), 0x83);
-    client.assert_silent();
-    publisher.publish(0, "t", 0, b"0");
-    assert_eq!(client.read_publish().payload, b"0", "QoS 0 flows");
+    publisher.publish_raw(2, "t", 1, b"1").unwrap();
+    assert_eq!(publisher.read_ack(4).unwrap().code, 0x83);
+    client.expect_idle().unwrap();
+    publisher.publish_raw(0, "t", 0, b"0").unwrap();
+    assert_eq!(client.read_publish().unwrap().payload, b"0", "QoS 0 flows");
 }
 
 // L11 (panic isolation)
 #[test]
 fn panic_while_handling_a_connection_closes_only_that_connection() {
     let broker = TestBroker::start();
-    let mut bystander = Client::v5(broker.address(), "bystander");
-    bystander.subscribe("t", 0);
+    let mut bystander = client::v5(broker.address(), "bystander");
+    bystander.try_subscribe("t", 0).unwrap();
     for _ in 0..4 {
-        let mut client = Client::v5(broker.address(), "victim");
-        client.subscribe("t", 1);
-        client.publish(2, "panic", 1, b"");
-        client.closed();
+        let mut client = client::v5(broker.address(), "victim");
+        client.try_subscribe("t", 1).unwrap();
+        client.publish_raw(2, "panic", 1, b"").unwrap();
+        client.read_until_closed().unwrap();
     }
     assert_eq!(broker.handle.metrics().closed_panic.get(), 4);
-    bystander.publish(0, "t", 0, b"fine");
-    assert_eq!(bystander.read_publish().payload, b"fine");
+    bystander.publish_raw(0, "t", 0, b"fine").unwrap();
+    assert_eq!(bystander.read_publish().unwrap().payload, b"fine");
     eventually("their sessions are gone", || broker.handle.metrics().sessions.get() == 1);
 }

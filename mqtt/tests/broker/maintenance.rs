@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use spanmq_mqtt::ports::{Done, Outcomes};
+use spanmq_test_client::Client;
+use spanmq_test_client::Version::V5;
 
-use crate::support::client::{Client, Connect};
 use crate::support::forward::forward;
-use crate::support::{OneNode, TestBroker, block_on, eventually};
+use crate::support::{OneNode, TestBroker, block_on, client, eventually};
 
 const ELSEWHERE: u64 = 2;
 
@@ -16,9 +17,9 @@ fn connect_while(before: impl FnOnce(&TestBroker)) -> (TestBroker, Client) {
     let node = OneNode::new();
     node.add_session(ELSEWHERE, "mover", "t");
     let broker = TestBroker::on(node, |_| {});
-    let mut client = Client::dial(broker.address(), true);
+    let mut client = client::dial(broker.address(), V5);
     let freeze_gate = broker.outside.freeze_gate.blocking_write();
-    client.send_connect(&Connect::resume("mover", 600));
+    client.send_connect(&client::resume("mover", 600)).unwrap();
     eventually("the hand-over request", || broker.outside.freezes.load(Ordering::SeqCst) > 0);
     before(&broker);
     drop(freeze_gate);
@@ -31,16 +32,22 @@ fn client_completing_a_hand_over_during_a_drain_is_redirected() {
         // The drain completes, because no other client is connected.
         block_on(broker.handle.drain(None, 1_000, std::time::Duration::ZERO));
     });
-    assert_eq!((client.read_kind(2).body[1], client.closed()), (0, Some(0x9C)));
+    assert_eq!(
+        (client.read_connack().unwrap().code, client.read_until_closed().unwrap()),
+        (0, Some(0x9C))
+    );
     assert_eq!(broker.handle.metrics().clients.get(), 0);
     broker.handle.end_drain();
-    Client::dial(broker.address(), true).connect(&Connect::resume("mover", 600));
+    client::dial(broker.address(), V5).handshake(&client::resume("mover", 600)).unwrap();
 }
 
 #[test]
 fn pending_hand_over_does_not_delay_a_node_stop() {
     let (_broker, mut client) = connect_while(TestBroker::stop);
-    assert_eq!((client.read_kind(2).body[1], client.closed()), (0x88, None));
+    assert_eq!(
+        (client.read_connack().unwrap().code, client.read_until_closed().unwrap()),
+        (0x88, None)
+    );
 }
 
 // A refusal would be final for the publisher. Without an answer, the peer resends after the

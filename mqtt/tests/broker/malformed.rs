@@ -1,8 +1,10 @@
 //! L3: every malformed packet closes its connection with the right reason code, and affects no
 //! other client.
 
-use crate::support::TestBroker;
-use crate::support::client::{Client, put, put_varint};
+use spanmq_test_client::Version::{V5, V311};
+use spanmq_test_client::{binary, variable};
+
+use crate::support::{TestBroker, client};
 
 const MALFORMED: u8 = 0x81;
 const PROTOCOL: u8 = 0x82;
@@ -59,22 +61,22 @@ fn rows_of_both() -> Vec<Row> {
 
 fn publish5(list: &[u8]) -> Vec<u8> {
     let mut body = b"\x00\x01a".to_vec();
-    put_varint(list.len(), &mut body);
+    variable(&mut body, list.len());
     body.extend(list);
     let mut bytes = vec![0x30];
-    put_varint(body.len(), &mut bytes);
+    variable(&mut bytes, body.len());
     bytes.extend(body);
     bytes
 }
 
 fn subscribe5(list: &[u8], filter: &[u8], options: u8) -> Vec<u8> {
     let mut body = vec![0, 1];
-    put_varint(list.len(), &mut body);
+    variable(&mut body, list.len());
     body.extend(list);
-    put(filter, &mut body);
+    binary(&mut body, filter);
     body.push(options);
     let mut bytes = vec![0x82];
-    put_varint(body.len(), &mut bytes);
+    variable(&mut bytes, body.len());
     bytes.extend(body);
     bytes
 }
@@ -129,15 +131,15 @@ fn rows_of_v3() -> Vec<Row> {
 #[test]
 fn malformed_v5_packets_disconnect_with_the_right_reason_code() {
     let broker = TestBroker::start();
-    let mut bystander = Client::v5(broker.address(), "bystander");
+    let mut bystander = client::v5(broker.address(), "bystander");
     let rows: Vec<Row> = rows_of_both().into_iter().chain(rows_of_v5()).collect();
     assert!(rows.len() >= 60);
     for (what, bytes, code) in &rows {
-        let mut client = Client::v5(broker.address(), "bad");
-        client.send(bytes);
-        assert_eq!(client.closed(), Some(*code), "{what}");
+        let mut client = client::v5(broker.address(), "bad");
+        client.send(bytes).unwrap();
+        assert_eq!(client.read_until_closed().unwrap(), Some(*code), "{what}");
     }
-    bystander.assert_silent();
+    bystander.expect_idle().unwrap();
     assert_eq!(broker.handle.metrics().closed_protocol.get(), rows.len() as u64);
     assert_eq!(broker.handle.metrics().closed_panic.get(), 0);
 }
@@ -146,9 +148,9 @@ fn malformed_v5_packets_disconnect_with_the_right_reason_code() {
 fn malformed_3_1_1_packets_close_the_connection_silently() {
     let broker = TestBroker::start();
     for (what, bytes, _) in rows_of_both().into_iter().chain(rows_of_v3()) {
-        let mut client = Client::v3(broker.address(), "bad");
-        client.send(&bytes);
-        assert_eq!(client.closed(), None, "{what}");
+        let mut client = client::v3(broker.address(), "bad");
+        client.send(&bytes).unwrap();
+        assert_eq!(client.read_until_closed().unwrap(), None, "{what}");
     }
     assert_eq!(broker.handle.metrics().closed_panic.get(), 0);
 }
@@ -157,9 +159,9 @@ fn malformed_3_1_1_packets_close_the_connection_silently() {
 #[test]
 fn a_second_connect_ends_the_connection() {
     let broker = TestBroker::start();
-    let mut client = Client::v5(broker.address(), "c");
-    client.packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01c");
-    assert_eq!(client.closed(), Some(PROTOCOL));
+    let mut client = client::v5(broker.address(), "c");
+    client.send_packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01c").unwrap();
+    assert_eq!(client.read_until_closed().unwrap(), Some(PROTOCOL));
 }
 
 /// A test case: description, packet bytes, and the first two bytes of the CONNACK body, if any.
@@ -169,7 +171,7 @@ type BadConnect = (&'static str, Vec<u8>, Option<[u8; 2]>);
 fn bad_connects() -> Vec<BadConnect> {
     let with = |body: &[u8]| {
         let mut bytes = vec![0x10];
-        put_varint(body.len(), &mut bytes);
+        variable(&mut bytes, body.len());
         bytes.extend(body);
         bytes
     };
@@ -231,13 +233,13 @@ fn bad_connects() -> Vec<BadConnect> {
 fn invalid_connect_gets_the_connack_code_of_its_protocol_version() {
     let broker = TestBroker::start();
     for (what, bytes, answer) in bad_connects() {
-        let mut client = Client::dial(broker.address(), true);
-        client.send(&bytes);
-        let got = match client.try_read() {
-            Ok(Some(raw)) => {
-                assert_eq!(raw.kind(), 2, "{what}: {raw:?}");
-                assert_eq!(client.closed(), None);
-                Some([raw.body[0], raw.body[1]])
+        let mut client = client::dial(broker.address(), V5);
+        client.send(&bytes).unwrap();
+        let got = match client.read_frame() {
+            Ok(Some(frame)) => {
+                assert_eq!(frame.first, 0x20, "{what}: {frame:?}");
+                assert_eq!(client.read_until_closed().unwrap(), None);
+                Some([frame.body[0], frame.body[1]])
             }
             Ok(None) | Err(_) => None,
         };
@@ -248,19 +250,19 @@ fn invalid_connect_gets_the_connack_code_of_its_protocol_version() {
 #[test]
 fn packets_are_parsed_byte_by_byte_or_many_per_read() {
     let broker = TestBroker::start();
-    let mut subscriber = Client::v5(broker.address(), "sub");
-    subscriber.subscribe("t", 0);
-    let mut client = Client::dial(broker.address(), false);
+    let mut subscriber = client::v5(broker.address(), "sub");
+    subscriber.try_subscribe("t", 0).unwrap();
+    let mut client = client::dial(broker.address(), V311);
     for byte in b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c" {
-        client.send(&[*byte]);
+        client.send(&[*byte]).unwrap();
     }
-    client.read_kind(2);
+    client.read_connack().unwrap();
     let mut burst = Vec::new();
     for n in 0..100u8 {
         burst.extend([0x30, 4, 0, 1, b't', n]);
     }
-    client.send(&burst);
+    client.send(&burst).unwrap();
     for n in 0..100u8 {
-        assert_eq!(subscriber.read_publish().payload, [n]);
+        assert_eq!(subscriber.read_publish().unwrap().payload, [n]);
     }
 }

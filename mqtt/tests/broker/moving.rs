@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::TestBroker;
-use crate::support::client::{Client, Connect};
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Client, Property};
+
+use crate::support::{TestBroker, client};
 
 #[test]
 fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
@@ -18,19 +20,19 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
         config.limits.inbox_bytes_max = 1 << 30;
     });
     let address = broker.address();
-    let mut client = Client::dial(address, true);
-    client.connect(&Connect::resume("nomad", 600));
-    client.subscribe("t/#", 1);
+    let mut client = client::dial(address, V5);
+    client.handshake(&client::resume("nomad", 600)).unwrap();
+    client.try_subscribe("t/#", 1).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let publishers: Vec<_> = (0..2u8)
         .map(|n| {
             let stop = stop.clone();
             std::thread::spawn(move || {
-                let mut publisher = Client::v5(address, &format!("pub{n}"));
+                let mut publisher = client::v5(address, &format!("pub{n}"));
                 let mut count = 0u32;
                 while !stop.load(Ordering::SeqCst) {
-                    publisher.publish(2, &format!("t/{n}"), 1, &count.to_be_bytes());
-                    assert_eq!(publisher.read_kind(4).code(), 0, "message {count} of {n}");
+                    publisher.publish_raw(2, &format!("t/{n}"), 1, &count.to_be_bytes()).unwrap();
+                    assert_eq!(publisher.read_ack(4).unwrap().code, 0, "message {count} of {n}");
                     count += 1;
                 }
                 count
@@ -39,8 +41,8 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
         .collect();
     let mut next = [0u32; 2];
     let take = |client: &mut Client, next: &mut [u32; 2]| {
-        let publish = client.read_publish();
-        client.ack(4, publish.id);
+        let publish = client.read_publish().unwrap();
+        client.ack(4, publish.id).unwrap();
         let from = usize::from(publish.topic.as_bytes()[2] - b'0');
         let count = u32::from_be_bytes(publish.payload.try_into().unwrap());
         if count < next[from] {
@@ -57,9 +59,9 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
         if round % 2 == 0 {
             drop(client);
         }
-        client = Client::dial(address, true);
-        let connack = client.connect(&Connect::resume("nomad", 600));
-        assert_eq!(connack.body[..2], [1, 0], "round {round}");
+        client = client::dial(address, V5);
+        let connack = client.handshake(&client::resume("nomad", 600)).unwrap();
+        assert_eq!(connack.outcome(), (true, 0), "round {round}");
     }
     stop.store(true, Ordering::SeqCst);
     let sent: Vec<u32> = publishers.into_iter().map(|thread| thread.join().unwrap()).collect();
@@ -70,9 +72,9 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
 }
 
 /// The Subscription Identifier of a message that matched one subscription (MQTT 5.0 §3.3.2.3.8).
-fn subscription(properties: &[u8]) -> u8 {
-    assert_eq!((properties.len(), properties[0]), (2, 0x0b), "{properties:?}");
-    properties[1]
+fn subscription(properties: &[Property]) -> usize {
+    let [Property::Variable(0x0b, id)] = properties else { panic!("{properties:?}") };
+    *id as usize
 }
 
 // [MQTT-4.8.2]: a session with both a plain and a shared subscription gets one copy for each.
@@ -80,21 +82,21 @@ fn subscription(properties: &[u8]) -> u8 {
 fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
     let broker = TestBroker::with(|config| config.workers = 3);
     let address = broker.address();
-    let mut client = Client::dial(address, true);
-    client.connect(&Connect::resume("nomad", 600));
+    let mut client = client::dial(address, V5);
+    client.handshake(&client::resume("nomad", 600)).unwrap();
     for (id, filter) in [(1, "t"), (2, "$share/g/t")] {
-        client.send_subscribe(id, &[(filter, 1)], &[0x0b, id as u8]);
-        assert_eq!(client.read().id(), id);
+        client.send_subscribe(id, &[(filter, 1)], &[Property::Variable(0x0b, id.into())]).unwrap();
+        assert_eq!(client.read_suback().unwrap().id, id);
     }
     let stop = Arc::new(AtomicBool::new(false));
     let publisher = std::thread::spawn({
         let stop = stop.clone();
         move || {
-            let mut publisher = Client::v5(address, "pub");
+            let mut publisher = client::v5(address, "pub");
             let mut count = 0u32;
             while !stop.load(Ordering::SeqCst) {
-                publisher.publish(2, "t", 1, &count.to_be_bytes());
-                assert_eq!(publisher.read_kind(4).code(), 0, "message {count}");
+                publisher.publish_raw(2, "t", 1, &count.to_be_bytes()).unwrap();
+                assert_eq!(publisher.read_ack(4).unwrap().code, 0, "message {count}");
                 count += 1;
             }
             count
@@ -102,11 +104,11 @@ fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
     });
     let mut got = [BTreeSet::new(), BTreeSet::new()];
     let take = |client: &mut Client, got: &mut [BTreeSet<u32>; 2]| {
-        let publish = client.read_publish();
-        client.ack(4, publish.id);
+        let publish = client.read_publish().unwrap();
+        client.ack(4, publish.id).unwrap();
         let count = u32::from_be_bytes(publish.payload.try_into().unwrap());
         let of = subscription(&publish.properties);
-        let first = got[usize::from(of) - 1].insert(count);
+        let first = got[of - 1].insert(count);
         assert!(first || publish.dup, "message {count} came twice for subscription {of}");
     };
     for round in 0..60 {
@@ -116,19 +118,19 @@ fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
         if round % 2 == 0 {
             drop(client);
         }
-        client = Client::dial(address, true);
-        client.connect(&Connect::resume("nomad", 600));
+        client = client::dial(address, V5);
+        client.handshake(&client::resume("nomad", 600)).unwrap();
     }
     stop.store(true, Ordering::SeqCst);
     let sent = publisher.join().unwrap();
     // Publish a final message to mark the end of the stream.
-    let mut last = Client::v5(address, "last");
-    last.publish(2, "t", 1, &sent.to_be_bytes());
-    assert_eq!(last.read_kind(4).code(), 0);
+    let mut last = client::v5(address, "last");
+    last.publish_raw(2, "t", 1, &sent.to_be_bytes()).unwrap();
+    assert_eq!(last.read_ack(4).unwrap().code, 0);
     while got.iter().any(|got| !got.contains(&sent)) {
         take(&mut client, &mut got);
     }
-    client.assert_silent();
+    client.expect_idle().unwrap();
     let all: BTreeSet<u32> = (0..=sent).collect();
     for (of, got) in got.iter().enumerate() {
         let missing: Vec<_> = all.difference(got).collect();
@@ -142,10 +144,10 @@ fn resuming_a_session_does_not_wait_for_its_dead_node() {
     let broker = TestBroker::start();
     broker.node.add_session(2, "widow", "t");
     broker.node.dead.store(2, Ordering::SeqCst);
-    let mut client = Client::dial(broker.address(), true);
-    let connack = client.connect(&Connect::resume("widow", 600));
-    assert_eq!(connack.body[0], 1, "the session is present");
-    let mut publisher = Client::v5(broker.address(), "pub");
-    publisher.publish(2, "t", 1, b"x");
-    assert_eq!(client.read_publish().payload, b"x");
+    let mut client = client::dial(broker.address(), V5);
+    let connack = client.handshake(&client::resume("widow", 600)).unwrap();
+    assert!(connack.session_present, "the session is present");
+    let mut publisher = client::v5(broker.address(), "pub");
+    publisher.publish_raw(2, "t", 1, b"x").unwrap();
+    assert_eq!(client.read_publish().unwrap().payload, b"x");
 }

@@ -3,17 +3,18 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use spanmq_mqtt::config::DenyAction;
+use spanmq_test_client::Version::{V5, V311};
+use spanmq_test_client::{Client, Connect};
 
 use crate::support;
-use crate::support::TestBroker;
-use crate::support::client::{Client, Connect};
+use crate::support::{TestBroker, client};
 
 const MQTT_3_1: (&str, u8) = ("MQIsdp", 3);
 const BRIDGES: [(&str, u8); 2] = [("MQIsdp", 0x83), ("MQTT", 0x84)];
 const STATE: &str = "$SYS/broker/connection/site7/state";
 
 fn old(broker: &TestBroker, id: &str) -> Client {
-    Client::speaking(broker.address(), id, MQTT_3_1.0, MQTT_3_1.1)
+    client::speaking(broker.address(), id, MQTT_3_1.0, MQTT_3_1.1)
 }
 
 #[test]
@@ -23,27 +24,27 @@ fn a_3_1_client_publishes_and_subscribes_at_every_qos() {
     let mut subscriber = old(&broker, "a-client-id-of-more-than-23-characters");
     for qos in 0..3 {
         let topic = format!("t/{qos}");
-        assert_eq!(subscriber.subscribe(&topic, qos), qos);
-        client.publish(qos << 1, &topic, 7, b"x");
+        assert_eq!(subscriber.try_subscribe(&topic, qos).unwrap(), qos);
+        client.publish_raw(qos << 1, &topic, 7, b"x").unwrap();
         match qos {
             0 => {}
-            1 => assert_eq!(client.read_kind(4).body, [0, 7]),
+            1 => assert_eq!(client.read_ack(4).unwrap().id, 7),
             _ => {
-                assert_eq!(client.read_kind(5).body, [0, 7]);
+                assert_eq!(client.read_ack(5).unwrap().id, 7);
                 // Send PUBREL with the DUP flag, which MQTT 3.1 sets on a retransmission.
-                client.packet(0x6a, &[0, 7]);
-                assert_eq!(client.read_kind(7).body, [0, 7]);
+                client.send_packet(0x6a, &[0, 7]).unwrap();
+                assert_eq!(client.read_ack(7).unwrap().id, 7);
             }
         }
-        let publish = subscriber.read_publish();
+        let publish = subscriber.read_publish().unwrap();
         assert_eq!((publish.qos, &*publish.payload), (qos, &b"x"[..]));
         match qos {
             0 => {}
-            1 => subscriber.ack(4, publish.id),
+            1 => subscriber.ack(4, publish.id).unwrap(),
             _ => {
-                subscriber.ack(5, publish.id);
-                subscriber.read_kind(6);
-                subscriber.ack(7, publish.id);
+                subscriber.ack(5, publish.id).unwrap();
+                subscriber.read_ack(6).unwrap();
+                subscriber.ack(7, publish.id).unwrap();
             }
         }
     }
@@ -53,17 +54,17 @@ fn a_3_1_client_publishes_and_subscribes_at_every_qos() {
 fn mqtt_3_1_session_resumes_without_the_session_present_flag() {
     let broker = TestBroker::start();
     let resume = || {
-        let mut client = Client::dial(broker.address(), false);
-        let connect = Connect { clean: false, protocol: Some(MQTT_3_1), ..Connect::new("c") };
-        assert_eq!(client.connect(&connect).body, [0, 0]);
+        let mut client = client::dial(broker.address(), V311);
+        let connect = Connect { resume: true, protocol: Some(MQTT_3_1), ..client::clean("c") };
+        assert_eq!(client.handshake(&connect).unwrap().outcome(), (false, 0));
         client
     };
     let mut client = resume();
-    assert_eq!(client.subscribe("t", 1), 1);
-    client.send(&[0xe0, 0]);
-    client.closed();
-    Client::v3(broker.address(), "p").publish(2, "t", 1, b"missed");
-    assert_eq!(resume().read_publish().payload, b"missed");
+    assert_eq!(client.try_subscribe("t", 1).unwrap(), 1);
+    client.send(&[0xe0, 0]).unwrap();
+    client.read_until_closed().unwrap();
+    client::v3(broker.address(), "p").publish_raw(2, "t", 1, b"missed").unwrap();
+    assert_eq!(resume().read_publish().unwrap().payload, b"missed");
 }
 
 // An MQTT 3.1 SUBACK has no failure code: 0x80 would be an invalid QoS.
@@ -71,43 +72,44 @@ fn mqtt_3_1_session_resumes_without_the_session_present_flag() {
 fn refused_3_1_subscription_appears_granted_but_delivers_nothing() {
     let broker = TestBroker::start();
     let mut client = old(&broker, "c");
-    client.send_subscribe(3, &[("secret/x", 1), ("t", 2), ("a/#/b", 0)], &[]);
-    assert_eq!(client.read_kind(9).body, [0, 3, 1, 2, 0]);
-    let mut publisher = Client::v3(broker.address(), "p");
-    publisher.publish(0, "a/x/b", 0, b"not asked for");
-    publisher.publish(0, "t", 0, b"x");
-    assert_eq!(client.read_publish().topic, "t");
+    client.send_subscribe(3, &[("secret/x", 1), ("t", 2), ("a/#/b", 0)], &[]).unwrap();
+    let suback = client.read_suback().unwrap();
+    assert_eq!((suback.id, suback.codes), (3, vec![1, 2, 0]));
+    let mut publisher = client::v3(broker.address(), "p");
+    publisher.publish_raw(0, "a/x/b", 0, b"not asked for").unwrap();
+    publisher.publish_raw(0, "t", 0, b"x").unwrap();
+    assert_eq!(client.read_publish().unwrap().topic, "t");
 }
 
 #[test]
 fn mqtt_3_1_subscribe_without_quorum_disconnects_so_the_client_retries() {
     let broker = TestBroker::start();
     let mut client = old(&broker, "c");
-    let mut other = Client::v5(broker.address(), "other");
+    let mut other = client::v5(broker.address(), "other");
     broker.node.quorum.store(false, SeqCst);
-    client.send_subscribe(1, &[("t", 1)], &[]);
+    client.send_subscribe(1, &[("t", 1)], &[]).unwrap();
     // The broker closes the connection, because the client would read any SUBACK as success.
-    assert!(matches!(client.try_read(), Ok(None)), "closed without a SUBACK");
+    assert!(matches!(client.read_frame(), Ok(None)), "closed without a SUBACK");
     broker.node.quorum.store(true, SeqCst);
-    support::eventually("a successful SUBSCRIBE", || other.subscribe("u", 0) == 0);
-    assert_eq!(old(&broker, "c").subscribe("t", 1), 1);
+    support::eventually("a successful SUBSCRIBE", || other.try_subscribe("u", 0).unwrap() == 0);
+    assert_eq!(old(&broker, "c").try_subscribe("t", 1).unwrap(), 1);
 }
 
 #[test]
 fn bridge_subscriptions_imply_no_local_and_retain_as_published() {
     let broker = TestBroker::start();
-    let mut other = Client::v3(broker.address(), "other");
+    let mut other = client::v3(broker.address(), "other");
     for (name, level) in BRIDGES {
-        let mut bridge = Client::speaking(broker.address(), "bridge", name, level);
-        assert_eq!(bridge.subscribe("both/#", 1), 1);
-        bridge.publish(0, "both/a", 0, b"its own");
-        other.publish(1, "both/a", 0, b"kept");
-        other.publish(0, "both/a", 0, b"passing");
-        let received = [bridge.read_publish(), bridge.read_publish()];
+        let mut bridge = client::speaking(broker.address(), "bridge", name, level);
+        assert_eq!(bridge.try_subscribe("both/#", 1).unwrap(), 1);
+        bridge.publish_raw(0, "both/a", 0, b"its own").unwrap();
+        other.publish_raw(1, "both/a", 0, b"kept").unwrap();
+        other.publish_raw(0, "both/a", 0, b"passing").unwrap();
+        let received = [bridge.read_publish().unwrap(), bridge.read_publish().unwrap()];
         let seen = received.each_ref().map(|message| (&*message.payload, message.retain));
         assert_eq!(seen, [(&b"kept"[..], true), (&b"passing"[..], false)]);
-        other.publish(1, "both/a", 0, b"");
-        assert!(bridge.read_publish().retain);
+        other.publish_raw(1, "both/a", 0, b"").unwrap();
+        assert!(bridge.read_publish().unwrap().retain);
     }
 }
 
@@ -116,40 +118,40 @@ fn bridge_subscriptions_imply_no_local_and_retain_as_published() {
 fn offline_bridge_receives_a_retained_deletion_on_reconnect() {
     let broker = TestBroker::start();
     let connect = || {
-        let mut bridge = Client::dial(broker.address(), false);
-        let kept = Connect { clean: false, protocol: Some(BRIDGES[1]), ..Connect::new("bridge") };
-        assert_eq!(bridge.connect(&kept).kind(), 2);
+        let mut bridge = client::dial(broker.address(), V311);
+        let kept = Connect { resume: true, protocol: Some(BRIDGES[1]), ..client::clean("bridge") };
+        bridge.handshake(&kept).unwrap();
         bridge
     };
     let mut bridge = connect();
-    assert_eq!(bridge.subscribe("t", 1), 1);
-    bridge.send(&[0xe0, 0]);
-    bridge.closed();
-    let mut other = Client::v3(broker.address(), "other");
-    other.publish(3, "t", 1, b"");
-    other.read_kind(4);
-    let deleted = connect().read_publish();
+    assert_eq!(bridge.try_subscribe("t", 1).unwrap(), 1);
+    bridge.send(&[0xe0, 0]).unwrap();
+    bridge.read_until_closed().unwrap();
+    let mut other = client::v3(broker.address(), "other");
+    other.publish_raw(3, "t", 1, b"").unwrap();
+    other.read_ack(4).unwrap();
+    let deleted = connect().read_publish().unwrap();
     assert_eq!((deleted.retain, &*deleted.payload), (true, &b""[..]));
 }
 
 #[test]
 fn bridge_can_join_a_shared_subscription() {
     let broker = TestBroker::start();
-    let mut bridge = Client::speaking(broker.address(), "bridge", "MQTT", 0x84);
-    assert_eq!(bridge.subscribe("$share/g/t", 1), 1);
-    Client::v3(broker.address(), "p").publish(0, "t", 0, b"x");
-    assert_eq!(bridge.read_publish().payload, b"x");
+    let mut bridge = client::speaking(broker.address(), "bridge", "MQTT", 0x84);
+    assert_eq!(bridge.try_subscribe("$share/g/t", 1).unwrap(), 1);
+    client::v3(broker.address(), "p").publish_raw(0, "t", 0, b"x").unwrap();
+    assert_eq!(bridge.read_publish().unwrap().payload, b"x");
 }
 
 #[test]
 fn mqtt_5_bridge_gets_no_implicit_no_local() {
     let broker = TestBroker::start();
-    let mut bridge = Client::dial(broker.address(), true);
-    let connect = Connect { protocol: Some(("MQTT", 0x85)), ..Connect::new("bridge") };
-    assert_eq!(bridge.connect(&connect).body[..2], [0, 0]);
-    assert_eq!(bridge.subscribe("t", 0), 0);
-    bridge.publish(0, "t", 0, b"an echo that it has not refused");
-    assert!(!bridge.read_publish().payload.is_empty());
+    let mut bridge = client::dial(broker.address(), V5);
+    let connect = Connect { protocol: Some(("MQTT", 0x85)), ..client::clean("bridge") };
+    assert_eq!(bridge.handshake(&connect).unwrap().outcome(), (false, 0));
+    assert_eq!(bridge.try_subscribe("t", 0).unwrap(), 0);
+    bridge.publish_raw(0, "t", 0, b"an echo that it has not refused").unwrap();
+    assert!(!bridge.read_publish().unwrap().payload.is_empty());
 }
 
 #[test]
@@ -161,22 +163,22 @@ fn bridge_is_admitted_even_if_it_may_not_publish_its_state() {
             // disabled.
             config.rules.retain = is_allowed;
         });
-        let mut watcher = Client::v3(broker.address(), "watcher");
-        assert_eq!(watcher.subscribe("$SYS/broker/#", 1), 1);
-        let mut bridge = Client::dial(broker.address(), false);
-        let connect = Connect::new("site7").user(user).will(STATE, b"0", 1, true);
+        let mut watcher = client::v3(broker.address(), "watcher");
+        assert_eq!(watcher.try_subscribe("$SYS/broker/#", 1).unwrap(), 1);
+        let mut bridge = client::dial(broker.address(), V311);
+        let connect = client::clean("site7").user(user).will(STATE, b"0", 1, true);
         let connect = Connect { protocol: Some(("MQTT", 0x84)), ..connect };
-        assert_eq!(bridge.connect(&connect).body, [0, 0]);
-        bridge.publish(3, STATE, 1, b"1");
-        assert_eq!(bridge.read_kind(4).body, [0, 1], "acknowledged in both cases");
-        bridge.assert_silent();
+        assert_eq!(bridge.handshake(&connect).unwrap().outcome(), (false, 0));
+        bridge.publish_raw(3, STATE, 1, b"1").unwrap();
+        assert_eq!(bridge.read_ack(4).unwrap().id, 1, "acknowledged in both cases");
+        bridge.expect_idle().unwrap();
         drop(bridge);
         if is_allowed {
-            let seen = [watcher.read_publish(), watcher.read_publish()];
+            let seen = [watcher.read_publish().unwrap(), watcher.read_publish().unwrap()];
             assert_eq!(seen.map(|message| message.payload), [b"1", b"0"]);
         } else {
             support::eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
-            watcher.assert_silent();
+            watcher.expect_idle().unwrap();
         }
     }
 }

@@ -1,23 +1,23 @@
 //! A successful SUBACK guarantees that the route exists, even if the cluster fails mid-subscribe.
 
-use crate::support::client::Client;
 use crate::support::node::Step;
-use crate::support::{TestBroker, eventually};
+use crate::support::{TestBroker, client, eventually};
 
 #[test]
 fn subscribe_that_depends_on_another_clients_failed_route_is_refused() {
     for step in [Step::Propose, Step::Visible] {
         let broker = TestBroker::start();
-        let [mut first, mut second] = ["a", "b"].map(|id| Client::v5(broker.address(), id));
-        assert_eq!(first.subscribe("earlier", 0), 0);
-        let stalled = broker.node.stall(step, || first.send_subscribe(2, &[("t", 0)], &[]));
-        second.send_subscribe(1, &[("t", 0), ("own", 0)], &[]);
+        let [mut first, mut second] = ["a", "b"].map(|id| client::v5(broker.address(), id));
+        assert_eq!(first.try_subscribe("earlier", 0).unwrap(), 0);
+        let stalled =
+            broker.node.stall(step, || first.send_subscribe(2, &[("t", 0)], &[]).unwrap());
+        second.send_subscribe(1, &[("t", 0), ("own", 0)], &[]).unwrap();
         eventually("the route for `own`", || broker.node.route_nodes("own") == [1]);
         drop(stalled);
-        assert_eq!(first.read_kind(9).body[3..], [0x80], "{step:?}");
-        assert_eq!(second.read_kind(9).body[3..], [0x80, 0x80], "{step:?}");
+        assert_eq!(first.read_suback().unwrap().codes, [0x80], "{step:?}");
+        assert_eq!(second.read_suback().unwrap().codes, [0x80, 0x80], "{step:?}");
 
-        eventually("a successful retry", || second.subscribe("t", 0) == 0);
+        eventually("a successful retry", || second.try_subscribe("t", 0).unwrap() == 0);
         assert_eq!(broker.node.route_nodes("t"), [1]);
         assert_eq!(broker.node.route_nodes("earlier"), [1]);
         eventually("the refused route's removal", || broker.node.route_nodes("own").is_empty());
@@ -28,17 +28,18 @@ fn subscribe_that_depends_on_another_clients_failed_route_is_refused() {
 fn pipelined_subscribes_are_throttled_and_all_acknowledged() {
     const SENT: u16 = 3_000;
     let broker = TestBroker::start();
-    let mut eager = Client::v5(broker.address(), "a");
-    assert_eq!(eager.subscribe("earlier", 0), 0);
-    let stalled = broker.node.stall(Step::Propose, || eager.send_subscribe(1, &[("1", 0)], &[]));
+    let mut eager = client::v5(broker.address(), "a");
+    assert_eq!(eager.try_subscribe("earlier", 0).unwrap(), 0);
+    let stalled =
+        broker.node.stall(Step::Propose, || eager.send_subscribe(1, &[("1", 0)], &[]).unwrap());
     for id in 2..=SENT {
-        eager.send_subscribe(id, &[(&id.to_string(), 0)], &[]);
+        eager.send_subscribe(id, &[(&id.to_string(), 0)], &[]).unwrap();
     }
     let metrics = broker.handle.metrics();
     eventually("throttling", || metrics.subscribes_delayed.get() > 0);
     assert_eq!(metrics.subscriptions.get(), 1 + 1_024);
     drop(stalled);
     for id in 1..=SENT {
-        assert_eq!(eager.read_kind(9).id(), id);
+        assert_eq!(eager.read_suback().unwrap().id, id);
     }
 }

@@ -15,9 +15,10 @@ use spanmq_mqtt::config::{
     BrokerConfig, ClientCertificates, TlsConfig, TlsVersion, Transport, UsernameSource, WsConfig,
 };
 use spanmq_mqtt::query::ClientQuery;
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Client, Packet, Received, framed};
 
-use crate::support::client::{Client, Connect, packet};
-use crate::support::{TestBroker, block_on, eventually, listener};
+use crate::support::{TestBroker, block_on, client, eventually, listener};
 
 struct Authority {
     certificate: rcgen::Certificate,
@@ -110,7 +111,7 @@ fn a_tls_session_is_resumed_after_hundreds_of_other_clients() {
     let handshake = |config| {
         let mut stream = dial_tls(broker.address_of("tls"), config);
         stream.sock.set_nodelay(true).unwrap();
-        Client::over(&mut stream, true).connect(&Connect::new(""));
+        Client::over(&mut stream, V5).handshake(&client::clean("")).unwrap();
         stream.conn.handshake_kind()
     };
     let first = authority.client(None);
@@ -128,18 +129,18 @@ fn large_and_small_packets_arrive_whole_and_in_order() {
     let [mut from, mut to] = ["from", "to"].map(|id| {
         let socket = TcpStream::connect(broker.address_of("tcp")).unwrap();
         socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-        let mut client = Client::over(socket, true);
-        client.connect(&Connect::new(id));
+        let mut client = Client::over(socket, V5);
+        client.handshake(&client::clean(id)).unwrap();
         client
     });
-    to.subscribe("t", 0);
+    to.try_subscribe("t", 0).unwrap();
     let sizes = [16_377, 3, 65_536, 4_096, 131_072, 0, 500_000, 20_000, 1];
     let payloads = sizes.map(|size| (0..size).map(|at| (at % 251) as u8).collect::<Vec<_>>());
     for _ in 0..10 {
         for payload in &payloads {
-            from.publish(0, "t", 0, payload);
+            from.publish_raw(0, "t", 0, payload).unwrap();
         }
-        assert!(payloads.iter().all(|payload| to.read_publish().payload == *payload));
+        assert!(payloads.iter().all(|payload| to.read_publish().unwrap().payload == *payload));
     }
 }
 
@@ -152,13 +153,13 @@ fn mqtt_works_over_tls_with_the_username_from_the_certificate() {
         named.username_from = UsernameSource::CertificateCn;
         config.listeners = vec![listener("tls", Transport::Tls(tls)), named];
     });
-    let mut client = Client::over(authority.dial(broker.address_of("tls"), None), true);
-    client.connect(&Connect::new("plain"));
-    client.subscribe("t", 0);
-    client.publish(0, "t", 0, &[7; 100_000]);
-    assert_eq!(client.read_publish().payload.len(), 100_000);
-    let mut client = Client::over(authority.dial(broker.address_of("named"), Some("sensor")), true);
-    client.connect(&Connect::new("named").user("ignored"));
+    let mut client = Client::over(authority.dial(broker.address_of("tls"), None), V5);
+    client.handshake(&client::clean("plain")).unwrap();
+    client.try_subscribe("t", 0).unwrap();
+    client.publish_raw(0, "t", 0, &[7; 100_000]).unwrap();
+    assert_eq!(client.read_publish().unwrap().payload.len(), 100_000);
+    let mut client = Client::over(authority.dial(broker.address_of("named"), Some("sensor")), V5);
+    client.handshake(&client::clean("named").user("ignored")).unwrap();
     let query = ClientQuery { client_id: Some("named".into()), ..Default::default() };
     let found = block_on(broker.handle.clients(query));
     assert_eq!(found[0].username.as_deref(), Some("sensor"));
@@ -173,15 +174,15 @@ fn plaintext_or_stalled_client_on_a_tls_port_is_closed() {
         hasty.connect_timeout = std::time::Duration::from_millis(300);
         config.listeners = vec![hasty, listener("tls", Transport::Tls(tls))];
     });
-    let mut plain = Client::dial(broker.address(), true);
-    plain.send(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c");
-    plain.closed();
-    let mut stalled = Client::dial(broker.address(), true);
-    stalled.send(&[0x16, 3, 1]);
-    stalled.closed();
-    let mut client = Client::over(authority.dial(broker.address_of("tls"), None), true);
-    client.connect(&Connect::new("good"));
-    client.assert_silent();
+    let mut plain = client::dial(broker.address(), V5);
+    plain.send(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c").unwrap();
+    plain.read_until_closed().unwrap();
+    let mut stalled = client::dial(broker.address(), V5);
+    stalled.send(&[0x16, 3, 1]).unwrap();
+    stalled.read_until_closed().unwrap();
+    let mut client = Client::over(authority.dial(broker.address_of("tls"), None), V5);
+    client.handshake(&client::clean("good")).unwrap();
+    client.expect_idle().unwrap();
 }
 
 /// A WebSocket client that sends one frame per write.
@@ -257,36 +258,36 @@ fn mqtt_works_over_websocket() {
     let broker = TestBroker::with(|config| {
         config.listeners.push(listener("ws", Transport::Ws(WsConfig::default())));
     });
-    let mut client = Client::over(WebSocket::dial(broker.address_of("ws")), true);
-    client.connect(&Connect::new("ws"));
-    client.subscribe("t", 1);
+    let mut client = Client::over(WebSocket::dial(broker.address_of("ws")), V5);
+    client.handshake(&client::clean("ws")).unwrap();
+    client.try_subscribe("t", 1).unwrap();
     let payload = vec![9; 200_000];
-    client.publish(2, "t", 1, &payload);
-    let (first, second) = (client.read(), client.read());
-    let publish = if first.kind() == 3 { first } else { second };
-    assert_eq!(client.parse_publish(&publish).payload, payload);
+    client.publish_raw(2, "t", 1, &payload).unwrap();
+    let (first, second) = (client.read().unwrap(), client.read().unwrap());
+    let publish = if matches!(first, Packet::Publish { .. }) { first } else { second };
+    assert_eq!(Received::try_from(publish).unwrap().payload, payload);
 }
 
 /// Sends a protocol error followed by far more data than the broker reads before it closes. Only
 /// then reads, and expects the DISCONNECT.
 fn assert_disconnect<S: Read + Write>(mut client: Client<S>) {
-    client.connect(&Connect::new("verbose"));
-    let mut bytes = packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c");
+    client.handshake(&client::clean("verbose")).unwrap();
+    let mut bytes = framed(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c");
     for _ in 0..40 {
-        bytes.extend(packet(0x30, &[0; 50_000]));
+        bytes.extend(framed(0x30, &[0; 50_000]));
     }
-    client.send(&bytes);
+    client.send(&bytes).unwrap();
     client.stream().flush().unwrap();
     // All data is sent. Allow time for a TCP reset to arrive, if the broker causes one.
     std::thread::sleep(std::time::Duration::from_millis(100));
-    let disconnect = client.read_kind(14);
-    assert_eq!(disconnect.body[0], 0x82, "a protocol error");
+    let disconnect = client.read().unwrap();
+    assert!(matches!(disconnect, Packet::Disconnect { code: 0x82, .. }), "{disconnect:?}");
 }
 
 #[test]
 fn disconnect_reason_arrives_despite_unread_input_over_tcp() {
     let broker = TestBroker::start();
-    assert_disconnect(Client::dial(broker.address(), true));
+    assert_disconnect(client::dial(broker.address(), V5));
     assert_eq!(broker.handle.metrics().closed_unread.get(), 0);
 }
 
@@ -298,23 +299,24 @@ fn disconnect_reason_arrives_despite_unread_input_over_tls_and_websocket() {
         let ws = listener("ws", Transport::Ws(WsConfig::default()));
         config.listeners = vec![listener("tls", Transport::Tls(tls)), ws];
     });
-    assert_disconnect(Client::over(authority.dial(broker.address_of("tls"), None), true));
-    assert_disconnect(Client::over(WebSocket::dial(broker.address_of("ws")), true));
+    assert_disconnect(Client::over(authority.dial(broker.address_of("tls"), None), V5));
+    assert_disconnect(Client::over(WebSocket::dial(broker.address_of("ws")), V5));
 }
 
 #[test]
 fn refused_connect_gets_its_connack_despite_pipelined_packets() {
     let broker = TestBroker::start();
     // A CONNECT with the unknown protocol level 9, followed by packets without waiting for CONNACK.
-    let mut client = Client::dial(broker.address(), true);
-    let mut bytes = packet(0x10, b"\x00\x04MQTT\x09\x02\x00\x00\x00\x00\x01c");
+    let mut client = client::dial(broker.address(), V5);
+    let mut bytes = framed(0x10, b"\x00\x04MQTT\x09\x02\x00\x00\x00\x00\x01c");
     for _ in 0..40 {
-        bytes.extend(packet(0x30, &[0; 50_000]));
+        bytes.extend(framed(0x30, &[0; 50_000]));
     }
-    client.send(&bytes);
+    client.send(&bytes).unwrap();
     std::thread::sleep(std::time::Duration::from_millis(100));
-    assert_eq!(client.read_kind(2).body[1], 0x84, "unsupported protocol version");
-    assert_eq!(client.try_read().unwrap(), None, "a clean close, not a reset");
+    let connack = client.read_frame().unwrap().unwrap();
+    assert_eq!((connack.first, connack.body[1]), (0x20, 0x84), "unsupported protocol version");
+    assert_eq!(client.read_frame().unwrap(), None, "a clean close, not a reset");
 }
 
 /// The client's address as the broker reports it.
@@ -336,38 +338,38 @@ const FROM_7: &[u8] = b"PROXY TCP4 203.0.113.7 192.0.2.1 40000 1883\r\n";
 fn proxy_header_sets_the_client_address_for_per_address_limits() {
     let broker = TestBroker::with(behind_proxy);
     let dial = |header: &[u8]| {
-        let mut client = Client::dial(broker.address_of("proxied"), true);
-        client.send(header);
+        let mut client = client::dial(broker.address_of("proxied"), V5);
+        client.send(header).unwrap();
         client
     };
     let mut clients = Vec::new();
     for id in ["a", "b"] {
         let mut client = dial(FROM_7);
-        client.connect(&Connect::new(id));
+        client.handshake(&client::clean(id)).unwrap();
         assert_eq!(peer_of(&broker, id), "203.0.113.7:40000");
         clients.push(client);
     }
-    assert_eq!(dial(FROM_7).closed(), None, "the third from one address");
+    assert_eq!(dial(FROM_7).read_until_closed().unwrap(), None, "the third from one address");
     let mut client = dial(b"PROXY TCP4 203.0.113.8 192.0.2.1 40000 1883\r\n");
-    client.connect(&Connect::new("elsewhere"));
+    client.handshake(&client::clean("elsewhere")).unwrap();
     clients.pop();
     eventually("a free connection slot", || {
         let mut client = dial(FROM_7);
-        client.send(&packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01b"));
-        matches!(client.try_read(), Ok(Some(connack)) if connack.kind() == 2)
+        client.send(&framed(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01b")).unwrap();
+        matches!(client.read_frame(), Ok(Some(connack)) if connack.first == 0x20)
     });
 }
 
 #[test]
 fn connection_without_a_complete_proxy_header_is_closed() {
     let broker = TestBroker::with(behind_proxy);
-    let mut past = Client::dial(broker.address_of("proxied"), true);
-    past.send(&packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c"));
-    assert_eq!(past.closed(), None);
-    let mut silent = Client::dial(broker.address_of("proxied"), true);
-    silent.send(&FROM_7[..10]);
-    assert_eq!(silent.closed(), None);
-    Client::v5(broker.address(), "direct").assert_silent();
+    let mut past = client::dial(broker.address_of("proxied"), V5);
+    past.send(&framed(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c")).unwrap();
+    assert_eq!(past.read_until_closed().unwrap(), None);
+    let mut silent = client::dial(broker.address_of("proxied"), V5);
+    silent.send(&FROM_7[..10]).unwrap();
+    assert_eq!(silent.read_until_closed().unwrap(), None);
+    client::v5(broker.address(), "direct").expect_idle().unwrap();
 }
 
 #[test]
@@ -384,8 +386,8 @@ fn only_configured_tls_versions_are_negotiated() {
     for (name, version) in
         [("old", rustls::ProtocolVersion::TLSv1_2), ("new", rustls::ProtocolVersion::TLSv1_3)]
     {
-        let mut client = Client::over(authority.dial(broker.address_of(name), None), true);
-        client.connect(&Connect::new(name));
+        let mut client = Client::over(authority.dial(broker.address_of(name), None), V5);
+        client.handshake(&client::clean(name)).unwrap();
         assert_eq!(client.stream().conn.protocol_version(), Some(version));
     }
 }
@@ -395,10 +397,10 @@ fn connections_above_the_accept_rate_are_delayed_but_served() {
     let broker = TestBroker::with(|config| config.connections.accept_per_second = 50);
     // Repeat until throttling occurs, because a loaded machine may stay below the rate limit.
     while broker.handle.metrics().accepts_delayed.get() == 0 {
-        let mut clients: Vec<_> = (0..60).map(|_| Client::dial(broker.address(), true)).collect();
+        let mut clients: Vec<_> = (0..60).map(|_| client::dial(broker.address(), V5)).collect();
         for (number, client) in clients.iter_mut().enumerate() {
-            client.connect(&Connect::new(&format!("c{number}")));
-            client.assert_silent();
+            client.handshake(&client::clean(&format!("c{number}"))).unwrap();
+            client.expect_idle().unwrap();
         }
     }
 }
@@ -413,7 +415,7 @@ fn tls_handshake_has_its_own_timeout() {
         // Long enough that only the handshake timeout can close the connection during the test.
         config.listeners[0].connect_timeout = Duration::from_secs(60);
     });
-    let mut stalled = Client::dial(broker.address(), true);
-    stalled.send(&[0x16, 3, 1]);
-    assert_eq!(stalled.closed(), None);
+    let mut stalled = client::dial(broker.address(), V5);
+    stalled.send(&[0x16, 3, 1]).unwrap();
+    assert_eq!(stalled.read_until_closed().unwrap(), None);
 }

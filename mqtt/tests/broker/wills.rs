@@ -1,11 +1,13 @@
 //! Wills, session expiry and takeover.
 
-use crate::support::client::{Client, Connect};
-use crate::support::{TestBroker, block_on, eventually};
+use spanmq_test_client::Version::{V5, V311};
+use spanmq_test_client::{Client, Connect, Packet, Property};
+
+use crate::support::{TestBroker, block_on, client, eventually};
 
 fn watcher(broker: &TestBroker) -> Client {
-    let mut client = Client::v5(broker.address(), "watcher");
-    client.subscribe("w/#", 0);
+    let mut client = client::v5(broker.address(), "watcher");
+    client.try_subscribe("w/#", 0).unwrap();
     client
 }
 
@@ -14,14 +16,14 @@ fn watcher(broker: &TestBroker) -> Client {
 fn a_lost_connection_publishes_its_will() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    let mut client = Client::dial(broker.address(), false);
-    client.connect(&Connect::new("c").will("w/c", b"gone", 1, true));
+    let mut client = client::dial(broker.address(), V311);
+    client.handshake(&client::clean("c").will("w/c", b"gone", 1, true)).unwrap();
     drop(client);
-    let publish = watcher.read_publish();
+    let publish = watcher.read_publish().unwrap();
     assert_eq!((publish.topic.as_str(), &publish.payload[..]), ("w/c", &b"gone"[..]));
-    let mut late = Client::v5(broker.address(), "late");
-    late.subscribe("w/#", 0);
-    assert!(late.read_publish().retain, "a retained will is kept");
+    let mut late = client::v5(broker.address(), "late");
+    late.try_subscribe("w/#", 0).unwrap();
+    assert!(late.read_publish().unwrap().retain, "a retained will is kept");
 }
 
 // [MQTT-3.1.2-10] [MQTT-3.14.4-3]
@@ -29,21 +31,20 @@ fn a_lost_connection_publishes_its_will() {
 fn disconnect_discards_the_will_unless_it_has_reason_0x04() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::new("c").will("w/c", b"gone", 0, false));
-    client.send(&[0xe0, 0]);
-    assert_eq!(client.closed(), None);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::new("c").will("w/c", b"wanted", 0, false));
-    client.send(&[0xe0, 1, 4]);
-    assert_eq!(watcher.read_publish().payload, b"wanted", "DISCONNECT with will message");
-    watcher.assert_silent();
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::clean("c").will("w/c", b"gone", 0, false)).unwrap();
+    client.send(&[0xe0, 0]).unwrap();
+    assert_eq!(client.read_until_closed().unwrap(), None);
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::clean("c").will("w/c", b"wanted", 0, false)).unwrap();
+    client.send(&[0xe0, 1, 4]).unwrap();
+    assert_eq!(watcher.read_publish().unwrap().payload, b"wanted", "DISCONNECT with will message");
+    watcher.expect_idle().unwrap();
 }
 
-fn delayed(id: &str, seconds: u8, expiry_s: u32) -> Connect {
-    let connect = Connect { clean: false, ..Connect::resume(id, expiry_s) };
-    let mut connect = connect.will("w/d", b"late", 0, false);
-    connect.will_properties = vec![0x18, 0, 0, 0, seconds];
+fn delayed(id: &str, seconds: u32, expiry_s: u32) -> Connect {
+    let mut connect = client::resume(id, expiry_s).will("w/d", b"late", 0, false);
+    connect.will.as_mut().unwrap().properties.push(Property::Four(0x18, seconds));
     connect
 }
 
@@ -52,15 +53,15 @@ fn delayed(id: &str, seconds: u8, expiry_s: u32) -> Connect {
 fn a_delayed_will_is_not_published_when_the_client_comes_back_in_time() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&delayed("c", 60, 600));
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&delayed("c", 60, 600)).unwrap();
     drop(client);
     eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
-    let mut client = Client::dial(broker.address(), true);
-    assert_eq!(client.connect(&Connect::resume("c", 600)).body[0], 1);
-    client.send(&[0xe0, 0]);
-    client.closed();
-    watcher.assert_silent();
+    let mut client = client::dial(broker.address(), V5);
+    assert!(client.handshake(&client::resume("c", 600)).unwrap().session_present);
+    client.send(&[0xe0, 0]).unwrap();
+    client.read_until_closed().unwrap();
+    watcher.expect_idle().unwrap();
     assert_eq!(broker.handle.metrics().wills_published.get(), 0);
 }
 
@@ -69,14 +70,14 @@ fn a_delayed_will_is_not_published_when_the_client_comes_back_in_time() {
 fn delayed_will_is_published_at_the_earlier_of_delay_and_session_end() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&delayed("a", 1, 600));
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&delayed("a", 1, 600)).unwrap();
     drop(client);
-    assert_eq!(watcher.read_publish().payload, b"late");
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&delayed("b", 200, 1));
+    assert_eq!(watcher.read_publish().unwrap().payload, b"late");
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&delayed("b", 200, 1)).unwrap();
     drop(client);
-    assert_eq!(watcher.read_publish().payload, b"late");
+    assert_eq!(watcher.read_publish().unwrap().payload, b"late");
     eventually("the session's end", || {
         let clients = block_on(broker.handle.clients(Default::default()));
         clients.iter().all(|client| &*client.client_id != "b")
@@ -89,14 +90,14 @@ fn clean_start_ends_the_old_session_and_publishes_its_delayed_will() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     for _ in 0..3 {
-        let mut client = Client::dial(broker.address(), true);
-        client.connect(&delayed("c", 60, 600));
+        let mut client = client::dial(broker.address(), V5);
+        client.handshake(&delayed("c", 60, 600)).unwrap();
         drop(client);
         eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
-        let mut clean = Client::v5(broker.address(), "c");
-        assert_eq!(watcher.read_publish().payload, b"late");
-        clean.send(&[0xe0, 0]);
-        clean.closed();
+        let mut clean = client::v5(broker.address(), "c");
+        assert_eq!(watcher.read_publish().unwrap().payload, b"late");
+        clean.send(&[0xe0, 0]).unwrap();
+        clean.read_until_closed().unwrap();
     }
 }
 
@@ -105,9 +106,9 @@ fn clean_start_ends_the_old_session_and_publishes_its_delayed_will() {
 fn connect_with_an_unauthorized_will_topic_is_refused() {
     let broker = TestBroker::start();
     for topic in ["secret/x", "$SYS/x", "$LINK/cluster/msg/x"] {
-        let mut client = Client::dial(broker.address(), true);
-        let connack = client.connect(&Connect::new("c").will(topic, b"", 0, false));
-        assert_eq!(connack.body[..2], [0, 0x87], "{topic}");
+        let mut client = client::dial(broker.address(), V5);
+        let connack = client.handshake(&client::clean("c").will(topic, b"", 0, false)).unwrap();
+        assert_eq!(connack.outcome(), (false, 0x87), "{topic}");
     }
 }
 
@@ -115,60 +116,61 @@ fn connect_with_an_unauthorized_will_topic_is_refused() {
 #[test]
 fn a_session_is_taken_over_by_its_own_principal_only() {
     let broker = TestBroker::start();
-    let mut owner = Client::dial(broker.address(), true);
-    owner.connect(&Connect::resume("c", 600).user("alice"));
-    let mut thief = Client::dial(broker.address(), true);
-    let connack = thief.connect(&Connect::resume("c", 600).user("mallory"));
-    assert_eq!(connack.body[..2], [0, 0x87]);
-    owner.assert_silent();
+    let mut owner = client::dial(broker.address(), V5);
+    owner.handshake(&client::resume("c", 600).user("alice")).unwrap();
+    let mut thief = client::dial(broker.address(), V5);
+    let connack = thief.handshake(&client::resume("c", 600).user("mallory")).unwrap();
+    assert_eq!(connack.outcome(), (false, 0x87));
+    owner.expect_idle().unwrap();
 }
 
 #[test]
 fn expired_session_and_its_routes_are_removed() {
     let broker = TestBroker::start();
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&Connect::resume("c", 1));
-    client.subscribe("t", 1);
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&client::resume("c", 1)).unwrap();
+    client.try_subscribe("t", 1).unwrap();
     assert_eq!(broker.node.route_nodes("t"), [1]);
     drop(client);
     eventually("expiry", || broker.handle.metrics().sessions.get() == 0);
     eventually("the route's removal", || broker.node.route_nodes("t").is_empty());
-    let mut client = Client::dial(broker.address(), true);
-    assert_eq!(client.connect(&Connect::resume("c", 1)).body[0], 0);
+    let mut client = client::dial(broker.address(), V5);
+    assert!(!client.handshake(&client::resume("c", 1)).unwrap().session_present);
 }
 
 // [MQTT-3.1.2-6], 3.1.1 clean session
 #[test]
 fn mqtt_3_1_1_session_persists_without_clean_session() {
     let broker = TestBroker::start();
-    let stay = Connect { clean: false, ..Connect::new("c") };
-    let mut client = Client::dial(broker.address(), false);
-    assert_eq!(client.connect(&stay).body, [0, 0]);
-    client.subscribe("t", 1);
-    client.send(&[0xe0, 0]);
-    client.closed();
-    let mut client = Client::dial(broker.address(), false);
-    assert_eq!(client.connect(&stay).body, [1, 0]);
-    client.publish(2, "t", 1, b"x");
-    let kinds = [client.read().kind(), client.read().kind()];
-    assert!(kinds.contains(&3) && kinds.contains(&4));
+    let stay = Connect { resume: true, ..client::clean("c") };
+    let mut client = client::dial(broker.address(), V311);
+    assert_eq!(client.handshake(&stay).unwrap().outcome(), (false, 0));
+    client.try_subscribe("t", 1).unwrap();
+    client.send(&[0xe0, 0]).unwrap();
+    client.read_until_closed().unwrap();
+    let mut client = client::dial(broker.address(), V311);
+    assert_eq!(client.handshake(&stay).unwrap().outcome(), (true, 0));
+    client.publish_raw(2, "t", 1, b"x").unwrap();
+    let packets = [client.read().unwrap(), client.read().unwrap()];
+    assert!(packets.iter().any(|packet| matches!(packet, Packet::Publish { .. })));
+    assert!(packets.iter().any(|packet| matches!(packet, Packet::Ack { kind: 4, .. })));
 }
 
 #[test]
 fn a_will_with_message_expiry_0_is_accepted() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
-    let mut client = Client::dial(broker.address(), true);
-    let mut connect = Connect::new("c").will("w/c", b"at once", 1, true);
-    connect.will_properties = vec![0x02, 0, 0, 0, 0];
-    assert_eq!(client.connect(&connect).body[1], 0);
+    let mut client = client::dial(broker.address(), V5);
+    let mut connect = client::clean("c").will("w/c", b"at once", 1, true);
+    connect.will.as_mut().unwrap().properties.push(Property::Four(0x02, 0));
+    assert_eq!(client.handshake(&connect).unwrap().code, 0);
     drop(client);
     // The will expires at publication, so it is neither delivered nor retained.
     eventually("the will", || broker.handle.metrics().wills_published.get() == 1);
-    watcher.assert_silent();
-    let mut late = Client::v5(broker.address(), "late");
-    late.subscribe("w/#", 0);
-    late.assert_silent();
+    watcher.expect_idle().unwrap();
+    let mut late = client::v5(broker.address(), "late");
+    late.try_subscribe("w/#", 0).unwrap();
+    late.expect_idle().unwrap();
 }
 
 // The node that the client reconnects to publishes the will left in the directory by the dead node.
@@ -178,10 +180,10 @@ fn will_left_by_a_dead_node_precedes_the_clients_new_messages() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     broker.node.leave_will(2, "c", "w/c", b"gone");
-    let mut client = Client::v5(broker.address(), "c");
-    client.publish(0, "w/c", 0, b"here");
-    assert_eq!(watcher.read_publish().payload, b"gone");
-    assert_eq!(watcher.read_publish().payload, b"here");
+    let mut client = client::v5(broker.address(), "c");
+    client.publish_raw(0, "w/c", 0, b"here").unwrap();
+    assert_eq!(watcher.read_publish().unwrap().payload, b"gone");
+    assert_eq!(watcher.read_publish().unwrap().payload, b"here");
     eventually("the will's removal", || !broker.node.keeps_will("c"));
 }
 
@@ -190,20 +192,20 @@ fn will_left_by_a_dead_node_precedes_the_clients_new_messages() {
 fn will_of_the_previous_connection_precedes_messages_after_reconnect() {
     let broker = TestBroker::with(|config| config.workers = 3);
     let mut watcher = watcher(&broker);
-    let connect = Connect::new("c").will("w/c", b"gone", 1, true);
-    let mut client = Client::dial(broker.address(), true);
-    client.connect(&connect);
+    let connect = client::clean("c").will("w/c", b"gone", 1, true);
+    let mut client = client::dial(broker.address(), V5);
+    client.handshake(&connect).unwrap();
     for round in 0..50 {
         if round % 2 == 0 {
             drop(client);
         }
-        client = Client::dial(broker.address(), true);
-        client.connect(&connect);
-        client.publish(0, "w/c", 0, b"here");
-        assert_eq!(watcher.read_publish().payload, b"gone", "round {round}");
-        assert_eq!(watcher.read_publish().payload, b"here", "round {round}");
+        client = client::dial(broker.address(), V5);
+        client.handshake(&connect).unwrap();
+        client.publish_raw(0, "w/c", 0, b"here").unwrap();
+        assert_eq!(watcher.read_publish().unwrap().payload, b"gone", "round {round}");
+        assert_eq!(watcher.read_publish().unwrap().payload, b"here", "round {round}");
     }
-    client.send(&[0xe0, 0]);
-    client.closed();
+    client.send(&[0xe0, 0]).unwrap();
+    client.read_until_closed().unwrap();
     assert!(!broker.node.keeps_will("c"));
 }

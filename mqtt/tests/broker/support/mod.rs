@@ -1,4 +1,4 @@
-//! A broker on one node with the real replicated state, applied without Raft, and a raw client.
+//! A broker on one node with the real replicated state, applied without Raft.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::panic)]
 
 pub mod client;
@@ -26,6 +26,9 @@ use spanmq_mqtt::ports::{
 use spanmq_mqtt::{Broker, BrokerHandle, StartError};
 use spanmq_state::NodeId;
 use spanmq_state::command::Holder;
+
+/// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A test double that records everything the broker sends to other nodes and links.
 #[derive(Default)]
@@ -247,7 +250,7 @@ pub fn listener(name: &str, transport: Transport) -> ListenerConfig {
 
 /// Polls until the condition is true, and panics on timeout.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = spanmq_clock::Instant::now() + client::TIMEOUT;
+    let until = spanmq_clock::Instant::now() + TIMEOUT;
     while !holds() {
         assert!(spanmq_clock::Instant::now() < until, "timed out waiting for: {what}");
         std::thread::yield_now();

@@ -7,10 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use spanmq_mqtt::config::{Transport, WsConfig};
+use spanmq_test_client::Version::V5;
+use spanmq_test_client::{Client, Connect};
 
 use super::{Authority, WebSocket};
-use crate::support::client::{Client, Connect};
-use crate::support::{TestBroker, eventually, listener};
+use crate::support::{TestBroker, client, eventually, listener};
 
 /// Starts a proxy for one connection to `target`, with small buffers and a limit of `bytes_per_s`
 /// in each direction. Returns its address.
@@ -45,8 +46,8 @@ fn dial_with_small_buffer(target: SocketAddr) -> TcpStream {
 
 /// Connects a client with a 3 s keep-alive, so it may be silent for 4.5 s.
 fn device<S: Read + Write>(stream: S, id: &str) -> Client<S> {
-    let mut client = Client::over(stream, true);
-    client.connect(&Connect { keep_alive: 3, ..Connect::new(id) });
+    let mut client = Client::over(stream, V5);
+    client.handshake(&Connect { keep_alive_s: 3, ..client::clean(id) }).unwrap();
     client
 }
 
@@ -90,11 +91,11 @@ fn on_every_transport(
 /// Sends one large message over each slow transport to a client that sends nothing meanwhile.
 fn download(bytes: usize, bytes_per_s: usize) {
     on_every_transport(bytes_per_s, |broker, name, mut device| {
-        device.subscribe(name, 0);
-        let mut server = Client::v5(broker.address_of("tcp"), &format!("server-{name}"));
-        server.publish(0, name, 0, &vec![7; bytes]);
-        assert_eq!(device.read_publish().payload.len(), bytes);
-        device.assert_silent();
+        device.try_subscribe(name, 0).unwrap();
+        let mut server = client::v5(broker.address_of("tcp"), &format!("server-{name}"));
+        server.publish_raw(0, name, 0, &vec![7; bytes]).unwrap();
+        assert_eq!(device.read_publish().unwrap().payload.len(), bytes);
+        device.expect_idle().unwrap();
     });
 }
 
@@ -112,10 +113,10 @@ fn slow_download_from_a_full_output_buffer_causes_no_keep_alive_timeout() {
 #[test]
 fn slow_upload_of_one_packet_causes_no_keep_alive_timeout() {
     on_every_transport(2_000, |_, name, mut device| {
-        device.publish(2, name, 1, &[7; 14_000]);
+        device.publish_raw(2, name, 1, &[7; 14_000]).unwrap();
         // Retry, because each read times out after 5 s.
-        let puback = std::iter::repeat_with(|| device.try_read()).take(10).find_map(Result::ok);
-        assert_eq!(puback.flatten().map(|raw| raw.kind()), Some(4), "{name}");
+        let puback = std::iter::repeat_with(|| device.read_frame()).take(10).find_map(Result::ok);
+        assert_eq!(puback.flatten().map(|frame| frame.first), Some(0x40), "{name}");
     });
 }
 
@@ -123,10 +124,10 @@ fn slow_upload_of_one_packet_causes_no_keep_alive_timeout() {
 fn a_frozen_client_is_closed_although_its_kernel_acknowledges() {
     let broker = TestBroker::start();
     let mut frozen = device(TcpStream::connect(broker.address()).unwrap(), "frozen");
-    frozen.subscribe("t", 0);
-    let mut server = Client::v5(broker.address(), "server");
+    frozen.try_subscribe("t", 0).unwrap();
+    let mut server = client::v5(broker.address(), "server");
     eventually("the disconnect", || {
-        server.publish(0, "t", 0, b"x");
+        server.publish_raw(0, "t", 0, b"x").unwrap();
         broker.handle.metrics().closed_keep_alive.get() == 1
     });
 }
@@ -135,8 +136,8 @@ fn a_frozen_client_is_closed_although_its_kernel_acknowledges() {
 fn a_client_that_pings_and_does_not_read_is_closed() {
     let broker = TestBroker::with(|config| config.listeners[0].packet_bytes_max = 16 << 20);
     let mut stuck = device(dial_with_small_buffer(broker.address()), "stuck");
-    stuck.subscribe("t", 0);
-    Client::v5(broker.address(), "server").publish(0, "t", 0, &vec![7; 8_000_000]);
+    stuck.try_subscribe("t", 0).unwrap();
+    client::v5(broker.address(), "server").publish_raw(0, "t", 0, &vec![7; 8_000_000]).unwrap();
     eventually("the disconnect", || {
         let _ = stuck.stream().write_all(&[0xc0, 0]);
         broker.handle.metrics().closed_slow.get() == 1

@@ -1,5 +1,7 @@
 //! Receiving application messages with all their fields, and acknowledging them explicitly.
 
+use std::io::{Read, Write};
+
 use anyhow::bail;
 
 use super::packet::{Packet, Properties, Property};
@@ -25,18 +27,26 @@ impl Received {
     }
 }
 
-impl Client {
+impl TryFrom<Packet> for Received {
+    type Error = anyhow::Error;
+
+    fn try_from(packet: Packet) -> anyhow::Result<Self> {
+        match packet {
+            Packet::Publish { dup, qos, retain, topic, id, properties, payload } => {
+                Ok(Self { dup, qos, retain, topic, id, properties, payload })
+            }
+            other => bail!("expected a PUBLISH, got {other:?}"),
+        }
+    }
+}
+
+impl<S: Read + Write> Client<S> {
     /// Receives the next application message without acknowledging it.
     ///
     /// # Errors
     /// When no message arrives in time, or the connection has ended.
     pub fn received(&mut self) -> anyhow::Result<Received> {
-        match self.answer(|packet| matches!(packet, Packet::Publish { .. }))? {
-            Packet::Publish { dup, qos, retain, topic, id, properties, payload } => {
-                Ok(Received { dup, qos, retain, topic, id, properties, payload })
-            }
-            other => bail!("unreachable: {other:?}"),
-        }
+        self.answer(|packet| matches!(packet, Packet::Publish { .. }))?.try_into()
     }
 
     /// Receives messages, acknowledges those at QoS 1, and returns their payloads. Stops after two

@@ -64,7 +64,9 @@ pub fn connect_v5(flags: u8, properties: &[u8], payload: &[u8]) -> Vec<u8> {
     framed(0x10, &body)
 }
 
-fn framed(first: u8, body: &[u8]) -> Vec<u8> {
+/// Encodes a packet from its first byte and its body.
+#[must_use]
+pub fn framed(first: u8, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     packet::frame(&mut out, first, body);
     out

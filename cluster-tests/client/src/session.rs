@@ -1,122 +1,36 @@
 //! One connection of the test client.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use super::packet::{self, Packet, Properties, Property, Version};
-use crate::harness::WAIT_TIMEOUT;
+use super::bytes;
+use super::connect::Connect;
+use super::packet::{self, Frame, Packet, Property, Version};
 
 /// The timeout for an expected reply, generous enough for a slow machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The shortest time that [`Client::expect_close`] waits.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The fields of a CONNECT. `Connect::new("id")` is a clean start without credentials.
-#[derive(Debug, Clone, Default)]
-pub struct Connect {
-    pub version: Version,
-    pub client_id: String,
-    pub resume: bool,
-    pub keep_alive_s: u16,
-    pub username: Option<String>,
-    pub password: Option<Vec<u8>>,
-    pub properties: Properties,
-    pub will: Option<Will>,
-}
+type SetReadTimeout<S> = fn(&S, Option<Duration>) -> io::Result<()>;
 
-/// The will message of a CONNECT.
-#[derive(Debug, Clone, Default)]
-pub struct Will {
-    pub topic: String,
-    pub payload: Vec<u8>,
-    pub qos: u8,
-    pub retain: bool,
-    pub properties: Properties,
-}
-
-impl Connect {
-    #[must_use]
-    pub fn new(client_id: &str) -> Self {
-        Self { client_id: client_id.to_owned(), ..Self::default() }
-    }
-
-    /// Requests a persistent session: resumes an existing one, and in MQTT 5.0 sets an expiry of
-    /// one hour.
-    #[must_use]
-    pub fn persistent(mut self) -> Self {
-        self.resume = true;
-        if self.version == Version::V5 {
-            self.properties.push(Property::Four(0x11, 3_600));
-        }
-        self
-    }
-
-    #[must_use]
-    pub fn v311(mut self) -> Self {
-        self.version = Version::V311;
-        self
-    }
-
-    #[must_use]
-    pub fn login(mut self, username: &str, password: &str) -> Self {
-        self.username = Some(username.to_owned());
-        self.password = Some(password.as_bytes().to_vec());
-        self
-    }
-
-    #[must_use]
-    pub fn property(mut self, property: Property) -> Self {
-        self.properties.push(property);
-        self
-    }
-
-    #[must_use]
-    pub fn will(mut self, topic: &str, payload: &[u8], qos: u8, retain: bool) -> Self {
-        let (topic, payload) = (topic.to_owned(), payload.to_vec());
-        self.will = Some(Will { topic, payload, qos, retain, properties: Vec::new() });
-        self
-    }
-
-    /// Encodes the CONNECT packet.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let v5 = self.version == Version::V5;
-        let mut body = Vec::new();
-        packet::binary(&mut body, b"MQTT");
-        body.push(if v5 { 5 } else { 4 });
-        let mut flags = u8::from(!self.resume) << 1;
-        flags |= u8::from(self.username.is_some()) << 7 | u8::from(self.password.is_some()) << 6;
-        if let Some(will) = &self.will {
-            flags |= 4 | will.qos << 3 | u8::from(will.retain) << 5;
-        }
-        body.push(flags);
-        body.extend_from_slice(&self.keep_alive_s.to_be_bytes());
-        if v5 {
-            packet::properties(&mut body, &self.properties);
-        }
-        packet::binary(&mut body, self.client_id.as_bytes());
-        if let Some(will) = &self.will {
-            if v5 {
-                packet::properties(&mut body, &will.properties);
-            }
-            packet::binary(&mut body, will.topic.as_bytes());
-            packet::binary(&mut body, &will.payload);
-        }
-        for text in [self.username.as_deref().map(str::as_bytes), self.password.as_deref()] {
-            text.into_iter().for_each(|text| packet::binary(&mut body, text));
-        }
-        let mut out = Vec::new();
-        packet::frame(&mut out, 0x10, &body);
-        out
-    }
+/// What the stream yields next.
+enum Input {
+    Frame(Frame),
+    Closed,
+    Broken(io::Error),
 }
 
 /// An open client connection. Packets that arrive while it waits for a different one are queued in
 /// order.
-pub struct Client {
-    stream: TcpStream,
+pub struct Client<S = TcpStream> {
+    stream: S,
+    /// `None` if the stream keeps the read timeout that it came with.
+    set_read_timeout: Option<SetReadTimeout<S>>,
     version: Version,
     input: Vec<u8>,
     waiting: VecDeque<Packet>,
@@ -133,12 +47,8 @@ impl Client {
         let stream = TcpStream::connect(("127.0.0.1", port)).context("TCP connect failed")?;
         stream.set_nodelay(true)?;
         Ok(Self {
-            stream,
-            version,
-            input: Vec::new(),
-            waiting: VecDeque::new(),
-            next_id: 0,
-            largest: 0,
+            set_read_timeout: Some(TcpStream::set_read_timeout),
+            ..Self::over(stream, version)
         })
     }
 
@@ -173,6 +83,42 @@ impl Client {
     /// When the server refuses the connection.
     pub fn simple(port: u16, client_id: &str) -> anyhow::Result<Self> {
         Ok(Self::connect(port, &Connect::new(client_id))?.0)
+    }
+
+    /// Sends a normal DISCONNECT and waits for the server to close the connection, because until
+    /// then the server considers the client connected. Waits at most two seconds, in case the
+    /// server is paused or partitioned.
+    ///
+    /// # Errors
+    /// When the connection has ended.
+    pub fn disconnect(mut self) -> anyhow::Result<()> {
+        self.send_packet(0xe0, &[])?;
+        self.stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        // Ignore errors: a connection reset also counts as closed.
+        let _ = self.stream.shutdown(Shutdown::Write);
+        let _ = io::copy(&mut self.stream, &mut io::sink());
+        Ok(())
+    }
+}
+
+impl<S: Read + Write> Client<S> {
+    /// Speaks MQTT over an established stream, such as TLS or WebSocket, and sends nothing. The
+    /// stream's own read timeout replaces all time limits of the client.
+    pub fn over(stream: S, version: Version) -> Self {
+        Self {
+            stream,
+            set_read_timeout: None,
+            version,
+            input: Vec::new(),
+            waiting: VecDeque::new(),
+            next_id: 0,
+            largest: 0,
+        }
+    }
+
+    /// The underlying stream.
+    pub fn stream(&mut self) -> &mut S {
+        &mut self.stream
     }
 
     /// The MQTT version of this connection.
@@ -210,6 +156,21 @@ impl Client {
         self.next_id
     }
 
+    /// Sends a SUBSCRIBE with the given packet ID, without waiting.
+    ///
+    /// # Errors
+    /// When the connection has ended.
+    pub fn send_subscribe(
+        &mut self,
+        id: u16,
+        filters: &[(&str, u8)],
+        properties: &[Property],
+    ) -> anyhow::Result<()> {
+        let filters: Vec<_> =
+            filters.iter().map(|(filter, options)| (filter.as_bytes(), *options)).collect();
+        self.send(&bytes::subscribe(self.version, id, properties, &filters))
+    }
+
     /// Subscribes and returns the reason codes of the SUBACK.
     ///
     /// # Errors
@@ -220,15 +181,7 @@ impl Client {
         properties: &[Property],
     ) -> anyhow::Result<Vec<u8>> {
         let id = self.id();
-        let mut body = id.to_be_bytes().to_vec();
-        if self.version == Version::V5 {
-            packet::properties(&mut body, properties);
-        }
-        for (filter, options) in filters {
-            packet::binary(&mut body, filter.as_bytes());
-            body.push(*options);
-        }
-        self.send_packet(0x82, &body)?;
+        self.send_subscribe(id, filters, properties)?;
         match self.answer(|p| matches!(p, Packet::SubAck { id: got, .. } if *got == id))? {
             Packet::SubAck { codes, .. } => Ok(codes),
             other => bail!("unreachable: {other:?}"),
@@ -251,12 +204,7 @@ impl Client {
     /// When no UNSUBACK arrives.
     pub fn unsubscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         let id = self.id();
-        let mut body = id.to_be_bytes().to_vec();
-        if self.version == Version::V5 {
-            body.push(0);
-        }
-        packet::binary(&mut body, filter.as_bytes());
-        self.send_packet(0xa2, &body)?;
+        self.send(&bytes::unsubscribe(self.version, id, &[filter.as_bytes()]))?;
         self.answer(|p| matches!(p, Packet::UnsubAck { id: got, .. } if *got == id))?;
         Ok(())
     }
@@ -413,9 +361,9 @@ impl Client {
     /// Waits until the server closes the connection, and returns the packets received until then.
     ///
     /// # Errors
-    /// When the server does not close it within `limit`, or [`WAIT_TIMEOUT`] if that is longer.
+    /// When the server does not close it within `limit`, or two minutes if that is longer.
     pub fn expect_close(&mut self, limit: Duration) -> anyhow::Result<Vec<Packet>> {
-        let end = Instant::now() + limit.max(WAIT_TIMEOUT);
+        let end = Instant::now() + limit.max(CLOSE_TIMEOUT);
         let mut last = Vec::new();
         while let Some(packet) = self.receive(end.saturating_duration_since(Instant::now()))? {
             last.push(packet);
@@ -423,34 +371,56 @@ impl Client {
         Ok(last)
     }
 
+    /// Returns the next packet undecoded, or `None` if the server closed the connection. Unlike
+    /// [`Client::receive`], this treats a connection reset as an error.
+    ///
+    /// # Errors
+    /// When nothing arrives in time, decoded packets are queued, or the stream fails. Only the last
+    /// is an [`io::Error`].
+    pub fn read_frame(&mut self) -> anyhow::Result<Option<Frame>> {
+        anyhow::ensure!(self.waiting.is_empty(), "unread packets: {:?}", self.waiting);
+        match self.read_input(REPLY_TIMEOUT)? {
+            Input::Frame(frame) => Ok(Some(frame)),
+            Input::Closed => Ok(None),
+            Input::Broken(error) => Err(error.into()),
+        }
+    }
+
     fn read_packet(&mut self, limit: Duration) -> anyhow::Result<Option<Packet>> {
+        if let Input::Frame(Frame { first, body }) = self.read_input(limit)? {
+            return Packet::read(first, &body, self.version).map(Some);
+        }
+        anyhow::ensure!(self.input.is_empty(), "the server closed in the middle of a packet");
+        Ok(None)
+    }
+
+    fn read_input(&mut self, limit: Duration) -> anyhow::Result<Input> {
         let end = Instant::now() + limit;
         loop {
             if let Some((first, header, whole)) = self.header()? {
                 self.largest = self.largest.max(whole);
-                let body: Vec<u8> = self.input.drain(..whole).skip(header).collect();
-                return Packet::read(first, &body, self.version).map(Some);
+                let body = self.input[header..whole].to_vec();
+                self.input.drain(..whole);
+                return Ok(Input::Frame(Frame { first, body }));
             }
-            let left = end.saturating_duration_since(Instant::now());
-            self.stream.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+            if let Some(set_read_timeout) = self.set_read_timeout {
+                let left = end.saturating_duration_since(Instant::now());
+                set_read_timeout(&self.stream, Some(left.max(Duration::from_millis(1))))?;
+            }
             let mut chunk = [0; 16 * 1024];
             match self.stream.read(&mut chunk) {
-                Ok(0) => return self.ended(),
+                Ok(0) => return Ok(Input::Closed),
                 Ok(count) => self.input.extend_from_slice(&chunk[..count]),
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
                 {
+                    anyhow::ensure!(self.set_read_timeout.is_some(), "the stream timed out");
                     anyhow::ensure!(Instant::now() < end, "nothing came within {limit:?}");
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return self.ended(),
+                Err(error) => return Ok(Input::Broken(error)),
             }
         }
-    }
-
-    fn ended(&self) -> anyhow::Result<Option<Packet>> {
-        anyhow::ensure!(self.input.is_empty(), "the server closed in the middle of a packet");
-        Ok(None)
     }
 
     /// Returns the first byte, header size and total size of the next packet, once it is completely
@@ -466,20 +436,5 @@ impl Client {
             }
         }
         bail!("the server sent a length of more than four bytes")
-    }
-
-    /// Sends a normal DISCONNECT and waits for the server to close the connection, because until
-    /// then the server considers the client connected. Waits at most two seconds, in case the
-    /// server is paused or partitioned.
-    ///
-    /// # Errors
-    /// When the connection has ended.
-    pub fn disconnect(mut self) -> anyhow::Result<()> {
-        self.send_packet(0xe0, &[])?;
-        self.stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-        // Ignore errors: a connection reset also counts as closed.
-        let _ = self.stream.shutdown(Shutdown::Write);
-        let _ = std::io::copy(&mut self.stream, &mut std::io::sink());
-        Ok(())
     }
 }

@@ -71,6 +71,13 @@ impl Property {
 /// Properties in the order in which they appear in the packet.
 pub type Properties = Vec<Property>;
 
+/// A packet from the server that is not decoded yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Frame {
+    pub first: u8,
+    pub body: Vec<u8>,
+}
+
 /// A fully decoded packet from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet {
