@@ -23,6 +23,8 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-topic", 0),
     ("spanmq-reason-code", 0),
     ("spanmq-compress", 0),
+    // In the lowest layer, so that it cannot share a codec, and its bugs, with the broker.
+    ("spanmq-test-client", 0),
     ("spanmq-queue", 1),
     ("spanmq-session", 2),
     ("spanmq-access", 2),

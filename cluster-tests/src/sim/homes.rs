@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use spanmq_replica::{CopyStatus, History, Primary, Resume, hand_over, take_over};
+use spanmq_replica::{CopyStatus, History, Primary, Resume, fail_over, move_to};
 use spanmq_state::{Home, NodeId, Replica};
 
 use self::publishers::{Inbox, Publisher, Record};
@@ -201,8 +201,7 @@ impl World {
             7 if self.nodes[at].serving.is_some() => {
                 self.stop_serving(at);
                 let known = &self.nodes[at].known;
-                self.proposals
-                    .push(hand_over(known, known.in_sync[step % known.in_sync.len()].node));
+                self.proposals.push(move_to(known, known.in_sync[step % known.in_sync.len()].node));
             }
             8 => self.close(at, step % self.nodes.len()),
             9 => self.nodes[at].publisher.hang_up(self.now),
@@ -335,7 +334,7 @@ impl World {
             // The guarantee assumes that a damaged copy hears from an intact one, so it waits for a
             // reply.
             let waits = answers.is_empty() && self.damaged == Some(at);
-            self.proposals.extend(take_over(&home, &self.copy_status(at), &answers, waits));
+            self.proposals.extend(fail_over(&home, &self.copy_status(at), &answers, waits));
         }
     }
 

@@ -25,7 +25,7 @@ pub struct CopyStatus {
 /// backup. A reopened copy therefore defers to any copy with a registered run ID, and to any copy
 /// that is further ahead.
 #[must_use]
-pub fn take_over(
+pub fn fail_over(
     home: &Home,
     own: &CopyStatus,
     answers: &[CopyStatus],
@@ -43,7 +43,7 @@ pub fn take_over(
             return None;
         }
     }
-    let mut next = hand_over(home, own.copy.node);
+    let mut next = move_to(home, own.copy.node);
     next.in_sync.retain(|copy| copy.node != own.copy.node);
     next.in_sync.push(own.copy);
     Some(next)
@@ -52,6 +52,6 @@ pub fn take_over(
 /// Returns the register that makes the in-sync copy on node `to` the next primary. That copy starts
 /// serving only if its run ID still matches the register.
 #[must_use]
-pub fn hand_over(home: &Home, to: NodeId) -> Home {
+pub fn move_to(home: &Home, to: NodeId) -> Home {
     Home { version: home.version + 1, epoch: home.epoch + 1, server: to, ..home.clone() }
 }

@@ -8,7 +8,7 @@
 //! - [`Primary`]: decides which records are confirmed, and which copies join or leave the in-sync
 //!   set.
 //! - [`History`]: finds the point at which two copies diverge.
-//! - [`take_over`], [`hand_over`]: choose the next primary.
+//! - [`fail_over`], [`move_to`]: choose the next primary.
 //! - [`place`]: chooses the nodes that should hold copies.
 //! - [`Append`]: the wire format of replicated records.
 
@@ -21,7 +21,7 @@ mod placement;
 mod primary;
 
 pub use append::Append;
-pub use failover::{CopyStatus, hand_over, take_over};
+pub use failover::{CopyStatus, fail_over, move_to};
 pub use history::{History, Position, Resume};
 pub use placement::{Candidate, place};
 pub use primary::Primary;

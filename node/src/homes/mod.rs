@@ -191,7 +191,7 @@ impl Homes {
     }
 
     /// Returns the homes that this node serves and should move to other nodes before it stops.
-    fn to_hand_over(&self) -> Vec<Home> {
+    fn to_move(&self) -> Vec<Home> {
         let me = self.raft.id();
         let mut homes: Vec<_> = self.router.registers().values().cloned().collect();
         homes.retain(|home| {
@@ -208,7 +208,7 @@ impl Homes {
             home.in_sync.iter().any(|it| it.node != home.server && self.is_up(it.node))
         };
         let leaving = async {
-            while self.to_hand_over().iter().any(has_successor) {
+            while self.to_move().iter().any(has_successor) {
                 tokio::time::sleep(TICK / 10).await;
             }
         };

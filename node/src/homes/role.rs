@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_replica::{CopyStatus, Position, hand_over, take_over};
+use spanmq_replica::{CopyStatus, Position, fail_over, move_to};
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
 use spanmq_state::{Command, Home, NodeId, Replica};
 use spanmq_transport::Registers;
@@ -163,7 +163,7 @@ impl HomeRole {
             self.copy.preparation.want(home.epoch + 1);
         }
         holders.remove(rank);
-        self.try_to_take_over(&home, &holders).await;
+        self.try_to_fail_over(&home, &holders).await;
     }
 
     /// Whether to skip failover because nothing is gained by serving the home while its own node is
@@ -178,7 +178,7 @@ impl HomeRole {
             && !may_owe_links
     }
 
-    async fn try_to_take_over(&self, home: &Home, others: &[NodeId]) {
+    async fn try_to_fail_over(&self, home: &Home, others: &[NodeId]) {
         let mut answers = Vec::new();
         for node in others {
             match self.homes.ask(*node, self.id).await {
@@ -205,7 +205,7 @@ impl HomeRole {
         let waits = answers.len() < others.len()
             && (self.quiet.1.elapsed() < DEFER_TIMEOUT || self.copy.is_partial());
         if own.active_in < home.epoch
-            && let Some(next) = take_over(home, &own, &answers, waits)
+            && let Some(next) = fail_over(home, &own, &answers, waits)
             && self.homes.put(next).await
         {
             tracing::warn!(home = %home.name, from = home.server, "a home has lost its primary; this node takes over");
@@ -228,7 +228,7 @@ impl HomeRole {
                 return;
             }
         }
-        let next = Home { in_sync: vec![own.copy], ..hand_over(&home, own.copy.node) };
+        let next = Home { in_sync: vec![own.copy], ..move_to(&home, own.copy.node) };
         if self.homes.put(next).await {
             tracing::error!(home = %home.name, "all copies in sync were removed; the latest messages are lost");
         }

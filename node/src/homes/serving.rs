@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_mqtt::HomeJournal;
-use spanmq_replica::{Candidate, History, hand_over, place};
+use spanmq_replica::{Candidate, History, move_to, place};
 use spanmq_state::{Home, NodeId};
 use spanmq_supervisor::Critical;
 use spanmq_transport::Served;
@@ -132,7 +132,7 @@ impl HomeRole {
             && now.epoch == home.epoch
             && now.is_on(successor)
         {
-            homes.put(hand_over(&now, successor)).await;
+            homes.put(move_to(&now, successor)).await;
         }
     }
 
