@@ -206,7 +206,7 @@ impl Node for ApiPort {
         let raft = self.raft.clone();
         Box::pin(async move {
             let limit = std::time::Duration::from_secs(5);
-            let kind = QueryKind::ApiQuestion.into();
+            let kind = QueryKind::ApiQuestion;
             let answer = raft.peers().query(node, kind, Bytes::from(question), limit).await;
             answer.ok().map(|bytes| bytes.to_vec())
         })

@@ -100,7 +100,7 @@ pub(crate) fn report_heartbeats(
     // At least two reports must fit between a heartbeat and the expiry of the actor's TTL.
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
-    raft.peers().on_query(QueryKind::Heartbeats.into(), move |_, body| {
+    raft.peers().on_query(QueryKind::Heartbeats, move |_, body| {
         if let Ok(heartbeats) = serde_json::from_slice::<Vec<Heartbeat>>(&body) {
             receiving.heard(heartbeats);
         }
@@ -125,7 +125,7 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
             linking.heard(heartbeats);
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
-            let kind = QueryKind::Heartbeats.into();
+            let kind = QueryKind::Heartbeats;
             // The next report makes up for a lost one.
             let _ = raft.peers().query(leader, kind, body, HEARTBEATS_PERIOD).await;
         }

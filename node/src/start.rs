@@ -322,7 +322,7 @@ fn launcher(
 }
 
 fn serve_questions(raft: &RaftNode, port: Arc<ApiPort>) {
-    raft.peers().on_query(QueryKind::ApiQuestion.into(), move |_, body| {
+    raft.peers().on_query(QueryKind::ApiQuestion, move |_, body| {
         let port = port.clone();
         async move { Ok(spanmq_api::answer(&*port, &body).await.unwrap_or_default().into()) }
     });

@@ -27,7 +27,7 @@ impl Peers {
     pub async fn query(
         &self,
         node: NodeId,
-        kind: u16,
+        kind: impl Into<u16>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
@@ -44,7 +44,7 @@ impl Peers {
     pub async fn transfer(
         &self,
         node: NodeId,
-        kind: u16,
+        kind: impl Into<u16>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
@@ -64,7 +64,7 @@ impl Peers {
     ///
     /// # Panics
     /// When `kind` is below [`APPLICATION_KINDS`], which are Raft's own.
-    pub fn on_query<F, A>(&self, kind: u16, handler: F)
+    pub fn on_query<F, A>(&self, kind: impl Into<u16>, handler: F)
     where
         F: Fn(NodeId, Bytes) -> A + Send + Sync + 'static,
         A: Future<Output = Result<Bytes, RequestError>> + Send + 'static,

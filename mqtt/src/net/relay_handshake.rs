@@ -200,12 +200,10 @@ mod tests {
               \x00\x00\xfbX\x02\x01\n\x00\x00\x01\x00\x00\xfc\x00\x00\x10\x00\x00\xfc\x80Q\x01\x00\
               \x00";
         assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
-        let greeting = RelayHandshake::decode(&bytes).unwrap();
-        assert_eq!(greeting.client, *client);
-        assert_eq!(greeting.connect, Connect { password: None, ..connect });
-        assert!(
-            greeting.matches_listener(&greeting.listener()) && greeting.matches_listener(&listener)
-        );
+        let read = RelayHandshake::decode(&bytes).unwrap();
+        assert_eq!(read.client, *client);
+        assert_eq!(read.connect, Connect { password: None, ..connect });
+        assert!(read.matches_listener(&read.listener()) && read.matches_listener(&listener));
         assert!(RelayHandshake::decode(&bytes[..bytes.len() - 1]).is_none());
         assert!(RelayHandshake::decode(&[&[1], &bytes[1..]].concat()).is_none());
     }

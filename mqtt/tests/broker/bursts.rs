@@ -245,7 +245,7 @@ fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
         client.try_subscribe("t", 1).unwrap();
         client.send_packet(0xe0, &[]).unwrap();
         client.read_until_closed().unwrap();
-        let (held, full) = (Outcome::Held, Outcome::Refused(0x97));
+        let (held, full) = (Outcome::Held, Outcome::Refused(0x97.into()));
         let outcomes = from_peer(&broker, lane, QoS::AtLeastOnce, &[&["t"; 5]]);
         assert_eq!(outcomes, [held, held, held, full, full]);
     }

@@ -240,7 +240,7 @@ fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
     let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
     let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
     let outcomes = answer(|done| broker.handle.receive_peer(2, vec![cut, good], done));
-    assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99), Outcome::Held));
+    assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99.into()), Outcome::Held));
     assert_eq!(client.read_publish().unwrap().topic, "a");
 }
 

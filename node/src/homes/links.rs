@@ -45,7 +45,7 @@ impl Homes {
         let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), capacity };
         linking.copy_buffers_with(Box::new(copies.clone()));
         let asked = copies.clone();
-        self.raft.peers().on_query(QueryKind::KeepLinkBatch.into(), move |_, body| {
+        self.raft.peers().on_query(QueryKind::KeepLinkBatch, move |_, body| {
             let (asked, batch) = (asked.clone(), LinkBatch::decode(&body));
             async move {
                 Ok(json(&match batch {
@@ -55,7 +55,7 @@ impl Homes {
             }
         });
         let asked = copies.clone();
-        self.raft.peers().on_query(QueryKind::LinkProgress.into(), move |_, link| {
+        self.raft.peers().on_query(QueryKind::LinkProgress, move |_, link| {
             let (asked, link) = (asked.clone(), Arc::from(String::from_utf8_lossy(&link)));
             async move { Ok(json(&asked.progress_here(link).await)) }
         });
@@ -115,7 +115,7 @@ impl LinkCopies {
             if home.server != me {
                 let mut body = Vec::new();
                 batch.encode(&mut body);
-                let kind = QueryKind::KeepLinkBatch.into();
+                let kind = QueryKind::KeepLinkBatch;
                 let answer = self
                     .homes
                     .raft
@@ -167,7 +167,7 @@ impl LinkCopies {
                 BufferProgress::DROPPED
             });
         }
-        let kind = QueryKind::LinkProgress.into();
+        let kind = QueryKind::LinkProgress;
         let answer = self
             .homes
             .raft

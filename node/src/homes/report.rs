@@ -36,7 +36,7 @@ pub(super) enum Unanswered {
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
-    homes.raft.peers().on_query(QueryKind::HomeReport.into(), move |_, body| {
+    homes.raft.peers().on_query(QueryKind::HomeReport, move |_, body| {
         let report = serde_json::from_slice(&body).ok().and_then(|home| asked.report(home));
         async move { Ok(json(&report)) }
     });
@@ -47,7 +47,7 @@ impl Homes {
         if node == self.raft.id() {
             return self.report(home).ok_or(Unanswered::Gone);
         }
-        let kind = QueryKind::HomeReport.into();
+        let kind = QueryKind::HomeReport;
         match self.raft.peers().query(node, kind, json(&home), ANSWER_LIMIT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Unanswered::Slow),
             Err(RequestError::Deadline) if self.is_up(node) => Err(Unanswered::Slow),

@@ -33,7 +33,7 @@ const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
-    homes.raft.peers().on_query(QueryKind::PrepareStandby.into(), move |_, body| {
+    homes.raft.peers().on_query(QueryKind::PrepareStandby, move |_, body| {
         let (home, epoch): (NodeId, u64) = serde_json::from_slice(&body).unwrap_or_default();
         let copy = asked.copies.lock().get(&home).cloned();
         async move {
@@ -47,7 +47,7 @@ impl Homes {
     /// Asks `successor` to start a standby. Returns false if the standby is not ready yet.
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
-        let kind = QueryKind::PrepareStandby.into();
+        let kind = QueryKind::PrepareStandby;
         match self.raft.peers().query(successor, kind, question, READY_LIMIT * 2).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
             // An older release has no standbys, and reads the journal when it becomes primary.

@@ -55,7 +55,7 @@ fn decode(question: &[u8]) -> Option<Vec<Key>> {
 /// client.
 pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let slot = broker.clone();
-    raft.peers().on_query(QueryKind::Countdown.into(), move |_, body| {
+    raft.peers().on_query(QueryKind::Countdown, move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(clients)) = (slot.get(), decode(&body)) else {
@@ -86,7 +86,7 @@ pub(crate) async fn running(
             let answer = if node == raft.id() {
                 broker.countdowns(some.to_vec()).await
             } else {
-                let kind = QueryKind::Countdown.into();
+                let kind = QueryKind::Countdown;
                 let asked = raft.peers().query(node, kind, encode(some), ANSWER_LIMIT).await;
                 let Ok(answer) = asked else { break };
                 let flags = answer

@@ -380,18 +380,18 @@ async fn nodes_answer_each_others_queries() {
     let nodes = three(&sites).await;
     for node in &nodes {
         let id = node.id();
-        node.peers().on_query(256, move |from, body: Bytes| async move {
+        node.peers().on_query(256_u16, move |from, body: Bytes| async move {
             Ok(format!("{id} to {from}: {}", String::from_utf8_lossy(&body)).into())
         });
     }
     let (asker, asked) = (&nodes[0], &nodes[1]);
     let answer = eventually("an answer", async || {
         let limit = Duration::from_secs(5);
-        asker.peers().query(asked.id(), 256, Bytes::from_static(b"hi"), limit).await.ok()
+        asker.peers().query(asked.id(), 256_u16, Bytes::from_static(b"hi"), limit).await.ok()
     })
     .await;
     assert_eq!(answer, format!("{} to {}: hi", asked.id(), asker.id()));
-    let unknown = asker.peers().query(asked.id(), 999, Bytes::new(), Duration::from_secs(5)).await;
+    let unknown = asker.peers().query(asked.id(), 999_u16, Bytes::new(), Duration::from_secs(5)).await;
     assert!(unknown.is_err());
 }
 

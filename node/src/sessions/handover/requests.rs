@@ -80,7 +80,7 @@ pub(crate) async fn freeze(
 ) -> Option<Bytes> {
     let request =
         HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let kind = QueryKind::Freeze.into();
+    let kind = QueryKind::Freeze;
     let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
@@ -100,7 +100,7 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let kind = QueryKind::TakeOver.into();
+        let kind = QueryKind::TakeOver;
         let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
@@ -131,7 +131,7 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     request.extend(to.to_be_bytes());
     request.extend(raft.applied().borrow().to_be_bytes());
     let answer =
-        raft.peers().query(node, QueryKind::Fence.into(), request.into(), FENCE_LIMIT).await;
+        raft.peers().query(node, QueryKind::Fence, request.into(), FENCE_LIMIT).await;
     match answer {
         Ok(answer) => *answer == [1],
         Err(error) => {
@@ -173,7 +173,7 @@ pub(crate) async fn send_late(
     if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let kind = QueryKind::LateMessages.into();
+    let kind = QueryKind::LateMessages;
     let answer = raft.peers().transfer(primary, kind, batch.into(), ANSWER_LIMIT).await;
     answer.is_ok_and(|answer| *answer == [1])
 }
@@ -192,7 +192,7 @@ type PartialTransfers = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
 pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
     let peers = raft.peers();
     let slot = broker.clone();
-    peers.on_query(QueryKind::Freeze.into(), move |_, body| {
+    peers.on_query(QueryKind::Freeze, move |_, body| {
         let slot = slot.clone();
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -203,7 +203,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, transfers) = (broker.clone(), PartialTransfers::default());
-    peers.on_query(QueryKind::TakeOver.into(), move |_, body| {
+    peers.on_query(QueryKind::TakeOver, move |_, body| {
         let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
@@ -213,7 +213,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, node) = (broker.clone(), raft.clone());
-    peers.on_query(QueryKind::Fence.into(), move |_, body| {
+    peers.on_query(QueryKind::Fence, move |_, body| {
         let (slot, node) = (slot.clone(), node.clone());
         async move {
             let passed = match slot.get() {
@@ -224,7 +224,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let slot = broker.clone();
-    peers.on_query(QueryKind::LateMessages.into(), move |_, body| {
+    peers.on_query(QueryKind::LateMessages, move |_, body| {
         let slot = slot.clone();
         async move {
             let taken = match slot.get() {

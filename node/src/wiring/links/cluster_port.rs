@@ -27,7 +27,7 @@ impl ClusterPort {
 }
 
 pub(crate) fn serve(raft: &RaftNode, linking: Arc<Linking>) {
-    raft.peers().on_query(QueryKind::Linking.into(), move |_, request| {
+    raft.peers().on_query(QueryKind::Linking, move |_, request| {
         let linking = linking.clone();
         async move { Ok(linking.answer(request).await) }
     });
@@ -52,7 +52,7 @@ impl Cluster for ClusterPort {
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            raft.peers().query(node, QueryKind::Linking.into(), request, limit).await.ok()
+            raft.peers().query(node, QueryKind::Linking, request, limit).await.ok()
         })
     }
 
