@@ -54,7 +54,7 @@ macro_rules! whole_numbers {
             }
 
             fn schema() -> Value {
-                json!({ "type": "integer", "minimum": 0 })
+                json!({ "type": "integer", "minimum": 0, "maximum": <$ty>::MAX })
             }
 
             fn blank() -> Self {

@@ -376,9 +376,11 @@ pub(crate) fn described(
         if !default.is_null() && !default.is_object() {
             fields.insert("default".into(), default);
         }
-        if let Some((min, max)) = range.filter(|(min, max)| min.is_number() && max.is_number()) {
-            fields.insert("minimum".into(), min);
-            fields.insert("maximum".into(), max);
+        if let Some((min, max)) = range {
+            // JSON Schema's own keywords take only numbers, not `10s` or `infinity`.
+            let prefix = if min.is_number() && max.is_number() { "" } else { "x-" };
+            fields.insert(format!("{prefix}minimum"), min);
+            fields.insert(format!("{prefix}maximum"), max);
         }
     }
     schema

@@ -1,10 +1,10 @@
-//! Checks that `docs/configuration.md` lists every key with its default and range. `UPDATE=1`
+//! Checks that `docs/configuration.md` lists every key with its type, range and default. `UPDATE=1`
 //! regenerates it.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use spanmq_config::{keys_of_emqx, schema};
 
 const HEAD: &str = "\
@@ -18,7 +18,26 @@ Every key of the configuration file, generated from the program's schema (`spanm
 - **Flags** of `spanmq start` override both.
 - `spanmq config check FILE` validates a file without starting a node. `spanmq config show` prints the effective values and their origins.
 
-Sizes are `512KB`, `1MB` or a number of bytes, times are `5s`, `10m`, `24h`, `7d`. `NAME` stands for a name that you choose.
+In a key, `NAME` stands for a name that you choose, and `[]` for each element of a list.
+
+## Types
+| type | syntax |
+|---|---|
+| boolean | `true` or `false`; also `on`, `off`, `yes` and `no` |
+| integer | a whole number, not negative |
+| number | a number that may have a fraction: `1.5` |
+| duration | a number with `ms`, `s`, `m`, `h` or `d`: `15s`, `1.5s`, `1m30s`. Without a unit, milliseconds |
+| size | a whole number with `KB`, `MB` or `GB`, which are powers of 1,024: `512KB`. Without a unit, bytes |
+| rate | a count or size per duration: `1000/s`, `500/10s`, `1MB/s`. Without a duration, per second. `infinity` and `0` set no rate |
+| path | a file or folder |
+| listen address | an IP address and a port, in quotes: `\"0.0.0.0:1883\"`, `\"[::1]:1883\"`. A bare port keeps the default's IP address |
+| address | a host name or IP address and a port, in quotes: `\"n1.example:5370\"` |
+| text | any text |
+| secret | text that `spanmq config show` prints as `***` |
+| list | elements in brackets: `[a, b]`. Simple values can also be one text: `\"a, b\"` |
+| object | keys and values in braces: `{ a = 1, b = 2 }` |
+
+Ranges include both ends. A key that takes one of a few words lists them in place of a type.
 ";
 
 const EMQX: &str = "
@@ -29,29 +48,55 @@ SpanMQ reads EMQX configuration files directly. Keys that both brokers have mean
 |---|---|
 ";
 
-/// Describes the accepted values of a key, for the "values" column.
+/// Describes the accepted values of a key, for the "type" column.
 fn kind(schema: &Value) -> String {
     if let Some(words) = schema["enum"].as_array() {
         let words = words.iter().filter_map(Value::as_str).map(|word| format!("`{word}`"));
         return words.collect::<Vec<_>>().join(", ");
     }
-    let range = match (&schema["minimum"], &schema["maximum"]) {
-        (Value::Null, Value::Null) => String::new(),
-        (min, max) => format!(" {min} to {max}"),
-    };
-    let kind = schema["type"].as_str().unwrap_or("text");
-    let kind = match kind {
-        "string" => "text",
-        "boolean" => "`true`, `false`",
-        "integer" | "number" => "number",
-        "array" => return format!("list of {}", kind_of_items(&schema["items"])),
-        other => other,
-    };
-    format!("{kind}{range}")
+    if let Some([value, word]) = schema["anyOf"].as_array().map(Vec::as_slice) {
+        let range = range(schema).or_else(|| range(value)).unwrap_or_default();
+        return format!("{}{range}, or `{}`", type_name(value), word["const"].as_str().unwrap());
+    }
+    if schema["type"] == "array" {
+        return format!("list of {}", kind(&schema["items"]));
+    }
+    format!("{}{}", type_name(schema), range(schema).unwrap_or_default())
 }
 
-fn kind_of_items(items: &Value) -> String {
-    if items["type"] == "object" { "objects".into() } else { kind(items) }
+/// The name of a type in the table at the top of the page.
+fn type_name(schema: &Value) -> &'static str {
+    match schema["format"].as_str().or(schema["type"].as_str()) {
+        Some("boolean") => "boolean",
+        Some("integer") => "integer",
+        Some("number") => "number",
+        Some("duration") => "duration",
+        Some("bytes") => "size",
+        Some("rate") => "rate",
+        Some("path") => "path",
+        Some("address-and-port") => "listen address",
+        Some("host-and-port") => "address",
+        Some("string") => "text",
+        Some("password") => "secret",
+        Some("object") => "object",
+        None if schema["type"] == json!(["object", "array"]) => "object or list",
+        _ => panic!("the reference has no name for the type of {schema}"),
+    }
+}
+
+/// Formats the range as a suffix for the type name. Leaves out a maximum that is only the largest
+/// value of a 32-bit or 64-bit integer.
+fn range(schema: &Value) -> Option<String> {
+    let bound = |name: &str| {
+        let value = schema.get(name).or(schema.get(format!("x-{name}")))?;
+        Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    };
+    let (min, max) = (bound("minimum")?, bound("maximum")?);
+    let unbounded = [u32::MAX.to_string(), u64::MAX.to_string(), "infinity".to_owned()];
+    if !unbounded.iter().any(|largest| max.starts_with(largest)) {
+        return Some(format!(", {min} to {max}"));
+    }
+    (min != "0").then(|| format!(", at least {min}"))
 }
 
 /// Prefixes of references to developer documents, which are stripped from descriptions.
@@ -110,13 +155,13 @@ fn reference() -> String {
             let about = cell(section["description"].as_str().unwrap_or_default());
             write!(
                 into,
-                "\n## {name}\n{about}\n\n| key | meaning | values | default |\n|---|---|---|---|\n"
+                "\n## {name}\n{about}\n\n| key | meaning | type | default |\n|---|---|---|---|\n"
             )
             .unwrap();
         }
         rows(name, section, into);
     }
-    write!(out, "\n## Others\n| key | meaning | values | default |\n|---|---|---|---|\n{alone}")
+    write!(out, "\n## Others\n| key | meaning | type | default |\n|---|---|---|---|\n{alone}")
         .unwrap();
     out.push_str(EMQX);
     for (keys, answer) in keys_of_emqx() {
@@ -124,6 +169,25 @@ fn reference() -> String {
         writeln!(out, "| {} | {answer} |", keys.join(", ")).unwrap();
     }
     out
+}
+
+#[test]
+fn types_are_named_with_their_ranges() {
+    let mut table = String::new();
+    rows("", &schema(), &mut table);
+    for (key, kind) in [
+        ("node.data_dir", "path"),
+        ("node.workers", "integer, 0 to 64"),
+        ("cluster.join.seeds", "list of address"),
+        ("cluster.lost_after", "duration, 1s to 1d"),
+        ("limits.accept_rate", "integer, at least 1, or `infinity`"),
+        ("limits.peer_spool_bytes", "size, 1MB to 64GB"),
+        ("limits.session_stored_messages", "integer"),
+        ("mqtt.server_keepalive", "integer, 0 to 65535, or `disabled`"),
+    ] {
+        let row = table.lines().find(|row| row.starts_with(&format!("| `{key}` |"))).unwrap();
+        assert!(row.contains(&format!("| {kind} |")), "{row}");
+    }
 }
 
 #[test]
