@@ -11,7 +11,7 @@ use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
 use spanmq_sites::Site;
 use spanmq_state::command::AlarmCommand;
-use spanmq_state::{Command, State};
+use spanmq_state::{AlarmKind, Command, State};
 
 use crate::context::Common;
 use crate::hub::{self, Hub};
@@ -29,10 +29,7 @@ const START_GRACE: Duration = Duration::from_secs(60);
 /// Maximum number of per-site alarms. One summary alarm covers any further absent sites.
 const SITE_ALARMS_MAX: usize = 100;
 
-const BACKLOG: &str = "cluster_link_backlog";
 const RESOURCE_DOWN: &str = "resource_down";
-const VOLUME: &str = "cluster_link_volume";
-const SITE_ABSENT: &str = "cluster_link_site_absent";
 
 /// Maps each alarm name to the text of its cause.
 type Wanted = BTreeMap<String, String>;
@@ -48,13 +45,13 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
         timed.state != ConnectionState::Connected && lasts(timed.down_since) > POOL_TIMEOUT
     });
     if let Some(timed) = down {
-        wanted.insert(format!("cluster_link:{link}"), text(&timed.reason));
+        wanted.insert(AlarmKind::LinkDown.name_for(link), text(&timed.reason));
     }
     if view.trouble.is_some() {
-        wanted.insert(format!("cluster_link:{link}"), text(&view.trouble));
+        wanted.insert(AlarmKind::LinkDown.name_for(link), text(&view.trouble));
     }
     if let Some(reason) = view.backlog.not_shrinking.as_ref().or(view.backlog.stalled.as_ref()) {
-        wanted.insert(format!("{BACKLOG}:{link}"), reason.to_string());
+        wanted.insert(AlarmKind::LinkBacklog.name_for(link), reason.to_string());
     }
     let mut actors = view.replication.values().map(|(timed, _)| timed);
     let replication = actors.find(|timed| {
@@ -64,7 +61,7 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
             && (refused || lasts(timed.down_since) > REPLICATION_TIMEOUT)
     });
     if let Some(timed) = replication.or(view.fault.as_ref()) {
-        wanted.insert(format!("cluster_link_replication:{link}"), text(&timed.reason));
+        wanted.insert(AlarmKind::LinkReplication.name_for(link), text(&timed.reason));
     }
 }
 
@@ -106,13 +103,13 @@ impl AbsentSites {
             let why = format!(
                 "Site {site} has not been connected since {at}. Check its network connection and power supply."
             );
-            (format!("{SITE_ABSENT}:{site}"), why)
+            (AlarmKind::SiteAbsent.name_for(site), why)
         };
         self.alarms = absent.by_ref().take(SITE_ALARMS_MAX).map(alarm).collect();
         let more = format!(
             "More than {SITE_ALARMS_MAX} sites are disconnected; `spanmq link sites --status disconnected` lists them all."
         );
-        self.alarms.extend(absent.next().map(|_| (SITE_ABSENT.to_owned(), more)));
+        self.alarms.extend(absent.next().map(|_| (AlarmKind::SiteAbsent.name().to_owned(), more)));
     }
 }
 
@@ -144,7 +141,8 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
             if let Some(volume) =
                 state.used_up_volume().filter(|_| enabled && ports.leader.leading())
             {
-                wanted.insert(format!("{VOLUME}:{link}"), crate::cap::used_up(&volume).to_string());
+                let why = crate::cap::used_up(&volume).to_string();
+                wanted.insert(AlarmKind::LinkVolume.name_for(&link), why);
             }
         }
         let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
@@ -180,8 +178,13 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
 }
 
 fn reason(name: &str) -> &'static str {
-    let reasons = [(BACKLOG, "backlog"), (VOLUME, "volume_used_up"), (SITE_ABSENT, "site_absent")];
-    reasons.into_iter().find(|(kind, _)| name.starts_with(kind)).map_or(RESOURCE_DOWN, |it| it.1)
+    let reasons = [
+        (AlarmKind::LinkBacklog, "backlog"),
+        (AlarmKind::LinkVolume, "volume_used_up"),
+        (AlarmKind::SiteAbsent, "site_absent"),
+    ];
+    let found = reasons.into_iter().find(|(kind, _)| name.starts_with(kind.name()));
+    found.map_or(RESOURCE_DOWN, |(_, reason)| reason)
 }
 
 fn details(name: &str, why: &str) -> String {

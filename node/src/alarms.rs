@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_raft::RaftNode;
-use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
+use spanmq_state::{AlarmKind, Command};
 use spanmq_supervisor::Supervisor;
 
 use crate::revocation::CrlProblems;
@@ -26,7 +26,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One limit whose hits raise an alarm.
 struct Limit {
-    name: &'static str,
+    kind: AlarmKind,
     message: &'static str,
     trigger: Trigger,
 }
@@ -72,13 +72,13 @@ impl Sources {
 
 const LIMITS: [Limit; 11] = [
     Limit {
-        name: "crl_unusable",
+        kind: AlarmKind::CrlUnusable,
         message: "a certificate revocation list is missing, unreadable or outdated: the last good one stays in use, \
                   and clients without one are refused",
         trigger: Trigger::Problems(|of| of.crls.list()),
     },
     Limit {
-        name: "auth_service_failing",
+        kind: AlarmKind::AuthServiceFailing,
         message: "an HTTP authentication, authorization or JWKS service is down, too slow or sends \
                   unusable responses: the log names the service and the cause",
         trigger: Trigger::Hits(|of| {
@@ -86,31 +86,31 @@ const LIMITS: [Limit; 11] = [
         }),
     },
     Limit {
-        name: "session_queue_full",
+        kind: AlarmKind::SessionQueueFull,
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
         trigger: Trigger::Queues(Sources::full_sessions),
     },
     Limit {
-        name: "retained_full",
+        kind: AlarmKind::RetainedFull,
         message: "retained messages are refused: see retainer.max_payload_size and \
                   retainer.backend",
         trigger: Trigger::Hits(|of| of.metrics.retained_refused.get()),
     },
     Limit {
-        name: "peer_queue_full",
+        kind: AlarmKind::PeerQueueFull,
         message: "messages for another member are refused: it has been unreachable for too long, \
                   or limits.peer_spool_bytes is too small",
         trigger: Trigger::Hits(|of| of.peers.refused()),
     },
     Limit {
-        name: "peer_sessions_full",
+        kind: AlarmKind::PeerSessionsFull,
         message: "sessions of another member lose their oldest messages: it has been unreachable for \
                   too long, or limits.peer_spool_bytes is too small",
         trigger: Trigger::Queues(Sources::full_peers),
     },
     Limit {
-        name: "connections_full",
+        kind: AlarmKind::ConnectionsFull,
         message: "connections are refused: see limits.max_connections, pending_connections, \
                   connections_per_address and the listeners' max_connections",
         trigger: Trigger::Hits(|of| {
@@ -121,25 +121,25 @@ const LIMITS: [Limit; 11] = [
         }),
     },
     Limit {
-        name: "worker_inbox_full",
+        kind: AlarmKind::WorkerInboxFull,
         message: "the node has more messages to route than its cores can handle",
         trigger: Trigger::Hits(|of| of.metrics.worker_inbox_full.get()),
     },
     Limit {
-        name: "memory_high",
+        kind: AlarmKind::MemoryHigh,
         message: "memory is above limits.memory_high_percent: new connections and publishes are \
                   refused",
         // The counter grows with each memory sample above the threshold.
         trigger: Trigger::Hits(|of| of.broker.looks_above_memory_mark()),
     },
     Limit {
-        name: "data_folder_restored",
+        kind: AlarmKind::DataFolderRestored,
         message: "the node started from an old copy of its data folder: it catches up from the other \
                   members, but sessions without copies are back at that older state",
         trigger: Trigger::Hits(|of| of.raft.was_restored().into()),
     },
     Limit {
-        name: "part_restarted",
+        kind: AlarmKind::PartRestarted,
         message: "a part of the node panicked and was started again: please report what the log \
                   says above `panicked`",
         trigger: Trigger::Hits(|_| spanmq_supervisor::restarts()),
@@ -214,7 +214,7 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
     let mut watches = LIMITS.each_ref().map(|limit| {
         let state = raft.state();
         let mut standing = state.alarms().standing();
-        let is_active = standing.any(|of| of.node == raft.id() && &*of.name == limit.name);
+        let is_active = standing.any(|of| of.node == raft.id() && &*of.name == limit.kind.name());
         Watch { is_active, ..Watch::default() }
     });
     loop {
@@ -241,10 +241,10 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
                 watch.is_active = change != Change::End;
                 match change {
                     Change::Raise => {
-                        tracing::warn!(alarm = limit.name, "{}{names}", limit.message);
+                        tracing::warn!(alarm = limit.kind.name(), "{}{names}", limit.message);
                     }
                     Change::Renew => {}
-                    Change::End => tracing::info!(alarm = limit.name, "alarm cleared"),
+                    Change::End => tracing::info!(alarm = limit.kind.name(), "alarm cleared"),
                 }
                 watch.reported = Some((names, now));
             }
@@ -282,10 +282,10 @@ fn shortened(name: &str) -> String {
 
 fn command(limit: &Limit, change: &Change, full: &Full, names: &str, node: u64) -> AlarmCommand {
     let at_ms = spanmq_clock::wall_ms();
-    let name = limit.name.into();
+    let name: Arc<str> = limit.kind.name().into();
     match change {
         Change::Raise | Change::Renew => {
-            let mut details = serde_json::json!({ "resource_id": limit.name, "reason": "limit" });
+            let mut details = serde_json::json!({ "resource_id": &*name, "reason": "limit" });
             if !full.is_empty() {
                 let queues = full.iter().map(|(node, queues)| {
                     let names: Vec<_> = queues.names.iter().map(|name| shortened(name)).collect();

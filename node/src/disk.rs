@@ -17,6 +17,7 @@ use spanmq_api::ports::LocalAlarm;
 use spanmq_config::Config;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
+use spanmq_state::AlarmKind;
 use spanmq_supervisor::{Critical, Supervisor};
 
 use crate::wiring::settings;
@@ -30,8 +31,6 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 /// leader's first log entries.
 const RESERVE: usize = 2 << 20;
 const RESERVE_FILE: &str = "reserve";
-/// Name of the alarm for a full disk.
-const NAME: &str = "disk_full";
 const FULL: &str = "the disk is full: new clients and messages that must be kept are refused until \
                     space is freed";
 
@@ -79,7 +78,8 @@ impl Disk {
 
     pub(crate) fn alarms(&self) -> Vec<LocalAlarm> {
         let since = *self.0.lock();
-        let alarm = |since_ms| LocalAlarm { name: NAME, message: FULL, since_ms };
+        let alarm =
+            |since_ms| LocalAlarm { name: AlarmKind::DiskFull.name(), message: FULL, since_ms };
         since.map(alarm).into_iter().collect()
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_raft::RaftNode;
 use spanmq_state::command::AlarmCommand;
-use spanmq_state::{Command, NodeId};
+use spanmq_state::{AlarmKind, Command, NodeId};
 use spanmq_supervisor::Supervisor;
 
 use crate::homes::Homes;
@@ -16,22 +16,22 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Delay before an alarm is raised, so that a normal restart raises none.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// One kind of alarm.
+/// A condition that raises an alarm about a member.
 #[derive(Clone, Copy)]
-struct Kind {
-    name: &'static str,
+struct Cause {
+    kind: AlarmKind,
     reason: &'static str,
     message: &'static str,
 }
 
-const UNREACHABLE: Kind = Kind {
-    name: "member_unreachable",
+const UNREACHABLE: Cause = Cause {
+    kind: AlarmKind::MemberUnreachable,
     reason: "unreachable",
     message: "the member does not answer on its cluster port: start it again, fix its network, or \
               remove it from the cluster",
 };
-const COPIES_MISSING: Kind = Kind {
-    name: "session_copies_missing",
+const COPIES_MISSING: Cause = Cause {
+    kind: AlarmKind::SessionCopiesMissing,
     reason: "too_few_copies",
     message: "sessions on this node have fewer copies than `session.copies` asks for; `spanmq cluster \
               status` says which are missing, and why",
@@ -73,7 +73,7 @@ pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor
     });
 }
 
-async fn monitor(raft: RaftNode, kind: Kind, affected: impl Fn(&RaftNode) -> BTreeSet<NodeId>) {
+async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> BTreeSet<NodeId>) {
     let mut unreachable = Unreachable::default();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -82,12 +82,14 @@ async fn monitor(raft: RaftNode, kind: Kind, affected: impl Fn(&RaftNode) -> BTr
             continue;
         }
         let (raise, end) =
-            unreachable.check(Instant::now(), &affected(&raft), &alarmed_nodes(&raft, kind));
-        raise.iter().for_each(|node| tracing::warn!(node, alarm = kind.name, "{}", kind.message));
+            unreachable.check(Instant::now(), &affected(&raft), &alarmed_nodes(&raft, cause));
+        for node in &raise {
+            tracing::warn!(node, alarm = cause.kind.name(), "{}", cause.message);
+        }
         let commands: Vec<Command> = raise
             .into_iter()
-            .map(|node| activate(node, kind))
-            .chain(end.into_iter().map(|node| deactivate(node, kind)))
+            .map(|node| activate(node, cause))
+            .chain(end.into_iter().map(|node| deactivate(node, cause)))
             .collect();
         if !commands.is_empty() {
             // Without a quorum the proposal fails, and the next check retries.
@@ -101,18 +103,18 @@ fn silent(raft: &RaftNode) -> BTreeSet<NodeId> {
     members.iter().filter(|member| !member.reachable).map(|member| member.id).collect()
 }
 
-/// Returns the nodes for which this kind of alarm is active.
-fn alarmed_nodes(raft: &RaftNode, kind: Kind) -> BTreeSet<NodeId> {
+/// Returns the nodes for which the alarm is active.
+fn alarmed_nodes(raft: &RaftNode, cause: Cause) -> BTreeSet<NodeId> {
     let state = raft.state();
-    let mine = state.alarms().standing().filter(|alarm| &*alarm.name == kind.name);
+    let mine = state.alarms().standing().filter(|alarm| &*alarm.name == cause.kind.name());
     mine.map(|alarm| alarm.node).collect()
 }
 
-fn activate(node: NodeId, kind: Kind) -> Command {
-    let details = serde_json::json!({ "resource_id": kind.name, "reason": kind.reason });
-    let (message, details) = (kind.message.into(), details.to_string().into());
+fn activate(node: NodeId, cause: Cause) -> Command {
+    let details = serde_json::json!({ "resource_id": cause.kind.name(), "reason": cause.reason });
+    let (message, details) = (cause.message.into(), details.to_string().into());
     Command::Alarm(AlarmCommand::Activate {
-        name: kind.name.into(),
+        name: cause.kind.name().into(),
         node,
         message,
         details,
@@ -120,9 +122,9 @@ fn activate(node: NodeId, kind: Kind) -> Command {
     })
 }
 
-fn deactivate(node: NodeId, kind: Kind) -> Command {
+fn deactivate(node: NodeId, cause: Cause) -> Command {
     Command::Alarm(AlarmCommand::Deactivate {
-        name: kind.name.into(),
+        name: cause.kind.name().into(),
         node,
         at_ms: spanmq_clock::wall_ms(),
     })

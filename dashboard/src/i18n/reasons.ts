@@ -330,7 +330,7 @@ export const REASONS: Record<string, Entry> = {
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
 
-/** Alarms of nodes (node/src/alarms.rs, unreachable.rs); the server tells them in English. */
+/** Alarms of nodes (raft/state/src/alarms/kind.rs); the server tells them in English. */
 export const ALARMS: Record<string, string> = {
   session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，或 mqtt.max_mqueue_len、limits.session_stored_* 过小。",
   cluster_link_site_absent: "有站点长时间未连接：请在“站点”页面查看，并检查其线路和供电。",

@@ -83,8 +83,8 @@ test("every answer of the topic tester is translated", () => {
 });
 
 test("every alarm of a node is translated, and those of links by their reason", () => {
-  const rust = ["alarms", "unreachable", "disk"].map((file) => readFileSync(`../node/src/${file}.rs`, "utf8")).join("");
-  const names = [...rust.matchAll(/^(?: +name: |const NAME: &str = )"(\w+)"/gm)].map((match) => match[1] ?? "");
+  const rust = readFileSync("../raft/state/src/alarms/kind.rs", "utf8");
+  const names = [...rust.matchAll(/^ +\w+ = "(\w+)" \{$/gm)].map((match) => match[1] ?? "");
   expect(names.length).toBeGreaterThan(5);
   expect(Object.keys(ALARMS)).toEqual(expect.arrayContaining(names));
   const name = "cluster_link:eu";

@@ -40,6 +40,7 @@ mod types;
 pub mod view;
 
 pub use access::{Access, AccessRecord};
+pub use alarms::kind::AlarmKind;
 pub use alarms::{Alarm, Alarms};
 pub use changes::{Changes, Event};
 pub use cluster::home::{Home, Replica};

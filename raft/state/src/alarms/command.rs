@@ -11,7 +11,7 @@ use crate::types::{Millis, NodeId};
 pub enum AlarmCommand {
     /// Raises an alarm, or updates its message and details if it is already active.
     Activate {
-        /// The alarm's name, such as `retained_full`.
+        /// The alarm's name. It comes from [`AlarmKind`](crate::AlarmKind), which documents it.
         name: Arc<str>,
         /// The node that raises the alarm; 0 means the cluster as a whole.
         node: NodeId,

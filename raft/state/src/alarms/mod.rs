@@ -1,6 +1,7 @@
 //! Active alarms, and a bounded history of deactivated ones.
 
 pub(crate) mod command;
+pub(crate) mod kind;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

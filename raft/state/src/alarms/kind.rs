@@ -1,0 +1,176 @@
+//! The table of all alarms. Code that raises an alarm takes its name from here, and
+//! `docs/alarms.md` is generated from it.
+
+/// Declares the alarms: `Variant = "name" [per "SUBJECT"] { meaning, remedy }`.
+macro_rules! alarm_kinds {
+    ($($kind:ident = $name:literal $(per $subject:literal)? {
+        meaning: $meaning:literal,
+        remedy: $remedy:literal,
+    })*) => {
+        /// A kind of alarm that a node can raise.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum AlarmKind {
+            $(#[doc = $meaning] $kind,)*
+        }
+
+        impl AlarmKind {
+            /// Every kind, in the order of the manual.
+            pub const ALL: &[Self] = &[$(Self::$kind),*];
+
+            /// The name in the API and the log.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$kind => $name,)* }
+            }
+
+            /// The manual's placeholder for the link or site in the name, if the name has one.
+            pub fn subject(self) -> Option<&'static str> {
+                match self { $(Self::$kind => None$(.or(Some($subject)))?,)* }
+            }
+
+            /// The condition that raises the alarm, as Markdown.
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$kind => $meaning,)* }
+            }
+
+            /// What an operator should do, as Markdown.
+            pub const fn remedy(self) -> &'static str {
+                match self { $(Self::$kind => $remedy,)* }
+            }
+        }
+    };
+}
+
+impl AlarmKind {
+    /// The name of the alarm about one link or site, such as `cluster_link:eu-west`.
+    pub fn name_for(self, subject: &str) -> String {
+        format!("{}:{subject}", self.name())
+    }
+}
+
+alarm_kinds! {
+    MemberUnreachable = "member_unreachable" {
+        meaning: "The leader has not reached this member on its cluster port for 10 s.",
+        remedy: "Start the member, fix its network, or replace it.",
+    }
+    SessionCopiesMissing = "session_copies_missing" {
+        meaning: "The node's sessions have had fewer copies than `session.copies` for 10 s.",
+        remedy: "`spanmq cluster status` shows which copies are missing, and why. Restart or \
+            replace the members that should hold them.",
+    }
+    DiskFull = "disk_full" {
+        meaning: "The data folder has less than 1 MiB free, or writes fail. The node fails \
+            `/readyz`, and refuses new clients and anything that it must store.",
+        remedy: "Free some space. The node recovers without a restart.",
+    }
+    MemoryHigh = "memory_high" {
+        meaning: "Memory use is above `limits.memory_high_percent`. The node refuses new \
+            connections and publishes.",
+        remedy: "Add memory or nodes, or lower `limits.session_memory_bytes`. Check that \
+            `limits.memory_bytes` matches the memory that the node may use.",
+    }
+    ConnectionsFull = "connections_full" {
+        meaning: "A connection was refused because of `limits.max_connections`, \
+            `limits.pending_connections`, `limits.connections_per_address` or a listener's \
+            `max_connections`.",
+        remedy: "`spanmq_connections_refused_total` shows which limit. Raise it, or add nodes. \
+            Behind a load balancer, use the PROXY protocol so that clients do not share an address.",
+    }
+    WorkerInboxFull = "worker_inbox_full" {
+        meaning: "The node has more messages to route than its cores can handle.",
+        remedy: "Add cores or nodes, or limit the busiest publishers with a listener's \
+            `messages_rate`. `spanmq clients top` finds them.",
+    }
+    SessionQueueFull = "session_queue_full" {
+        meaning: "Sessions are full, and lose or refuse messages. The alarm names up to ten, and \
+            clears when they have room again.",
+        remedy: "End an abandoned session with `spanmq clients kick ID`. For clients that will \
+            catch up, raise `mqtt.max_mqueue_len` or `limits.session_stored_*`.",
+    }
+    PeerSessionsFull = "peer_sessions_full" {
+        meaning: "The spool for an unreachable member whose sessions have no copies has reached \
+            `limits.peer_spool_bytes`. The sessions with the largest backlog lose their oldest \
+            messages. The alarm clears when the spool has room again.",
+        remedy: "Bring the member back, or raise `limits.peer_spool_bytes`.",
+    }
+    PeerQueueFull = "peer_queue_full" {
+        meaning: "A message for another member was refused, because the queue for it is full.",
+        remedy: "Bring the member back or remove it, or raise `limits.peer_spool_bytes`.",
+    }
+    RetainedFull = "retained_full" {
+        meaning: "A retained message was refused, because it is too large or the store is full.",
+        remedy: "Delete values with `spanmq retained rm`, or raise `retainer.max_payload_size` or \
+            the limits in `retainer.backend`. A message above 8 MiB is never retained.",
+    }
+    AuthServiceFailing = "auth_service_failing" {
+        meaning: "An HTTP authentication, authorization or JWKS service was down or too slow, or \
+            sent an unusable response.",
+        remedy: "The log names the service and the cause. Fix the service, or raise its \
+            `request_timeout` or `pool_size`.",
+    }
+    CrlUnusable = "crl_unusable" {
+        meaning: "A certificate revocation list is missing, unreadable or outdated. The last good \
+            one stays in use, and clients whose issuer has none are refused. The alarm names the \
+            lists, and clears when they are usable.",
+        remedy: "Renew the list in `crlfile`, or make its URL reachable from the node.",
+    }
+    DataFolderRestored = "data_folder_restored" {
+        meaning: "The node started from an old copy of its data folder. It catches up from the \
+            other members, but sessions without copies are back at the older state.",
+        remedy: "Find out how the folder was replaced. Do not restore one member's folder into a \
+            live cluster; replace the member instead.",
+    }
+    PartRestarted = "part_restarted" {
+        meaning: "A part of the node panicked and was restarted. This is a bug.",
+        remedy: "Report it, with the log lines around `panicked`. The node needs no restart.",
+    }
+    LinkDown = "cluster_link" per "LINK" {
+        meaning: "A connection of the link has been down for 5 s, an HTTP or Kafka receiver has \
+            been failing for that long, or the link's buffer is unusable.",
+        remedy: "`spanmq link show LINK` gives the cause and the fix. `spanmq link test LINK` \
+            checks each step of connecting.",
+    }
+    LinkReplication = "cluster_link_replication" per "LINK" {
+        meaning: "Route replication is refused or has been offline for 30 s, or the remote's half \
+            of the link does not work.",
+        remedy: "Run `spanmq link show` in both clusters. Check that the remote's half exists, is \
+            enabled, and admits this cluster.",
+    }
+    LinkBacklog = "cluster_link_backlog" per "LINK" {
+        meaning: "The backlog is stalled, or has not shrunk for 30 s. A paused link does not \
+            raise this alarm.",
+        remedy: "`spanmq link show LINK` gives the cause, the measured line rate and the time to \
+            drain. Send fewer topics, compress them, or use a faster line.",
+    }
+    LinkVolume = "cluster_link_volume" per "LINK" {
+        meaning: "The link has used up the volume of its cap, and sends only exempt classes.",
+        remedy: "Raise the volume, or wait for the next period, which begins at midnight UTC.",
+    }
+    SiteAbsent = "cluster_link_site_absent" per "SITE" {
+        meaning: "A site has not been connected for `links.site_absent_after`. Beyond 100 such \
+            sites, one alarm without a site name covers the rest.",
+        remedy: "Check the site's network and power. `spanmq link sites --status disconnected` \
+            lists all absent sites. If sites are often offline, raise the setting or use `0s`.",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn names_are_unique() {
+        let names: BTreeSet<_> = AlarmKind::ALL.iter().map(|kind| kind.name()).collect();
+        assert_eq!(names.len(), AlarmKind::ALL.len());
+    }
+
+    /// After a restart, the links find their active alarms by this prefix.
+    #[test]
+    fn only_link_and_site_alarms_have_the_link_prefix() {
+        for kind in AlarmKind::ALL {
+            let has_prefix = kind.name().starts_with("cluster_link");
+            assert_eq!(has_prefix, kind.subject().is_some(), "{kind:?}");
+        }
+    }
+}
