@@ -29,6 +29,7 @@ mod worker;
 pub use broker::events::LostClient;
 pub use broker::instance::Role;
 pub use broker::standby::Standby;
+pub use broker::sys::SysTopic;
 pub use broker::{BoundListener, Broker, BrokerHandle, StartError};
 pub use clock::{KeptClock, ahead_of_wall_ms, expiry_clock_ms, unix_ms};
 #[cfg(any(test, feature = "fuzz"))]

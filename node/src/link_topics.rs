@@ -8,11 +8,22 @@ use std::time::{Duration, Instant};
 
 use spanmq_api::link_values;
 use spanmq_api::ports::Node;
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::{BrokerHandle, SysTopic};
 use spanmq_supervisor::Supervisor;
 
 /// Interval between checks for changes in link status.
 const PERIOD: Duration = Duration::from_secs(1);
+
+const STATUS: SysTopic = SysTopic {
+    name: "links/LINK/status",
+    payload: "The link's state on this node, as JSON: its entry of `node_status` in \
+              `GET /api/v5/cluster/links`. Also published within a second of a change.",
+};
+const METRICS: SysTopic = SysTopic {
+    name: "links/LINK/metrics",
+    payload: "The link's metrics on this node, as JSON: the `metrics` of its entry of \
+              `node_metrics` in `GET /api/v5/cluster/links/link/LINK/metrics`.",
+};
 
 /// Starts the task that publishes the links' `$SYS` topics until the runtime shuts down.
 pub(crate) fn publish(node: Arc<dyn Node>, broker: BrokerHandle, supervisor: &Supervisor) {
@@ -48,19 +59,19 @@ fn changes(
     links: Vec<spanmq_api::LinkValues>,
     whole: bool,
 ) -> Vec<(String, String)> {
-    let topic = |link: &str, what: &str| format!("links/{link}/{what}");
+    let topic = |link: &str, topic: SysTopic| topic.name.replace("LINK", link);
     let mut values = Vec::new();
     let mut present = BTreeMap::new();
     for link in links {
         if whole || published.get(&link.link) != Some(&link.status) {
-            values.push((topic(&link.link, "status"), link.status.clone()));
+            values.push((topic(&link.link, STATUS), link.status.clone()));
         }
-        values.extend(link.metrics.map(|metrics| (topic(&link.link, "metrics"), metrics)));
+        values.extend(link.metrics.map(|metrics| (topic(&link.link, METRICS), metrics)));
         present.insert(link.link, link.status);
     }
     for gone in published.keys().filter(|link| !present.contains_key(*link)) {
-        values.push((topic(gone, "status"), String::new()));
-        values.push((topic(gone, "metrics"), String::new()));
+        values.push((topic(gone, STATUS), String::new()));
+        values.push((topic(gone, METRICS), String::new()));
     }
     *published = present;
     values
@@ -92,5 +103,58 @@ mod tests {
         assert_eq!(step(vec![link("up", true)], true), whole);
         assert_eq!(step(vec![], false), ["links/eu/status=", "links/eu/metrics="]);
         assert!(step(vec![], true).is_empty());
+    }
+}
+
+/// Checks that `docs/sys-topics.md` lists the published topics. `UPDATE=1` regenerates it.
+#[cfg(test)]
+mod reference {
+    use std::fmt::Write as _;
+    use std::path::Path;
+
+    use super::*;
+
+    const HEAD: &str = "\
+# `$SYS` topics
+
+Each node publishes its statistics and the state of its links below `$SYS/brokers/NODE/`. This page is generated from the program's table of topics; do not edit it.
+
+| topic below `$SYS/brokers/NODE/` | payload |
+|---|---|
+";
+
+    const TAIL: &str = r#"| `clients/CLIENTID/connected`, `clients/CLIENTID/disconnected` | A [client event](client-events.md), as JSON. |
+
+Statistics and link topics are published at QoS 0, every `sys_topics.sys_msg_interval` (one minute by default). `0s` turns off all of these topics, including client events. A new subscription receives the latest values as retained messages. When a link is deleted, its two topics get an empty message.
+
+**A subscriber receives the statistics and link topics of one node only**: the node that holds its session. Client events come from all nodes. To monitor a whole cluster, use the [metrics](metrics.md). Nothing below `$SYS/brokers/` reaches a linked cluster.
+
+## Access
+A subscriber needs an [access rule](security.md#access-rules) that names `$SYS`. A rule for `#` is not enough, and a subscription to `#` does not match these topics. With `--dev` and no rules, clients on loopback may subscribe. Clients with a mountpoint cannot.
+
+```erlang
+{allow, {username, "monitor"}, subscribe, ["$SYS/brokers/#"]}.
+```
+
+`$SYS/brokers/+/clients/#` matches the two client counters as well as the events. For events alone, use `$SYS/brokers/+/clients/+/+`.
+
+Clients cannot publish to `$SYS`, with one exception: a rule can let a mosquitto bridge report its state at `$SYS/broker/connection/NAME/state`.
+"#;
+
+    #[test]
+    fn sys_topic_reference_is_up_to_date() {
+        let mut wanted = HEAD.to_owned();
+        for topic in SysTopic::statistics().chain([STATUS, METRICS]) {
+            writeln!(wanted, "| `{}` | {} |", topic.name, topic.payload).unwrap();
+        }
+        wanted += TAIL;
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/sys-topics.md");
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(&file, &wanted).unwrap();
+        }
+        assert!(
+            std::fs::read_to_string(&file).unwrap_or_default() == wanted,
+            "docs/sys-topics.md is out of date: run `UPDATE=1 cargo test -p spanmq --bin spanmq reference`"
+        );
     }
 }

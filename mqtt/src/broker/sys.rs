@@ -11,6 +11,63 @@ use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
 use crate::worker::sys_topics::message;
 
+/// A topic below `$SYS/brokers/NODE/`, as `docs/sys-topics.md` lists it.
+#[derive(Debug, Clone, Copy)]
+pub struct SysTopic {
+    /// The levels after the node name.
+    pub name: &'static str,
+    /// A description of the payload, as Markdown.
+    pub payload: &'static str,
+}
+
+impl SysTopic {
+    /// The topics on which the broker publishes its statistics.
+    pub fn statistics() -> impl Iterator<Item = Self> {
+        STATISTICS.iter().map(|(topic, _)| *topic)
+    }
+}
+
+/// A topic, and the function that returns its current payload.
+type Statistic = (SysTopic, fn(&Shared) -> String);
+
+const STATISTICS: [Statistic; 7] = [
+    (SysTopic { name: "version", payload: "The SpanMQ version." }, |_| {
+        env!("CARGO_PKG_VERSION").to_owned()
+    }),
+    (SysTopic { name: "uptime", payload: "Seconds since the broker started." }, |shared| {
+        shared.started.elapsed().as_secs().to_string()
+    }),
+    (
+        SysTopic { name: "clients/connected", payload: "The number of connected clients." },
+        |shared| shared.metrics.clients.get().to_string(),
+    ),
+    (
+        SysTopic { name: "clients/total", payload: "The number of sessions, connected or not." },
+        |shared| shared.metrics.sessions.get().to_string(),
+    ),
+    (
+        SysTopic {
+            name: "subscriptions/count",
+            payload: "The number of subscriptions of all sessions.",
+        },
+        |shared| shared.metrics.subscriptions.get().to_string(),
+    ),
+    (
+        SysTopic {
+            name: "messages/received",
+            payload: "The number of messages received from clients since the start.",
+        },
+        |shared| shared.metrics.publishes_received.get().to_string(),
+    ),
+    (
+        SysTopic {
+            name: "messages/sent",
+            payload: "The number of messages sent to clients since the start.",
+        },
+        |shared| shared.metrics.messages_sent.get().to_string(),
+    ),
+];
+
 /// Publishes the `$SYS` statistics periodically until the runtime stops.
 pub(crate) async fn publish(shared: Arc<Shared>) {
     let mut interval = tokio::time::interval(shared.config.sys_interval);
@@ -62,16 +119,5 @@ fn send(shared: &Shared, values: Vec<(String, String)>) {
 }
 
 fn statistics(shared: &Shared) -> Vec<(String, String)> {
-    let metrics = &shared.metrics;
-    let uptime = shared.started.elapsed().as_secs();
-    let values = [
-        ("version", env!("CARGO_PKG_VERSION").to_owned()),
-        ("uptime", uptime.to_string()),
-        ("clients/connected", metrics.clients.get().to_string()),
-        ("clients/total", metrics.sessions.get().to_string()),
-        ("subscriptions/count", metrics.subscriptions.get().to_string()),
-        ("messages/received", metrics.publishes_received.get().to_string()),
-        ("messages/sent", metrics.messages_sent.get().to_string()),
-    ];
-    values.map(|(name, value)| (name.to_owned(), value)).to_vec()
+    STATISTICS.iter().map(|(topic, value)| (topic.name.to_owned(), value(shared))).collect()
 }
