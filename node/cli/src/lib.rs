@@ -11,6 +11,8 @@ mod examples;
 mod exit;
 pub mod link_token;
 mod mqtt;
+#[cfg(test)]
+mod reference;
 mod terminal;
 mod trust;
 
