@@ -189,25 +189,88 @@ fn translations_show_the_same_commands() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the Markdown files in `folder`, without those of its subfolders.
+fn pages_in(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut paths = entries(folder)?;
+    paths.retain(|path| is_markdown(path));
+    Ok(paths)
+}
+
+/// Returns the Markdown files in `folder` and all its subfolders.
+fn pages_below(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut pages = pages_in(folder)?;
+    for subfolder in entries(folder)?.iter().filter(|path| path.is_dir()) {
+        pages.extend(pages_below(subfolder)?);
+    }
+    Ok(pages)
+}
+
+fn entries(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Returns the lines of a page that are outside its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    let mut is_code = false;
+    page.lines().filter(move |line| {
+        let is_fence = line.trim_start().starts_with("```");
+        is_code ^= is_fence;
+        !is_code && !is_fence
+    })
+}
+
+/// Returns the anchors that GitHub gives to the headings of a page.
+fn anchors(page: &str) -> Vec<String> {
+    let headings = prose(page).filter(|line| line.starts_with('#'));
+    let mut anchors = Vec::new();
+    for heading in headings.filter_map(|line| line.trim_start_matches('#').strip_prefix(' ')) {
+        // Keep the text of a link, and drop its target.
+        let mut parts = heading.trim().split("](");
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        text.extend(parts.filter_map(|part| Some(part.split_once(')')?.1)));
+        text.retain(|c| c.is_alphanumeric() || "_- ".contains(c));
+        let slug = text.to_lowercase().replace(' ', "-");
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
+        while anchors.contains(&anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
+        }
+        anchors.push(anchor);
+    }
+    anchors
+}
+
+/// Whether the file and the heading that a relative `link` on `page` names exist.
+fn resolves(page: &Path, link: &str) -> anyhow::Result<bool> {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let folder = page.parent().context("a page lies in a folder")?;
+    let target = if path.is_empty() { page.to_owned() } else { folder.join(path) };
+    if anchor.is_empty() || !is_markdown(&target) || !target.exists() {
+        return Ok(target.exists());
+    }
+    Ok(anchors(&fs::read_to_string(target)?).iter().any(|known| known == anchor))
+}
+
+#[test]
+fn anchors_follow_the_rules_of_github() {
+    let page = "# `$SYS` topics\n```sh\n# a comment\n```\n## 1. See [it](a.md)\n## 设置\n## 设置\n";
+    assert_eq!(anchors(page), ["sys-topics", "1-see-it", "设置", "设置-1"]);
+}
+
 #[test]
 fn relative_links_in_the_documents_resolve() -> anyhow::Result<()> {
-    let mut pages: Vec<PathBuf> =
-        ["README.md", "README.zh-CN.md", "SECURITY.md", "CONTRIBUTING.md"]
-            .map(|page| repository().join(page))
-            .to_vec();
-    for entry in fs::read_dir(repository().join("docs"))? {
-        pages
-            .extend(Some(entry?.path()).filter(|path| path.extension().is_some_and(|e| e == "md")));
-    }
     let mut broken = Vec::new();
-    for page in pages {
+    for page in [pages_in(&repository())?, pages_below(&repository().join("docs"))?].concat() {
         let text = fs::read_to_string(&page)?;
-        for part in text.split("](").skip(1) {
-            let target = part.split([')', '#', ' ']).next().unwrap_or_default();
-            let outside = target.is_empty() || target.contains("://");
-            let folder = page.parent().context("a page lies in a folder")?;
-            if !outside && !folder.join(target).exists() {
-                broken.push(format!("{}: {target}", page.display()));
+        for part in prose(&text).flat_map(|line| line.split("](").skip(1)) {
+            let link = part.split([')', ' ']).next().unwrap_or_default();
+            if !link.contains("://") && !resolves(&page, link)? {
+                broken.push(format!("{}: {link}", page.display()));
             }
         }
     }

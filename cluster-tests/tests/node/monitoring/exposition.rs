@@ -118,15 +118,17 @@ fn labels(family: &Family) -> String {
 const INTRODUCTION: &str = "\
 # Metrics
 
-What `GET /api/v5/prometheus/stats` of each node answers, in the text format 0.0.4 of Prometheus. \
-This page is made from a real node's answer and checked against it with every change \
-(`cluster-tests/tests/node/monitoring`). Dashboard and alert rules: [deploy/grafana](../deploy/grafana); \
-how to set them up: [operations.md](operations.md#monitoring).
+Each node serves these metrics at `GET /api/v5/prometheus/stats`, in the Prometheus text format 0.0.4. \
+This page is generated from a running node's response; do not edit it. \
+[Operations](operations.md#monitoring) shows how to set up scraping, and \
+[deploy/grafana](../deploy/grafana) has a dashboard and alert rules.
 
-- The endpoint wants an API key of role `viewer` (scope `monitoring` suffices) and never needs a quorum.
-- Counters begin at 0 with each start of a node; units are seconds and bytes; no client ids or topics \
-are labels, so the number of series stays small.
-- Sum over nodes, except what says *the same on all nodes*: take the maximum of these.
-- `spanmq_cluster_link_forward_failed_total` has further reasons once they occur: the code with which the \
-remote refused.
+- The endpoint needs an API key with the role `viewer`; the scope `monitoring` is enough. It works \
+without a quorum.
+- Counters reset to 0 when a node starts. Times are in seconds, and sizes in bytes.
+- Client IDs and topics are never labels, so the number of series stays small.
+- For a cluster total, sum over the nodes. If a metric is described as *the same on all nodes*, take \
+the maximum instead.
+- `spanmq_cluster_link_forward_failed_total` gets an additional `reason` for each code with which the \
+remote has refused a message.
 ";
