@@ -31,7 +31,7 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        let peer = self.member(node)?;
+        let (peer, kind) = (self.member(node)?, kind.into());
         // Run on the Raft runtime, which the port's timers need, whatever the caller's runtime.
         let asked = self.handle.spawn(async move { peer.query(kind, body, timeout).await });
         asked.await.unwrap_or(Err(RequestError::Disconnected))
@@ -48,7 +48,7 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        let peer = self.member(node)?;
+        let (peer, kind) = (self.member(node)?, kind.into());
         let asked = self.handle.spawn(async move { peer.transfer(kind, body, timeout).await });
         asked.await.unwrap_or(Err(RequestError::Disconnected))
     }
@@ -69,6 +69,7 @@ impl Peers {
         F: Fn(NodeId, Bytes) -> A + Send + Sync + 'static,
         A: Future<Output = Result<Bytes, RequestError>> + Send + 'static,
     {
+        let kind = kind.into();
         assert!(kind >= APPLICATION_KINDS, "kinds below {APPLICATION_KINDS} are Raft's own");
         let handlers = self.port.handlers();
         handlers.set_query(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
