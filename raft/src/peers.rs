@@ -75,10 +75,10 @@ impl Peers {
         handlers.set_query(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
     }
 
-    /// The wire to `node` on channel `lane`, or `None` if `node` is not a member. Each channel must
+    /// The wire to `node` on `channel`, or `None` if `node` is not a member. Each channel must
     /// have a single owner, which is responsible for resending unacknowledged data.
-    pub fn wire(&self, node: NodeId, lane: u16) -> Option<Wire> {
-        self.port.peer(node).map(|peer| peer.wire(lane))
+    pub fn wire(&self, node: NodeId, channel: u16) -> Option<Wire> {
+        self.port.peer(node).map(|peer| peer.wire(channel))
     }
 
     /// Registers `handler` for the wires that other nodes open.

@@ -12,14 +12,14 @@ use crate::worker::mail::Mail;
 impl BrokerHandle {
     /// Accepts a client connection that another node relays here because this node holds the
     /// session. This is the receiving end of [`Peers::relay`](crate::ports::Peers::relay).
-    pub fn accept_relayed(&self, via: Arc<str>, greeting: &[u8], pipe: Box<dyn Pipe>) {
-        let Some(greeting) = RelayHandshake::decode(greeting) else { return };
+    pub fn accept_relayed(&self, via: Arc<str>, handshake: &[u8], pipe: Box<dyn Pipe>) {
+        let Some(handshake) = RelayHandshake::decode(handshake) else { return };
         let shared = &self.shared();
-        let client_id = &greeting.client.client_id;
+        let client_id = &handshake.client.client_id;
         let any = || (crate::worker::lane_of(client_id) % shared.workers.len() as u64) as usize;
         let worker = shared.clients.place(client_id).map_or_else(any, |place| place.worker.into());
         if let Some(worker) = shared.workers.get(worker) {
-            let arriving = RelayedConnection { via, greeting, pipe };
+            let arriving = RelayedConnection { via, handshake, pipe };
             worker.send(Mail::Spawn(Box::new(|cell| spawn_relayed(cell, arriving))));
         }
     }

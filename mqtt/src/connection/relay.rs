@@ -60,13 +60,13 @@ pub(crate) async fn elsewhere(
     let peers = &shared.ports.peers;
     let home = (!connect.clean_start).then(|| peers.node_of(&client.client_id)).flatten();
     for home in home.into_iter().chain(shared.gateway_to) {
-        let greeting = RelayHandshake::new(client, connect, &opened.listener.config)
+        let handshake = RelayHandshake::new(client, connect, &opened.listener.config)
             .encode()
             .ok_or(ReasonCode::PACKET_TOO_LARGE)?;
         let is_replicated = peers.is_replicated(home) || shared.gateway_to == Some(home);
         let asking = async {
             loop {
-                match offer(shared, home, greeting.clone()).await {
+                match offer(shared, home, handshake.clone()).await {
                     None if is_replicated => tokio::time::sleep(OFFER_PAUSE).await,
                     answer => return answer,
                 }
@@ -88,8 +88,8 @@ pub(crate) async fn elsewhere(
     Ok(None)
 }
 
-async fn offer(shared: &Shared, home: NodeId, greeting: Bytes) -> Option<Box<dyn Pipe>> {
-    let mut pipe = shared.ports.peers.relay(home, greeting).await?;
+async fn offer(shared: &Shared, home: NodeId, handshake: Bytes) -> Option<Box<dyn Pipe>> {
+    let mut pipe = shared.ports.peers.relay(home, handshake).await?;
     let mut answer = [0];
     let mut into = ReadBuf::new(&mut answer);
     poll_fn(|cx| pipe.poll_read(cx, &mut into)).await;
@@ -226,7 +226,7 @@ impl Relay {
 pub(crate) struct RelayedConnection {
     /// Name of the relaying node.
     pub(crate) via: Arc<str>,
-    pub(crate) greeting: RelayHandshake,
+    pub(crate) handshake: RelayHandshake,
     pub(crate) pipe: Box<dyn Pipe>,
 }
 
@@ -239,17 +239,17 @@ impl RelayedConnection {
         worker: &WorkerCell,
         shared: &Shared,
     ) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
-        let Self { via, greeting, mut pipe } = self;
+        let Self { via, handshake, mut pipe } = self;
         let is_here =
-            accepts_any_client(shared) || worker.borrow().keeps(&greeting.client.client_id);
+            accepts_any_client(shared) || worker.borrow().keeps(&handshake.client.client_id);
         if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[ACCEPTED]).ok()? == 0
         {
             return None;
         }
-        let listener = shared.remote_listeners.find(&greeting, &shared.limits);
+        let listener = shared.remote_listeners.find(&handshake, &shared.limits);
         let config = listener.io_config.clone();
         let (io, socket) = socket::open_relayed(pipe, config, shared.metrics.clone());
-        let peer = greeting.client.peer?;
+        let peer = handshake.client.peer?;
         let opened = Opened {
             io: io.seal(),
             socket,
@@ -260,7 +260,7 @@ impl RelayedConnection {
             subject: None,
             via: Some(via),
         };
-        Some((opened, Box::new(greeting.connect), Arc::new(greeting.client)))
+        Some((opened, Box::new(handshake.connect), Arc::new(handshake.client)))
     }
 }
 

@@ -72,15 +72,15 @@ impl RelayHandshake {
         let (&version, rest) = bytes.split_first()?;
         let config = bincode::config::standard().with_limit::<BYTES_MAX>();
         let read = (version == VERSION).then(|| {
-            let (mut greeting, length): (Self, _) =
+            let (mut handshake, length): (Self, _) =
                 bincode::serde::decode_from_slice(rest, config)?;
             if let Some(more @ [_, ..]) = rest.get(length..) {
-                greeting.additions = bincode::serde::decode_from_slice(more, config)?.0;
+                handshake.additions = bincode::serde::decode_from_slice(more, config)?.0;
             }
-            Ok::<_, bincode::error::DecodeError>(greeting)
+            Ok::<_, bincode::error::DecodeError>(handshake)
         });
         match read {
-            Some(Ok(greeting)) => Some(greeting),
+            Some(Ok(handshake)) => Some(handshake),
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot decode a peer's handshake for a relayed client");
                 None
@@ -126,16 +126,16 @@ const LISTENERS_MAX: usize = 64;
 pub(crate) struct RemoteListeners(Mutex<Vec<Arc<ListenerState>>>);
 
 impl RemoteListeners {
-    pub(crate) fn find(&self, greeting: &RelayHandshake, limits: &Limits) -> Arc<ListenerState> {
+    pub(crate) fn find(&self, handshake: &RelayHandshake, limits: &Limits) -> Arc<ListenerState> {
         let mut known = self.0.lock();
-        if let Some(listener) = known.iter().find(|known| greeting.matches_listener(&known.config))
+        if let Some(listener) = known.iter().find(|known| handshake.matches_listener(&known.config))
         {
             return listener.clone();
         }
         if known.len() >= LISTENERS_MAX {
             known.clear();
         }
-        let listener = Arc::new(ListenerState::new(greeting.listener(), None, limits));
+        let listener = Arc::new(ListenerState::new(handshake.listener(), None, limits));
         known.push(listener.clone());
         listener
     }

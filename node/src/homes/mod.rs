@@ -257,7 +257,7 @@ impl WireHandler for Wires {
                     .spawn(homes.router.clone().accept(from, channel, number, wire));
             }
             None => {
-                tracing::warn!(lane = channel, node = %from.node_id, "a peer opened a wire on an unknown channel")
+                tracing::warn!(channel, node = %from.node_id, "a peer opened a wire on an unknown channel")
             }
         }
     }

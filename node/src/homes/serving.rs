@@ -120,7 +120,7 @@ impl HomeRole {
                     End::Deposed => served.fence.raise(),
                     End::MoveTo(node) => successor = Some(node),
                 }
-                tracing::info!(home = %home.name, heir = successor, "this node no longer serves a home");
+                tracing::info!(home = %home.name, successor, "this node no longer serves a home");
                 self.close(served, successor.map(|_| &serving)).await;
             }
             Err(error) => self.fail(&home, &error),

@@ -74,8 +74,8 @@ impl JoinAttempt {
     }
 
     /// Records the handshake result, and returns whether to send the join request to this seed.
-    pub fn on_handshake(&mut self, greeting: HandshakeResult) -> bool {
-        self.answers.push(match greeting {
+    pub fn on_handshake(&mut self, handshake: HandshakeResult) -> bool {
+        self.answers.push(match handshake {
             HandshakeResult::Welcome => return true,
             HandshakeResult::NoCluster => SeedAnswer::NoCluster,
             HandshakeResult::Refused(reason) => SeedAnswer::Refused(reason),

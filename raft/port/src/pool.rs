@@ -115,7 +115,7 @@ impl PeerPool {
     ///
     /// # Errors
     /// [`DialError`].
-    pub async fn greet(&self, address: &str) -> Result<PeerId, DialError> {
+    pub async fn try_handshake(&self, address: &str) -> Result<PeerId, DialError> {
         let target = Target { node: None, name: None, address: address.to_owned() };
         dial::dial(&self.inner.context, &target, Purpose::Join).await.map(|(_, peer)| peer)
     }

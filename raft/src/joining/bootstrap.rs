@@ -66,7 +66,7 @@ impl Joiner {
     async fn probe_seeds(&self, seeds: &[String], alone: bool) -> Result<(), JoinError> {
         let own = self.port.info().addr;
         for seed in seeds.iter().filter(|seed| **seed != own) {
-            let error = self.port.greet(seed).await.err();
+            let error = self.port.try_handshake(seed).await.err();
             let Some(bootstrap_refusal) = bootstrap_refusal(seed_status(error.as_ref()), alone)
             else {
                 if let Some(error) =

@@ -117,7 +117,7 @@ impl Joiner {
         if self.identity.is_member() {
             return Ok(true);
         }
-        if !attempt.on_handshake(handshake_result(self.port.greet(seed).await)) {
+        if !attempt.on_handshake(handshake_result(self.port.try_handshake(seed).await)) {
             return Ok(false);
         }
         let request = JoinRequest { node: self.consensus.me(), info: self.port.info() };

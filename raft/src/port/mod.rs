@@ -149,8 +149,8 @@ impl ClusterPort {
     }
 
     /// Performs only a handshake with the node at `address`.
-    pub(crate) async fn greet(&self, address: &str) -> Result<PeerId, DialError> {
-        self.pool.greet(address).await
+    pub(crate) async fn try_handshake(&self, address: &str) -> Result<PeerId, DialError> {
+        self.pool.try_handshake(address).await
     }
 
     /// Sends one request to the node at `address`, on a join connection of its own.

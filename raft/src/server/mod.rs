@@ -233,12 +233,12 @@ impl WireHandler for Wires {
         self.handler()?.runtime()
     }
 
-    fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
+    fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {
         match self.handler() {
-            Some(handler) => handler.open(from, lane, wire),
+            Some(handler) => handler.open(from, channel, wire),
             // Dropping the wire closes it; the peer dials again.
             None => {
-                tracing::debug!(node = %from.node_id, lane, "no wire handler is registered yet")
+                tracing::debug!(node = %from.node_id, channel, "no wire handler is registered yet")
             }
         }
     }

@@ -391,7 +391,8 @@ async fn nodes_answer_each_others_queries() {
     })
     .await;
     assert_eq!(answer, format!("{} to {}: hi", asked.id(), asker.id()));
-    let unknown = asker.peers().query(asked.id(), 999_u16, Bytes::new(), Duration::from_secs(5)).await;
+    let unknown =
+        asker.peers().query(asked.id(), 999_u16, Bytes::new(), Duration::from_secs(5)).await;
     assert!(unknown.is_err());
 }
 

@@ -130,8 +130,7 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     let mut request = vec![VERSION];
     request.extend(to.to_be_bytes());
     request.extend(raft.applied().borrow().to_be_bytes());
-    let answer =
-        raft.peers().query(node, QueryKind::Fence, request.into(), FENCE_LIMIT).await;
+    let answer = raft.peers().query(node, QueryKind::Fence, request.into(), FENCE_LIMIT).await;
     match answer {
         Ok(answer) => *answer == [1],
         Err(error) => {

@@ -51,9 +51,9 @@ impl Cluster for ClusterPort {
 
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
         let raft = self.raft.clone();
-        Box::pin(async move {
-            raft.peers().query(node, QueryKind::Linking, request, limit).await.ok()
-        })
+        Box::pin(
+            async move { raft.peers().query(node, QueryKind::Linking, request, limit).await.ok() },
+        )
     }
 
     fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)> {
