@@ -2,13 +2,15 @@
 //!
 //! It decides what each connection sends next, what is resent, and what happens when the queue is
 //! full. Its files are a `spanmq_segment::Spool`. Every destination reports an [`Outcome`] per
-//! message, and a [`Gather`] collects the outcomes of a batch.
+//! message, and a [`Gather`] collects the outcomes of a batch. A destination recognises resent
+//! messages with a [`FifoMap`].
 //!
 //! *Invariants*: each lane maps to one connection, which gets its entries in order; an entry stays
 //! until it is removed, sent or not; memory is proportional to the queued data.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod classes;
+mod fifo_map;
 mod gather;
 mod outcome;
 mod overflow;
@@ -19,6 +21,7 @@ mod tests;
 use std::hash::Hasher;
 
 pub use classes::{ClassAdmission, ClassUsage, admit_to_class};
+pub use fifo_map::{FifoMap, FifoSet};
 pub use gather::Gather;
 pub use outcome::{
     BUSY, EXPIRED, NOT_RETAINED, Outcome, Outcomes, REJECTED, TOO_LARGE, UNREACHABLE,

@@ -3,35 +3,23 @@
 //! An ID is recorded only after its delivery is durable, so a message whose delivery failed can be
 //! delivered on a retry.
 
-use hashbrown::HashSet;
-use std::collections::VecDeque;
+use spanmq_queue::FifoSet;
 
 /// Message IDs remembered per link and node: as many as one SpanMQ node can have in flight.
 pub const WINDOW_IDS: usize = 32_768;
 
 /// The last [`WINDOW_IDS`] message IDs; the oldest is evicted first.
 #[derive(Debug, Default)]
-pub struct DedupWindow {
-    order: VecDeque<[u8; 16]>,
-    known: HashSet<[u8; 16]>,
-}
+pub struct DedupWindow(FifoSet<[u8; 16], WINDOW_IDS>);
 
 impl DedupWindow {
     pub fn contains(&self, id: &[u8; 16]) -> bool {
-        self.known.contains(id)
+        self.0.contains(id)
     }
 
     /// Records an ID. A duplicate keeps its original position in the eviction order.
     pub fn record(&mut self, id: [u8; 16]) {
-        if !self.known.insert(id) {
-            return;
-        }
-        self.order.push_back(id);
-        if self.order.len() > WINDOW_IDS
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.known.remove(&oldest);
-        }
+        self.0.insert(id, ());
     }
 }
 
@@ -62,6 +50,6 @@ mod tests {
         window.record(id(WINDOW_IDS));
         assert!(!window.contains(&id(0)));
         assert!(window.contains(&id(1)));
-        assert_eq!((window.order.len(), window.known.len()), (WINDOW_IDS, WINDOW_IDS));
+        assert_eq!(window.0.keys().count(), WINDOW_IDS);
     }
 }

@@ -4,8 +4,7 @@
 //! acknowledged. Some sessions have already queued or even delivered such a message, and must not
 //! accept it again.
 
-use std::collections::{HashSet, VecDeque};
-
+use spanmq_queue::FifoSet;
 use spanmq_session::{JournalOp, MessageId, QoS};
 
 /// Maximum remembered deliveries; the oldest is evicted first. They take 2 MiB in the journal.
@@ -16,8 +15,7 @@ pub(super) type Key = [u8; 16];
 
 #[derive(Debug, Default)]
 pub(super) struct Received {
-    keys: HashSet<Key>,
-    in_order: VecDeque<Key>,
+    keys: FifoSet<Key, DELIVERIES_MAX>,
     /// The oldest journal record that contributes to this set.
     since: Option<u64>,
 }
@@ -41,25 +39,14 @@ impl Received {
                 && entry.qos == QoS::ExactlyOnce
             {
                 self.since.get_or_insert(record);
-                self.add(key(entry.message, client_id));
+                self.keys.insert(key(entry.message, client_id), ());
             }
-        }
-    }
-
-    fn add(&mut self, key: Key) {
-        if self.keys.insert(key) {
-            self.in_order.push_back(key);
-        }
-        if self.in_order.len() > DELIVERIES_MAX
-            && let Some(oldest) = self.in_order.pop_front()
-        {
-            self.keys.remove(&oldest);
         }
     }
 
     /// Returns all keys for rewriting, if purging the records before `keep` would lose any of them.
     pub(super) fn to_rewrite(&self, keep: u64) -> Option<Vec<Key>> {
-        (self.since? < keep).then(|| self.in_order.iter().copied().collect())
+        (self.since? < keep).then(|| self.keys.keys().collect())
     }
 
     /// Notes that the whole set has been rewritten into `record`.
@@ -69,6 +56,6 @@ impl Received {
 
     /// Restores the set from a record that holds all its keys.
     pub(super) fn read(record: u64, keys: Vec<Key>) -> Self {
-        Self { keys: keys.iter().copied().collect(), in_order: keys.into(), since: Some(record) }
+        Self { keys: keys.into(), since: Some(record) }
     }
 }

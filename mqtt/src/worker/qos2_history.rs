@@ -10,6 +10,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
+use spanmq_queue::FifoMap;
 use spanmq_session::MessageId;
 
 /// QoS 2 deliveries that a worker remembers: 24 bytes each, 1.5 MiB in all.
@@ -22,6 +23,7 @@ const REPEATS_MAX: usize = 4_096;
 pub(crate) struct Qos2History {
     /// Hashes client IDs, of which only the hash is stored. The chance of a collision is 1 in 2⁶⁴.
     names: RandomState,
+    /// A log without an index, because every delivery appends to it and only a duplicate searches it.
     deliveries: VecDeque<(MessageId, u64)>,
     /// Sequence number of the first entry in `deliveries`.
     first: u64,
@@ -32,21 +34,14 @@ pub(crate) struct Qos2History {
     asked: Option<(MessageId, HashSet<u64>)>,
     /// Deliveries flagged as possible duplicates, by message and session, with their sequence
     /// numbers.
-    repeats: HashMap<(MessageId, u64), u64>,
-    repeats_in_order: VecDeque<(MessageId, u64)>,
+    repeats: FifoMap<(MessageId, u64), u64, REPEATS_MAX>,
 }
 
 impl Qos2History {
     pub(crate) fn note(&mut self, message: MessageId, repeated: bool, client_id: &str) {
         let session = self.names.hash_one(client_id);
-        let next = self.next();
-        if repeated && self.repeats.insert((message, session), next).is_none() {
-            self.repeats_in_order.push_back((message, session));
-            if self.repeats_in_order.len() > REPEATS_MAX
-                && let Some(oldest) = self.repeats_in_order.pop_front()
-            {
-                self.repeats.remove(&oldest);
-            }
+        if repeated {
+            self.repeats.insert((message, session), self.next());
         }
         if self.deliveries.len() >= DELIVERIES_MAX {
             self.deliveries.pop_front();
