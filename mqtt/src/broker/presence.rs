@@ -90,7 +90,7 @@ impl BrokerHandle {
 
     /// The local sessions with their epochs, for comparison with the directory.
     pub async fn held_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.epochs(|slot| slot.buffer.is_none()).await
+        self.epochs(|slot| !slot.residence.is_expected()).await
     }
 
     /// Sessions recovered from an earlier run whose clients have not reconnected, with their

@@ -119,7 +119,8 @@ impl Worker {
             return None;
         }
         let has_replays = slot.replays.is_some();
-        if slot.buffer.is_some() && self.buffer_delivery(index, message, options, ticket) {
+        if slot.residence.is_expected() {
+            self.buffer_delivery(index, message, options, ticket);
             return None;
         }
         if has_replays
@@ -159,8 +160,8 @@ impl Worker {
         if once && !matches!(delivered, Delivered::Dropped(_)) {
             self.qos2_history.note(message.id, message.repeated, slot.session.client_id());
         }
-        if plain && slot.frozen.is_some() && !matches!(delivered, Delivered::Dropped(_)) {
-            slot.note_seen(message.id);
+        if plain && slot.residence.is_frozen() && !matches!(delivered, Delivered::Dropped(_)) {
+            slot.residence.note_received(message.id);
         }
         self.after_offer(key, delivered, message, ticket)
     }

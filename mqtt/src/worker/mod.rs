@@ -305,7 +305,7 @@ impl Drop for Worker {
     /// Subtracts this worker's sessions from the node's gauges, which outlive the broker instance.
     fn drop(&mut self) {
         let metrics = &self.shared.metrics;
-        for (_, slot) in self.slots.iter().filter(|(_, slot)| slot.buffer.is_none()) {
+        for (_, slot) in self.slots.iter().filter(|(_, slot)| !slot.residence.is_expected()) {
             metrics.sessions.add(-1);
             metrics
                 .subscriptions

@@ -54,7 +54,8 @@ impl Worker {
 
     /// The sessions that are slow or have a full queue, in no particular order.
     pub(crate) fn congested(&self) -> Vec<ClientInfo> {
-        let here = self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.buffer.is_none());
+        let here =
+            self.slots.iter().map(|(_, slot)| slot).filter(|slot| !slot.residence.is_expected());
         here.filter(|slot| congestion(slot).is_some()).map(info).collect()
     }
 
@@ -65,7 +66,7 @@ impl Worker {
         ranking: Ranking,
         floor: Option<u64>,
     ) -> Option<Vec<ClientInfo>> {
-        let here = self.slots.page(page)?.filter(|slot| slot.buffer.is_none());
+        let here = self.slots.page(page)?.filter(|slot| !slot.residence.is_expected());
         Some(here.filter(|slot| Some(ranking.score(&activity(slot))) > floor).map(info).collect())
     }
 
@@ -109,7 +110,7 @@ impl Worker {
 
     fn sessions(&self, keys: &[SlotKey]) -> impl Iterator<Item = &Slot> {
         let slots = keys.iter().filter_map(|key| self.slots.get(*key));
-        slots.filter(|slot| slot.buffer.is_none())
+        slots.filter(|slot| !slot.residence.is_expected())
     }
 
     /// Ends the connection of a client (DISCONNECT 0x98) and, with `purge`, its session.

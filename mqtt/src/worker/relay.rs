@@ -30,6 +30,6 @@ impl Worker {
     pub(crate) fn keeps(&self, client_id: &str) -> bool {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id);
         let slot = place.and_then(|place| self.slots.get(place.key));
-        slot.is_some_and(|slot| slot.frozen.is_none() && slot.sent_copy.is_none())
+        slot.is_some_and(|slot| slot.residence.is_resident())
     }
 }

@@ -1,5 +1,7 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
+mod residence;
+
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
 use std::rc::Rc;
@@ -8,10 +10,7 @@ use std::time::Duration;
 
 use indexmap::IndexMap;
 use spanmq_clock::Instant;
-use spanmq_session::{
-    FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
-};
-use spanmq_state::{Epoch, NodeId};
+use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
 use spanmq_topic::{Subscription, TopicName};
 
 use super::denial_log::LoggedDenials;
@@ -26,6 +25,8 @@ use crate::ports::{Action, Client, ControlPublish, LinkClient, Ruling, UserPrope
 use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
+
+pub(crate) use residence::{Buffer, Residence, SentCopy};
 
 /// A session together with the worker's runtime state for it.
 pub(crate) struct Slot {
@@ -50,17 +51,12 @@ pub(crate) struct Slot {
     pub(super) replays: Option<Box<Replays>>,
     /// Number of messages dropped since the session came to this worker.
     pub(crate) dropped: u64,
-    /// Set while the session moves to another worker or node: the message IDs received meanwhile.
-    pub(crate) frozen: Option<HashSet<MessageId>>,
-    /// Set once a copy of the session was sent to another node.
-    pub(crate) sent_copy: Option<Box<SentCopy>>,
+    pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
     /// After a move, the message IDs that the session already has. Duplicates of them may still be
-    /// in transit to this worker.
+    /// in transit to this worker, even after the session has begun to leave again.
     pub(crate) seen: Option<HashSet<MessageId>>,
-    /// Set if this slot is a placeholder that buffers messages for a session that is moving here.
-    pub(crate) buffer: Option<Buffer>,
     /// Indexes of the pending redeliveries from this session to other shared-group members.
     pub(crate) redeliveries: Vec<u32>,
     /// Whether the session ends with its connection, in which case its subscriptions are counted
@@ -92,11 +88,9 @@ impl Slot {
             denied: crate::worker::denied::Denied::default(),
             replays: None,
             dropped: 0,
-            frozen: None,
-            sent_copy: None,
+            residence: Residence::Resident,
             recovered: false,
             seen: None,
-            buffer: None,
             redeliveries: Vec::new(),
         }
     }
@@ -335,25 +329,8 @@ impl Slots {
     }
 }
 
-/// Describes the copy of a session that was sent to its newest claimant, to identify the messages
-/// that the copy lacks.
-pub(crate) struct SentCopy {
-    /// The epoch of the claim for which the copy was made.
-    pub(crate) epoch: Epoch,
-    /// Nodes that may still hold messages for the session.
-    pub(crate) pending_sources: Vec<NodeId>,
-    /// Sequence number of the first queue entry that arrived after the copy was made.
-    pub(crate) from: u64,
-}
-
 /// The subscriptions of a session, with their options.
 pub(crate) type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
-
-/// Messages that the new worker received for a moving session before the session arrived.
-#[derive(Default)]
-pub(crate) struct Buffer {
-    pub(super) waiting: Vec<(Arc<Message>, MatchedOptions, Option<u32>)>,
-}
 
 pub(crate) type Question = (Action, Arc<str>);
 

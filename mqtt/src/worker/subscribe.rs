@@ -80,7 +80,8 @@ impl Worker {
     ) {
         self.begin();
         let connection = self.connection_number(key).unwrap_or(0);
-        if self.slots.get(key).is_some_and(|slot| slot.frozen.is_none() && slot.buffer.is_none()) {
+        let residence = self.slots.get(key).map(|slot| &slot.residence);
+        if residence.is_some_and(|it| !it.is_frozen() && !it.is_expected()) {
             // An error drops the reply channel, but must not close the client's connection.
             let _ = self.subscribe(key, connection, Requester::Operator(reply), &[filter]);
         }

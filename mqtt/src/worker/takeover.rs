@@ -27,15 +27,9 @@ use super::Worker;
 use super::clients::Place;
 use super::close_reason::Close;
 use super::mail::SlotKey;
-use super::slot::{Buffer, Slot, Subscriptions};
+use super::slot::{Buffer, Residence, Slot, Subscriptions};
 use super::timers::Due;
 use crate::ports::{BUSY, Client, Outcome};
-
-/// Maximum number of message IDs recorded during one move. Only a stalled move reaches it, and
-/// messages may then be duplicated.
-const NOTED_MAX: usize = 65_536;
-/// Maximum number of messages buffered during one move. Further ones are refused.
-const BUFFERED_MAX: usize = 10_000;
 
 /// A session that has left its old worker.
 pub(crate) struct Transfer {
@@ -53,8 +47,7 @@ impl Worker {
         }
         self.close(place.key, Close::taken_over(false));
         let slot = self.slots.get_mut(place.key)?;
-        // The session may already be frozen for a superseded claim; keep the IDs recorded so far.
-        slot.frozen.get_or_insert_default();
+        slot.residence.freeze();
         // Start the expiry timer, in case the move never completes.
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         if let Some(at) = slot.ends_at {
@@ -92,7 +85,7 @@ impl Worker {
             let _ = session.subscribe(filter, options, &mut ignored);
         }
         let mut slot = Slot::new(session, client.clone());
-        slot.buffer = Some(Buffer::default());
+        slot.residence = Residence::Expected(Buffer::default());
         // Links learn persistent subscriptions from the directory, so a move must not affect them.
         slot.transient = false;
         self.adopt(slot)
@@ -114,15 +107,17 @@ impl Worker {
     pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
         let place = self.shared.clients.place(client_id)?;
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
-        let seen = slot.frozen.take().unwrap_or_default();
+        let (seen, _) = slot.residence.thaw();
         let export = self.give_up(client_id, true)?;
         Some(Transfer { export, seen })
     }
 
     /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
     pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
-        let slot = self.remove(key);
-        slot.and_then(|mut slot| slot.buffer.take()).unwrap_or_default()
+        match self.remove(key).map(|slot| slot.residence) {
+            Some(Residence::Expected(buffer)) => buffer,
+            _ => Buffer::default(),
+        }
     }
 
     /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
@@ -136,7 +131,7 @@ impl Worker {
         if let Some(slot) = self.slots.get_mut(key) {
             slot.seen = Some(seen);
         }
-        for (message, options, ticket) in buffer.waiting {
+        for (message, options, ticket) in buffer.into_deliveries() {
             self.deliver_one(key.index, &message, &options, ticket);
             if let Some(ticket) = ticket {
                 self.release(ticket, Outcome::Held);
@@ -194,44 +189,32 @@ impl Worker {
 
     /// Refuses the buffered messages with `BUSY` after a failed move.
     pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
-        for (_, _, ticket) in self.take_buffer(key).waiting {
+        for (_, _, ticket) in self.take_buffer(key).into_deliveries() {
             if let Some(ticket) = ticket {
                 self.release(ticket, Outcome::Refused(BUSY));
             }
         }
     }
 
-    /// Buffers a delivery for a session that is still moving here. Returns false if the slot is not
-    /// a placeholder for such a session.
+    /// Buffers a delivery for a placeholder, or refuses it if the buffer is full.
     pub(super) fn buffer_delivery(
         &mut self,
         index: u32,
         message: &Arc<Message>,
         options: &MatchedOptions,
         ticket: Option<u32>,
-    ) -> bool {
-        let Some(buffer) = self.slots.at_mut(index).and_then(|slot| slot.buffer.as_mut()) else {
-            return false;
+    ) {
+        let Some(Slot { residence: Residence::Expected(buffer), .. }) = self.slots.at_mut(index)
+        else {
+            return;
         };
         if let Some(ticket) = ticket {
             self.tickets.hold(ticket);
         }
-        if buffer.waiting.len() < BUFFERED_MAX {
-            buffer.waiting.push((message.clone(), options.clone(), ticket));
-        } else if let Some(ticket) = ticket {
-            self.release(ticket, Outcome::Refused(BUSY));
-        }
-        true
-    }
-}
-
-impl Slot {
-    /// Records the ID of a message that a frozen session has received.
-    pub(super) fn note_seen(&mut self, id: MessageId) {
-        if let Some(seen) = &mut self.frozen
-            && seen.len() < NOTED_MAX
+        if !buffer.push(message, options, ticket)
+            && let Some(ticket) = ticket
         {
-            seen.insert(id);
+            self.release(ticket, Outcome::Refused(BUSY));
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::worker::attach::rebuild;
 use crate::worker::late_messages::is_acknowledged;
 use crate::worker::mail::{Mail, SlotKey, TicketAddress};
 use crate::worker::shared::Shared;
-use crate::worker::slot::{SentCopy, Slot, Subscriptions};
+use crate::worker::slot::{SentCopy, Subscriptions};
 use crate::worker::takeover::Transfer;
 
 impl Worker {
@@ -53,7 +53,7 @@ impl Worker {
             && place.worker == self.id
             && let Some(slot) = self.slots.get_mut(place.key)
         {
-            (slot.frozen, slot.sent_copy) = (None, None);
+            slot.residence.thaw();
         }
     }
 
@@ -71,7 +71,7 @@ impl Worker {
         self.send_store_now();
         let limits = self.shared.limits.clone();
         let slot = self.slots.get_mut(key)?;
-        let seen = slot.frozen.clone().unwrap_or_default();
+        let seen = slot.residence.received().cloned().unwrap_or_default();
         let next = slot.session.next_seq();
         let export = slot.session.export();
         // An exported session accepts no messages. Rebuild it in case the hand-over fails.
@@ -79,7 +79,7 @@ impl Worker {
             session.number_from(next);
             slot.session = session;
         }
-        slot.note_sent_copy(SentCopy { epoch, pending_sources, from: next });
+        slot.residence.note_copy(SentCopy { epoch, pending_sources, from: next });
         Some(Transfer { export: Box::new(export), seen })
     }
 
@@ -158,15 +158,12 @@ impl Worker {
         epoch: Epoch,
     ) -> Option<ForwardingState> {
         let slot = self.slots.get(self.older_than(client_id, epoch)?)?;
-        let subscriptions = slot.session.subscriptions();
+        let (subscriptions, sent_copy) = (slot.session.subscriptions(), slot.residence.sent_copy());
         Some(ForwardingState {
             subscriptions: subscriptions.map(|(of, options)| (of.clone(), *options)).collect(),
-            pending_sources: slot
-                .sent_copy
-                .as_ref()
-                .map_or_else(Vec::new, |sent_copy| sent_copy.pending_sources.clone()),
+            pending_sources: sent_copy.map_or_else(Vec::new, |copy| copy.pending_sources.clone()),
             // An earlier run may have handed out a copy, and its contents are no longer known.
-            whole: slot.recovered && slot.sent_copy.is_none(),
+            whole: slot.recovered && sent_copy.is_none(),
         })
     }
 
@@ -183,7 +180,7 @@ impl Worker {
         let key = self.older_than(client_id, epoch)?;
         self.leave_will_to_claimant(key);
         let slot = self.slots.get_mut(key)?;
-        let (journaled, sent_copy) = (slot.journaled, slot.sent_copy.take());
+        let (journaled, (_, sent_copy)) = (slot.journaled, slot.residence.thaw());
         let export = self.give_up(client_id, keep);
         let unread =
             export.zip(sent_copy).and_then(|(export, sent_copy)| self.follow(*export, *sent_copy));
@@ -219,7 +216,7 @@ impl Worker {
         let place = self.shared.clients.place(&export.client_id);
         let Some(place) = place.filter(|place| place.worker == self.id) else { return false };
         // The session was already copied to its next owner, which would miss these messages.
-        if self.slots.get(place.key).is_none_or(|slot| slot.sent_copy.is_some()) {
+        if self.slots.get(place.key).is_none_or(|slot| slot.residence.sent_copy().is_some()) {
             return false;
         }
         for (message, options) in queued(export, 0) {
@@ -331,16 +328,6 @@ pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, Ma
         Some((messages.get(&entry.message)?.clone(), options))
     });
     queued.collect()
-}
-
-impl Slot {
-    /// Records that the session was copied for a claim. A copy for a superseded claim is ignored,
-    /// because the newer claimant still needs the messages that arrived before that copy.
-    pub(crate) fn note_sent_copy(&mut self, copy: SentCopy) {
-        if self.sent_copy.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
-            self.sent_copy = Some(Box::new(copy));
-        }
-    }
 }
 
 /// Sends `outcome` to the tickets that wait for late messages to be forwarded.
