@@ -125,8 +125,9 @@ impl BrokerHandle {
         let _claim = shared.clients.claim(export.client_id.clone()).await;
         let Some(place) = shared.clients.place(&export.client_id) else { return false };
         let mailbox = &shared.workers[usize::from(place.worker)];
-        let taken =
-            ask(mailbox, move |worker| worker.take_late(&export).then(|| worker.when_stored()));
+        let taken = ask(mailbox, move |worker| {
+            worker.take_late(&export).then(|| worker.store.when_stored())
+        });
         match taken.await.flatten() {
             Some(stored) => stored.await == Ok(true),
             None => false,

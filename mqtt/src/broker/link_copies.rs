@@ -14,7 +14,7 @@ impl BrokerHandle {
         let Some(worker) = shared.workers.first().filter(|_| shared.is_replicated()) else {
             return false;
         };
-        match ask(worker, move |worker| worker.keep_link_batch(batch)).await {
+        match ask(worker, move |worker| worker.store.journal_link_batch(batch)).await {
             Some(stored) => stored.await == Ok(true),
             None => false,
         }

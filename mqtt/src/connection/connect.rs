@@ -152,7 +152,7 @@ fn close_after_connack(
     key: SlotKey,
     number: u64,
 ) {
-    let stored = cell.borrow_mut().when_stored();
+    let stored = cell.borrow_mut().store.when_stored();
     tokio::task::spawn_local(async move {
         // Continue even if the store has stopped; no CONNACK is sent in that case.
         let _ = stored.await;

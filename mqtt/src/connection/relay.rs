@@ -122,11 +122,11 @@ impl Relay {
     pub(crate) async fn run(mut self, worker: &WorkerCell, shared: &Shared) -> Io<Sealed> {
         self.permit.iter_mut().for_each(Permit::authenticated);
         shared.metrics.clients_carried.add(1);
-        let mut leave = worker.borrow_mut().add_relayed();
+        let mut leave = worker.borrow_mut().relayed.add();
         if let Some(close) = shared.forced_close(false) {
             // A shutdown or drain may have closed the other relays before this one was registered.
             // Close the newest relay, which is this one.
-            worker.borrow_mut().close_relayed(1, close);
+            worker.borrow_mut().relayed.close(1, close);
         }
         let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
         if let Some(Close { code: Some(code), text, .. }) = close {

@@ -57,7 +57,7 @@ impl Worker {
         self.shared.clients.put(client_id, Place { worker: self.id, key });
         self.shared.metrics.clients.add(1);
         self.shared.metrics.connects_accepted.inc();
-        self.journal_whole(key, &messages);
+        self.store.journal_whole(&mut self.slots, key, &messages);
         let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
         if let Some((buffer, seen)) = moved {
             let buffer = self.take_buffer(buffer);
@@ -71,7 +71,7 @@ impl Worker {
             );
         }
         self.write(key, |encoder, out| encoder.connack(&connack, out));
-        self.hold_for_copies(key);
+        self.store.hold_for_copies(&mut self.slots, key);
         self.mark_dirty(key);
         key
     }
@@ -101,7 +101,8 @@ impl Worker {
         let key = self.slots.insert(slot);
         let (subscriber, mut batch) = (Subscriber { slot: key.index, is_transient }, 0);
         for (filter, options) in &filters {
-            let added = self.table.add(subscriber, filter, *options, online, self.route_batch);
+            let added =
+                self.table.add(subscriber, filter, *options, online, self.outbox.route_batch());
             batch = batch.max(added.batch);
             if let Some(op) = added.op {
                 self.outbox.route(op);
@@ -176,7 +177,7 @@ impl Worker {
         }
         let mut slot = if keep { self.remove(place.key) } else { self.forget(place.key) }?;
         // The next worker rewrites the session's journal, so pending records must be sent first.
-        self.send_store_now();
+        self.store.send_now();
         keep.then(|| Box::new(slot.session.export()))
     }
 }

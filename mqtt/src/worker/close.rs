@@ -7,8 +7,8 @@ use spanmq_state::command::{SessionCommand, WillAction};
 use super::Worker;
 use super::clients::Place;
 use super::close_reason::{Close, CloseReason};
-use super::flush::CommandWaiter;
 use super::mail::SlotKey;
+use super::outbox::CommandWaiter;
 use super::slot::Step;
 use super::timers::Due;
 use crate::clock::expiry_clock_ms;
@@ -209,7 +209,7 @@ impl Worker {
     /// Removes a session from this worker and from the store.
     pub(super) fn forget(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
         let slot = self.remove(key)?;
-        self.forget_journal(&slot);
+        self.store.forget(&slot);
         Some(slot)
     }
 

@@ -8,12 +8,12 @@ use spanmq_session::{
     QoS, RetainFlag,
 };
 
-use super::mail::{Delivery, SlotKey};
+use super::mail::{Delivery, Mail, SlotKey};
 use super::slot::Slot;
 use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
-use crate::ports::Outcome;
+use crate::ports::{BUSY, Outcome};
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
@@ -67,7 +67,7 @@ impl Worker {
             .then(|| Arc::new(Message::clone(message)));
         let message = copied.as_ref().unwrap_or(message);
         if !matches.is_empty() {
-            self.note_live(message);
+            self.replayer.note_live(self.now, message);
         }
         for (slot, options) in &matches {
             self.deliver_one(*slot, message, options, ticket);
@@ -135,7 +135,7 @@ impl Worker {
         // it is a deliberate redelivery.
         let plain = options.shared.is_none();
         if plain && slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
-            self.await_copies(ticket);
+            self.store.await_copies(ticket, &mut self.tickets);
             return None;
         }
         let qos = message.qos.min(options.qos);
@@ -143,7 +143,8 @@ impl Worker {
             && qos.is_acknowledged()
             && let Some(ticket) = ticket
         {
-            self.refuse_for_now(ticket);
+            self.tickets.hold(ticket);
+            self.release(ticket, Outcome::Refused(BUSY));
             return None;
         }
         let once = plain && qos == QoS::ExactlyOnce;
@@ -153,7 +154,7 @@ impl Worker {
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
         {
-            self.await_copies(ticket);
+            self.store.await_copies(ticket, &mut self.tickets);
             return None;
         }
         let delivered = slot.session.deliver(self.now, message, options, &mut self.scratch.ops);
@@ -194,15 +195,16 @@ impl Worker {
                 }
             }
             Delivered::Spilled => {}
-            Delivered::Repeat => self.await_copies(ticket),
+            Delivered::Repeat => self.store.await_copies(ticket, &mut self.tickets),
             Delivered::Dropped(reason) => dropped = Some(reason),
         }
         if let Some(link) = behind {
             self.note_behind(key, link);
         }
         self.count_drops(key, &drops);
-        if !self.scratch.ops.is_empty() {
-            self.journal_enqueued(key, Some(message), ticket);
+        let ops = &mut self.scratch.ops;
+        if !ops.is_empty() && self.store.journal(&mut self.slots, key, ops) {
+            self.store.journal_body(message, ticket, &mut self.tickets);
         }
         dropped
     }
@@ -219,7 +221,9 @@ impl Worker {
 
     /// Writes the packets that the session is currently allowed to send.
     pub(super) fn pump(&mut self, key: SlotKey) {
-        self.feed_replays(key);
+        if self.slots.get(key).is_some_and(|slot| slot.replays.is_some()) {
+            self.feed_replays(key);
+        }
         let now = self.now;
         let Some(slot) = self.slots.get_mut(key) else { return };
         slot.dirty = false;
@@ -245,6 +249,29 @@ impl Worker {
             self.mark_dirty(key);
         }
         self.refill(key);
+    }
+
+    /// Loads spilled messages from the store once the session's in-memory queue has drained.
+    fn refill(&mut self, key: SlotKey) {
+        let Some(slot) = self.slots.get_mut(key) else { return };
+        if slot.session.spilled_messages() == 0 || !self.store.is_enabled() {
+            return;
+        }
+        let mut ids = Vec::new();
+        slot.session.refill(&mut ids);
+        if ids.is_empty() {
+            return;
+        }
+        let mailbox = self.mailbox().clone();
+        self.store.load(ids, move |messages| {
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                if let Some(slot) = worker.slots.get_mut(key) {
+                    slot.session.loaded(messages, &mut worker.scratch.ops);
+                    worker.journal(key);
+                    worker.mark_dirty(key);
+                }
+            })));
+        });
     }
 
     fn write_outgoing(&mut self, key: SlotKey, outgoing: &[Outgoing], bytes: usize) {

@@ -26,7 +26,7 @@ impl Worker {
         let forwards = reordered(forwards);
         let (messages, bytes) = PeerMessage::measure(&forwards);
         self.mailbox().release(messages, bytes);
-        let batch = self.open_batch(messages, done);
+        let batch = self.tickets.open_batch(messages, done);
         let (mut reader, mut index) = (MessageReader::new(self.now), 0);
         for forward in &forwards {
             let arrival = Arrival { from, forward, batch, index };
@@ -36,7 +36,7 @@ impl Worker {
                 Err(error) => self.refuse_unread(batch, arrival.index..index, &error),
             }
         }
-        self.close_batch(batch);
+        self.tickets.close_batch(batch);
     }
 
     /// Delivers a message from a peer, followed by the rest of its burst.
@@ -98,7 +98,7 @@ impl Worker {
             self.outbox.deliver(worker, delivery);
             self.count_mail(1 + count, bytes);
         }
-        others.for_each(|index| self.answer_outer(batch, Some((index, Outcome::Held))));
+        others.for_each(|index| self.tickets.answer_batch(batch, index, Outcome::Held));
     }
 
     /// Delivers a validated burst to this worker's plain subscribers. `owners` yields the recipient
@@ -120,7 +120,7 @@ impl Worker {
                 matches = self.plain_matches(&message);
             }
             let ticket = owners.next().map(|owner| self.tickets.open(owner));
-            self.note_live(&message);
+            self.replayer.note_live(self.now, &message);
             for (slot, options) in &matches {
                 self.deliver_one(*slot, &message, options, ticket);
             }
@@ -143,7 +143,7 @@ impl Worker {
         // would make the peer resend the message, duplicating it for the other workers.
         if message.qos == QoS::AtMostOnce && forward.groups.is_empty() {
             let met = Matched::of(forward.plain && self.route_to_workers(message, workers, None));
-            self.answer_outer(batch, Some((index, met.outcome())));
+            self.tickets.answer_batch(batch, index, met.outcome());
             self.count_mail(1, message.payload.len());
             return;
         }
@@ -166,7 +166,7 @@ impl Worker {
     fn refuse_unread(&mut self, batch: u32, indexes: Range<usize>, error: &CodecError) {
         tracing::error!(%error, "cannot decode a message forwarded by a peer");
         for index in indexes {
-            self.answer_outer(batch, Some((index, Outcome::Refused(0x99))));
+            self.tickets.answer_batch(batch, index, Outcome::Refused(0x99));
         }
     }
 }

@@ -1,75 +1,147 @@
-//! Delivers shared-subscription messages to this worker's group members.
+//! Routes a shared-subscription message to one member of its group, as `groups` decides.
 //!
 //! A member with a full queue is skipped. If all are full, the message passes to another worker. If
-//! all members on this node are full, a QoS 1/2 message waits, which slows its publisher instead of
-//! losing the message. This backpressure is meant for slow members: once a group has accepted
-//! nothing for a while, its messages no longer wait.
+//! all members on this node are full, it waits in the backlog.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use hashbrown::HashMap;
-use spanmq_clock::Instant;
 use spanmq_session::{DropReason, Message};
-use spanmq_topic::SharedFilter;
+use spanmq_state::NodeId;
+use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
-use super::full_queues::FullQueues;
-use super::ticket::Matched;
-use crate::ports::{Outcome, members_of};
+use super::groups::{Attempt, Chosen, Dispatch, Next};
+use super::mail::{Delivery, TicketAddress};
+use super::ticket::{Matched, Owner};
+use crate::ports::{Done, Forward, Outcome, Outcomes, members_of};
 
-/// How long a message waits for a member with queue space. After that it goes to another node, is
-/// dropped, or is refused with 0x97 (see `ticket::despite_full_queues`).
-const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A stuck group is reset after this long without a drop, so that its messages may wait again.
-const STUCK_RESET: Duration = Duration::from_secs(10);
-/// Maximum number of waiting messages across all groups of a worker.
-const WAITING_MAX: usize = 100_000;
-
-/// Messages that wait because the queues of all group members are full.
-#[derive(Default)]
-pub(super) struct GroupBacklog {
-    groups: HashMap<Arc<SharedFilter>, VecDeque<BackloggedMessage>>,
-    len: usize,
-    /// Groups whose members are all full: since when, and the time of the last dropped message.
-    stuck: HashMap<Arc<SharedFilter>, (Instant, Option<Instant>)>,
-}
-
-impl GroupBacklog {
-    /// Clears a group's stuck state after a member has accepted a message.
-    fn mark_progress(&mut self, filter: &SharedFilter) {
-        if !self.stuck.is_empty() {
-            self.stuck.remove(filter);
-        }
-    }
-
-    /// Whether a message may wait for a group whose members are all full.
-    fn may_wait(&mut self, filter: &Arc<SharedFilter>, now: Instant) -> bool {
-        let (since, _) = *self.stuck.entry(filter.clone()).or_insert((now, None));
-        self.len < WAITING_MAX && now.saturating_duration_since(since) < WAIT_MAX
-    }
-
-    fn give_up(&mut self, filter: &Arc<SharedFilter>, now: Instant) {
-        self.stuck.entry(filter.clone()).or_insert((now, None)).1 = Some(now);
-    }
-
-    /// Adds the groups that have recently dropped messages to `queues`.
-    pub(super) fn report_full(&mut self, now: Instant, queues: &mut FullQueues) {
-        let is_past = |at: Instant| now.saturating_duration_since(at) >= STUCK_RESET;
-        self.stuck.retain(|_, (since, lost)| !is_past(lost.unwrap_or(*since)));
-        let lose = self.stuck.iter().filter(|(_, (_, lost))| lost.is_some());
-        lose.for_each(|(filter, _)| queues.add(filter.to_string().into()));
-    }
-}
-
-struct BackloggedMessage {
-    message: Arc<Message>,
-    ticket: u32,
-    until: Instant,
+/// The result of offering a message to a group's members on this worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Offered {
+    Taken,
+    NoMembers,
+    AllFull,
 }
 
 impl Worker {
+    /// Routes the message to one group member in the cluster. `replicated` has the member counts
+    /// per node.
+    pub(super) fn route_group(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        replicated: &[(NodeId, u32)],
+        lane: u64,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let chosen = self.groups.chooser.choose(&self.view, self.now, message, filter, replicated);
+        let me = self.shared.ports.identity.node;
+        let elsewhere = replicated.iter().any(|(node, _)| *node != me);
+        match (chosen, ticket.filter(|_| elsewhere)) {
+            (None, _) => Matched::Nobody,
+            (Some(chosen), Some(ticket)) => {
+                self.dispatch(Dispatch::new(message, filter, lane, ticket, Vec::new()), chosen);
+                Matched::Asked
+            }
+            (Some(Chosen::Node(node)), None) => {
+                self.outbox.peer(node).push(forward(message.clone(), filter, lane, false), None);
+                Matched::Asked
+            }
+            (Some(Chosen::Worker(worker)), None) => {
+                self.dispatch_to_worker(worker, message, filter, ticket)
+            }
+        }
+    }
+
+    /// Routes a peer's message to a local group member. The peer has already chosen this node.
+    pub(super) fn route_group_here(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let chosen = self.groups.chooser.choose_worker(&self.view, self.now, message, filter);
+        chosen.map_or(Matched::Nobody, |it| self.dispatch_to_worker(it, message, filter, ticket))
+    }
+
+    /// Chooses new members, on any node, for messages that were queued for group members on another
+    /// node that have since left.
+    pub(crate) fn choose_again(&mut self, forwards: Vec<Forward>, done: Done<Outcomes>) {
+        self.begin();
+        let batch = self.tickets.open_batch(forwards.len(), done);
+        let mut targets = std::mem::take(&mut self.scratch.targets);
+        for (index, Forward { message, groups, lane, .. }) in forwards.into_iter().enumerate() {
+            let ticket = self.tickets.open(Owner::of_peer(batch, index));
+            self.routes.targets(&message.topic, &mut targets);
+            for (group, filter) in groups {
+                let Ok(filter) = TopicFilter::new(filter) else { continue };
+                let filter = Arc::new(SharedFilter { group, filter });
+                let (chooser, members) = (&mut self.groups.chooser, members_of(&targets, &filter));
+                if let Some(to) = chooser.choose(&self.view, self.now, &message, &filter, members) {
+                    self.dispatch(Dispatch::new(&message, &filter, lane, ticket, Vec::new()), to);
+                }
+            }
+            self.release(ticket, Outcome::NoSubscribers);
+        }
+        self.scratch.targets = targets;
+        self.tickets.close_batch(batch);
+    }
+
+    /// Sends the message to the chosen member, and tries others if it is refused.
+    pub(super) fn dispatch(&mut self, dispatch: Dispatch, to: Chosen) {
+        let attempt = self.groups.dispatches.begin(dispatch, to, &mut self.tickets);
+        self.send_attempt(attempt);
+    }
+
+    fn send_attempt(&mut self, attempt: Attempt) {
+        let Attempt { index, to, message, filter, lane, has_alternative } = attempt;
+        let ticket = self.tickets.open(Owner::GroupDispatch { index });
+        match to {
+            Chosen::Node(node) => {
+                let forward = forward(message, &filter, lane, has_alternative);
+                self.outbox.peer(node).push(forward, Some(ticket));
+            }
+            Chosen::Worker(worker) => {
+                let met = self.dispatch_to_worker(worker, &message, &filter, Some(ticket));
+                self.release(ticket, met.outcome());
+            }
+        }
+    }
+
+    pub(super) fn on_dispatched(&mut self, index: u32, outcome: Outcome) {
+        let next = self.groups.dispatches.on_outcome(index, outcome, |message, filter, tried| {
+            self.routes.targets(&message.topic, &mut self.scratch.targets);
+            let members = members_of(&self.scratch.targets, filter);
+            self.groups
+                .chooser
+                .choose_untried(&self.view, self.now, message, filter, members, tried)
+        });
+        match next {
+            Some(Next::Try(attempt)) => self.send_attempt(attempt),
+            Some(Next::End { ticket, outcome, dropped }) => {
+                if let Some(filter) = dropped {
+                    self.count_group_drop(&filter);
+                }
+                self.release(ticket, outcome);
+            }
+            None => {}
+        }
+    }
+
+    fn dispatch_to_worker(
+        &mut self,
+        worker: u16,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
+        if worker == self.id {
+            return self.deliver_group(message, filter, ticket, 0);
+        }
+        self.deliver_to(worker, message, Some(filter.clone()), ticket);
+        Matched::Asked
+    }
+
     /// Delivers the message to one group member on this worker, or passes it to a worker that is
     /// not in the bit mask `passed`. If all members are full, the message waits on this worker.
     pub(super) fn deliver_group(
@@ -79,109 +151,97 @@ impl Worker {
         ticket: Option<u32>,
         passed: u64,
     ) -> Matched {
-        let behind_others = self.backlog.groups.contains_key(filter);
-        let offered = if behind_others { None } else { self.offer_group(message, filter, ticket) };
-        if offered == Some(true) {
-            self.backlog.mark_progress(filter);
+        let is_queued = self.groups.backlog.has_queue(filter);
+        let offered =
+            if is_queued { Offered::AllFull } else { self.offer_group(message, filter, ticket) };
+        if offered == Offered::Taken {
             return Matched::Taken;
         }
         if self.pass_on(message, filter, ticket, passed) {
             return Matched::Asked;
         }
-        if offered == Some(false) {
+        if offered == Offered::NoMembers {
             return Matched::Nobody;
         }
-        self.add_to_backlog(message, filter, ticket);
+        if self.groups.backlog.push(message, filter, ticket, self.now) {
+            self.tickets.hold(ticket);
+        } else {
+            self.give_up_on(message, filter);
+            self.refuse_ticket(ticket);
+        }
         Matched::Asked
     }
 
-    /// Offers the message to this worker's members in turn. Returns `Some(true)` if one accepted
-    /// it, `Some(false)` if there are no members, and `None` if all are full.
+    /// Offers the message to this worker's members in turn.
     fn offer_group(
         &mut self,
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
-    ) -> Option<bool> {
+    ) -> Offered {
         let mut tried = Vec::new();
         while let Some((slot, options)) = self.table.pick(filter, message, &tried) {
-            let full = !self.may_take(slot)
+            let full = self.slots.at_mut(slot).is_some_and(|slot| !slot.has_room())
                 || self.offer(slot, message, &options, ticket) == Some(DropReason::QueueFull);
             if !full {
-                return Some(true);
+                self.groups.backlog.mark_progress(filter);
+                return Offered::Taken;
             }
             tried.push(u64::from(slot));
         }
-        tried.is_empty().then_some(false)
+        if tried.is_empty() { Offered::NoMembers } else { Offered::AllFull }
     }
 
-    /// Whether the session can accept a message. Checked before offering, so that a message that
-    /// goes to another member is not counted as dropped.
-    fn may_take(&mut self, slot: u32) -> bool {
-        let slot = self.slots.at_mut(slot);
-        slot.is_none_or(|slot| {
-            let is_persistent = slot.session.is_persistent();
-            !slot.unsaved && (is_persistent || slot.session.inbox_room() > 0)
-        })
-    }
-
-    fn add_to_backlog(
+    /// Passes a message that no member on this worker accepted to another worker with members.
+    /// `passed` is the bit mask of workers already tried. Returns false if no worker is left.
+    pub(super) fn pass_on(
         &mut self,
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
-    ) {
-        let may_wait = self.backlog.may_wait(filter, self.now);
-        let Some(ticket) = ticket.filter(|_| may_wait) else {
-            self.give_up_on(message, filter);
-            return self.refuse_ticket(ticket);
-        };
+        passed: u64,
+    ) -> bool {
+        let passed = passed | 1 << self.id;
+        let chosen = self.groups.chooser.choose_other_worker(&self.view, message, filter, passed);
+        let Some(worker) = chosen else { return false };
         self.tickets.hold(ticket);
-        self.backlog.len += 1;
-        let (message, until) = (message.clone(), self.now + WAIT_MAX);
-        let queue = self.backlog.groups.entry(filter.clone()).or_default();
-        queue.push_back(BackloggedMessage { message, ticket, until });
+        let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
+        let (message, group) = (message.clone(), Some(filter.clone()));
+        self.outbox.deliver(worker, Delivery { message, group, passed, ticket, rest: None });
+        true
     }
 
     /// Gives up on a message because all members on this node are full. The drop is counted here
     /// unless the publisher's node can still try members on other nodes, in which case it counts.
     fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
-        let mut targets = std::mem::take(&mut self.scratch.targets);
-        self.routes.targets(&message.topic, &mut targets);
-        let me = self.shared.ports.identity.node;
-        let is_alone = members_of(&targets, filter).iter().all(|(node, _)| *node == me);
-        self.scratch.targets = targets;
+        let (targets, me) = (&mut self.scratch.targets, self.shared.ports.identity.node);
+        self.routes.targets(&message.topic, targets);
+        let is_alone = members_of(targets, filter).iter().all(|(node, _)| *node == me);
         if is_alone || !message.qos.is_acknowledged() {
             self.count_group_drop(filter);
         }
     }
 
-    pub(super) fn count_group_drop(&mut self, filter: &Arc<SharedFilter>) {
-        self.backlog.give_up(filter, self.now);
+    fn count_group_drop(&mut self, filter: &Arc<SharedFilter>) {
+        self.groups.backlog.note_drop(filter, self.now);
         self.shared.metrics.count_drop(DropReason::QueueFull);
     }
 
     /// Delivers waiting messages to members that have queue space. Returns whether any were
     /// waiting.
     pub(super) fn serve_waiting(&mut self) -> bool {
-        if self.backlog.len == 0 {
+        if self.groups.backlog.is_empty() {
             return false;
         }
-        let filters: Vec<_> = self.backlog.groups.keys().cloned().collect();
-        for filter in filters {
-            while let Some(entry) = self.next_waiting(&filter) {
-                let BackloggedMessage { message, ticket, until } = entry;
-                let outcome = match self.offer_group(&message, &filter, Some(ticket)) {
-                    Some(true) => {
-                        self.backlog.mark_progress(&filter);
-                        Outcome::Held
-                    }
-                    Some(false) => Outcome::NoSubscribers,
-                    None if until > self.now => {
-                        self.wait_again(&filter, BackloggedMessage { message, ticket, until });
-                        break;
-                    }
-                    None => {
+        for filter in self.groups.backlog.filters() {
+            while let Some(waiting) = self.groups.backlog.pop(&filter) {
+                let ticket = waiting.ticket;
+                let outcome = match self.offer_group(&waiting.message, &filter, Some(ticket)) {
+                    Offered::Taken => Outcome::Held,
+                    Offered::NoMembers => Outcome::NoSubscribers,
+                    Offered::AllFull => {
+                        let expired = self.groups.backlog.put_back(&filter, waiting, self.now);
+                        let Some(message) = expired.map(|it| it.message) else { break };
                         self.give_up_on(&message, &filter);
                         Outcome::Refused(0x97)
                     }
@@ -191,22 +251,15 @@ impl Worker {
         }
         true
     }
+}
 
-    fn next_waiting(&mut self, filter: &SharedFilter) -> Option<BackloggedMessage> {
-        let queue = self.backlog.groups.get_mut(filter)?;
-        let entry = queue.pop_front();
-        if entry.is_some() {
-            self.backlog.len -= 1;
-        } else {
-            self.backlog.groups.remove(filter);
-        }
-        entry
-    }
-
-    fn wait_again(&mut self, filter: &SharedFilter, entry: BackloggedMessage) {
-        if let Some(queue) = self.backlog.groups.get_mut(filter) {
-            queue.push_front(entry);
-            self.backlog.len += 1;
-        }
-    }
+/// A message for one group's members on another node.
+fn forward(
+    message: Arc<Message>,
+    filter: &SharedFilter,
+    lane: u64,
+    has_alternative: bool,
+) -> Forward {
+    let groups = vec![(filter.group.clone(), filter.filter.as_str().into())];
+    Forward::to_groups(message, groups, lane, has_alternative)
 }

@@ -3,6 +3,9 @@
 //! One tick of its loop parses all input that was read, routes it, and collects the output for
 //! sockets, other workers, peers, links, the store and Raft. At the end of the tick,
 //! [`Worker::flush`] sends one batch to each of them.
+//!
+//! [`Worker`] coordinates. The types in `ticket`, `outbox`, `store_gate`, `groups` and `replay` own
+//! their state, take what else they need as arguments, and return what the worker must do.
 
 pub(crate) mod attach;
 pub(crate) mod barrier;
@@ -15,24 +18,22 @@ mod deliver;
 mod denial_log;
 pub(crate) mod denied;
 pub(crate) mod directory;
-mod durable;
 pub(crate) mod events;
 pub(crate) mod external_authorization;
 mod flush;
 mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
-mod group_reroute;
-mod group_routing;
+mod groups;
 pub(crate) mod handover;
 pub(crate) mod late_messages;
 mod lease_wait;
 mod link_control;
 pub(crate) mod mail;
+mod outbox;
 pub(crate) mod output;
 mod overflow;
 mod packets;
-mod peer_batch;
 pub(crate) mod presence;
 mod publish;
 mod qos2_history;
@@ -41,44 +42,42 @@ mod recovered;
 mod redelivery;
 mod relay;
 mod replay;
-mod replay_order;
-mod replay_state;
 mod retained;
+mod route_waits;
 mod series;
 pub(crate) mod shared;
 pub(crate) mod slot;
+mod store_gate;
 mod subscribe;
 pub(crate) mod sys_topics;
 pub(crate) mod takeover;
 pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
-mod unsaved;
 mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use hashbrown::HashMap;
 use spanmq_clock::Instant;
-use spanmq_session::{JournalOp, MatchedOptions, Outgoing, Share};
-use spanmq_state::SharedGroup;
+use spanmq_session::{JournalOp, MatchedOptions, Outgoing};
 use spanmq_supervisor::Critical;
-use spanmq_topic::SharedFilter;
 use tokio::sync::oneshot;
 
-use self::durable::StoreOutbox;
-use self::flush::Outbox;
-use self::group_delivery::GroupBacklog;
+use self::groups::Groups;
 use self::lease_wait::AwaitingLease;
 use self::mail::{Mail, SlotKey};
+use self::outbox::Outbox;
+use self::replay::Replayer;
+use self::route_waits::RouteWaits;
 use self::shared::Shared;
 use self::slot::Slots;
+use self::store_gate::StoreGate;
 use self::subscribe::PendingSuback;
 use self::ticket::Tickets;
 use self::timers::Timers;
@@ -104,39 +103,21 @@ pub(crate) struct Worker {
     view: ViewReader,
     routes: Box<dyn RoutesReader>,
     tickets: Tickets,
-    batches: slab::Slab<publish::OuterBatch>,
     outbox: Outbox,
-    store: StoreOutbox,
-    unsaved: unsaved::Unsaved,
+    pub(crate) store: StoreGate,
+    groups: Groups,
+    replayer: Replayer,
+    route_waits: RouteWaits<PendingSuback>,
+    awaiting_lease: VecDeque<AwaitingLease>,
+    qos2_history: qos2_history::Qos2History,
+    wills: slab::Slab<wills::PendingWill>,
     v3_refused: Vec<v3_refusal::V3Refusal>,
     full: overflow::Full,
-    timers: Timers,
-    /// Cache of parsed shared-group filters, keyed by the memory address of the replicated group.
-    group_filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
-    ids: MessageIds,
-    /// This worker's cache of the node's shared-group balancers.
-    balancers: HashMap<Arc<SharedFilter>, crate::routing::balancers::GroupBalancer>,
-    dispatches: slab::Slab<group_routing::GroupDispatch>,
-    redeliveries: slab::Slab<redelivery::Redelivery>,
-    wills: slab::Slab<wills::PendingWill>,
-    /// Number of the batch of route changes that this tick will send.
-    route_batch: u64,
-    /// All batches of route changes up to this number are visible.
-    routes_visible: u64,
-    awaiting_lease: VecDeque<AwaitingLease>,
-    /// Connections relayed to other nodes. Sending on a channel closes its connection.
-    pub(crate) relayed: Vec<oneshot::Sender<Close>>,
-    backlog: GroupBacklog,
-    leftovers: group_reroute::Leftovers,
-    recent: replay_order::RecentValues,
-    /// Number of SUBSCRIBE packets handled so far.
-    subscribes: u64,
+    pub(crate) relayed: relay::Relayed,
     /// Total size of the uncommitted Raft commands of this worker's connections, for throttling.
     proposed: usize,
-    qos2_history: qos2_history::Qos2History,
-    /// Pending SUBACKs, keyed by the batch of route changes that they wait for.
-    subacks: BTreeMap<u64, Vec<PendingSuback>>,
-    route_waiters: Vec<(u64, oneshot::Sender<bool>)>,
+    timers: Timers,
+    ids: MessageIds,
     flusher: Rc<Flusher>,
     /// The current time, cached for this tick.
     pub(crate) now: Instant,
@@ -152,8 +133,6 @@ struct Scratch {
     ops: Vec<JournalOp>,
     properties: Vec<u8>,
     packets: Vec<u8>,
-    workers: Vec<Share>,
-    nodes: Vec<Share>,
     /// The cluster name in the last link control publish, cached to avoid an allocation.
     remote: Arc<str>,
 }
@@ -192,42 +171,30 @@ pub(crate) type WorkerCell = Rc<RefCell<Worker>>;
 
 impl Worker {
     pub(crate) fn new(id: u16, shared: Arc<Shared>, view: ViewReader) -> WorkerCell {
-        let routes = shared.ports.routes.reader();
-        let (workers, strategy) = (shared.workers.len(), shared.config.shared_strategy);
+        let flusher = Rc::<Flusher>::default();
         Rc::new(RefCell::new(Self {
             id,
-            store: StoreOutbox::new(&shared),
-            unsaved: unsaved::Unsaved::default(),
+            slots: Slots::default(),
+            table: Table::new(shared.config.shared_strategy),
+            view,
+            routes: shared.ports.routes.reader(),
+            tickets: Tickets::new(shared.limits.overflow),
+            outbox: Outbox::new(id, shared.workers.len()),
+            store: StoreGate::new(id, shared.store.clone(), flusher.clone()),
+            groups: Groups::new(shared.ports.identity.node, id, shared.balancers.clone()),
+            replayer: Replayer::new(shared.ports.retained.clone()),
+            route_waits: RouteWaits::new(),
+            awaiting_lease: VecDeque::new(),
+            qos2_history: qos2_history::Qos2History::default(),
+            wills: slab::Slab::new(),
             v3_refused: Vec::new(),
             full: overflow::Full::default(),
-            tickets: Tickets::new(shared.limits.overflow),
-            shared,
-            slots: Slots::default(),
-            table: Table::new(strategy),
-            view,
-            routes,
-            batches: slab::Slab::new(),
-            outbox: Outbox::new(workers),
-            timers: Timers::default(),
-            group_filters: HashMap::new(),
-            ids: MessageIds::new(),
-            balancers: HashMap::new(),
-            dispatches: slab::Slab::new(),
-            redeliveries: slab::Slab::new(),
-            wills: slab::Slab::new(),
-            route_batch: 1,
-            routes_visible: 0,
-            awaiting_lease: VecDeque::new(),
-            relayed: Vec::new(),
-            backlog: GroupBacklog::default(),
-            leftovers: group_reroute::Leftovers::default(),
-            recent: replay_order::RecentValues::default(),
-            subscribes: 0,
+            relayed: relay::Relayed::default(),
             proposed: 0,
-            qos2_history: qos2_history::Qos2History::default(),
-            subacks: BTreeMap::new(),
-            route_waiters: Vec::new(),
-            flusher: Rc::default(),
+            timers: Timers::default(),
+            ids: MessageIds::new(),
+            flusher,
+            shared,
             now: Instant::now(),
             scratch: Scratch::default(),
         }))
@@ -241,6 +208,13 @@ impl Worker {
     pub(crate) fn begin(&mut self) {
         self.now = Instant::now();
         self.flusher.arm();
+    }
+
+    /// Passes the ops that a session has left in `scratch` to the journal.
+    fn journal(&mut self, key: SlotKey) {
+        if !self.scratch.ops.is_empty() {
+            self.store.journal(&mut self.slots, key, &mut self.scratch.ops);
+        }
     }
 
     /// Runs `handle` for one session; a panic in it ends that session only (L11).
@@ -288,7 +262,7 @@ impl Worker {
                 self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));
             }
             Mail::Routes { batch, outcome } => self.on_routes(batch, outcome),
-            Mail::Stored(stored) => self.on_stored(stored.batch, stored.unwritten),
+            Mail::Stored(stored) => self.on_stored(stored),
             Mail::GiveUp { client_id, keep, reply } => {
                 let session = self.give_up(&client_id, keep);
                 // Remove the routes before replying, so that the new connection cannot match them.

@@ -136,7 +136,7 @@ impl Worker {
             && !output.unsent.is_empty()
             && !std::mem::replace(&mut output.is_listed, true)
         {
-            self.outbox.unsent.push(key);
+            self.outbox.unsent(key);
             self.flusher.arm();
         }
     }
@@ -144,7 +144,7 @@ impl Worker {
     /// Writes the buffered responses. This is the last step of a tick, so that the work they
     /// acknowledge has already been submitted.
     pub(super) fn send_unsent(&mut self) {
-        for key in self.outbox.unsent.drain(..) {
+        for key in self.outbox.drain_unsent() {
             if let Some(output) = self.slots.output(key) {
                 output.is_listed = false;
                 output.write(&[], &[]);

@@ -37,7 +37,7 @@ impl Worker {
             return;
         }
         if let Some(replays) = &mut slot.replays {
-            replays.has_lost |= !replays.queue.is_empty();
+            replays.note_overflow();
         }
         if slot.full.replace(self.now).is_none() {
             self.full.sessions.push(key);
@@ -78,7 +78,7 @@ impl Worker {
             }
             slot.full.is_some()
         });
-        self.backlog.report_full(self.now, &mut queues);
+        self.groups.backlog.report_full(self.now, &mut queues);
         let found = queues.count > 0;
         if std::mem::replace(&mut self.full.reported, found) || found {
             self.shared.full.report(self.id, queues);

@@ -87,8 +87,7 @@ impl Worker {
 
     /// Updates the counters once per read, not per packet, because all workers share them.
     fn count_read(&mut self, key: SlotKey, number: u64, publishes: u64, bytes: usize) {
-        self.outbox.read.0 += publishes;
-        self.outbox.read.1 += bytes;
+        self.outbox.count_read(publishes, bytes);
         if publishes > 0 {
             self.shared.metrics.publishes_received.add(publishes);
         }
@@ -265,7 +264,7 @@ impl Worker {
         let begun = slot.session.begin_routing(flow, is_dup, message.id, &mut self.scratch.ops);
         (message.id, message.repeated) = (begun.message, begun.repeated);
         self.journal(key);
-        begun.noted && self.has_store()
+        begun.noted && self.store.is_enabled()
     }
 
     /// The topic of a PUBLISH, with its alias resolved. A repeated topic reuses its allocation.

@@ -4,20 +4,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use spanmq_queue::{Gather, lane_of};
+use spanmq_queue::lane_of;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_topic::SharedFilter;
 
-use super::flush::CommandWaiter;
 use super::mail::{Delivery, SlotKey, TicketAddress};
+use super::outbox::CommandWaiter;
 use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
 use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
-
-/// Collects the outcomes of a batch that was submitted from outside the workers.
-pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
 
 /// The kind of destinations to which a message was routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,12 +86,12 @@ impl Worker {
         let mut targets = std::mem::take(&mut self.scratch.targets);
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
-            self.hold(Some(ticket));
+            self.tickets.hold(ticket);
             self.release(ticket, Outcome::Refused(0x80));
         }
         let mut met = Matched::of(self.route_local(message, ticket));
         for group in &targets.groups {
-            if let Some(filter) = self.group_filter(group) {
+            if let Some(filter) = self.groups.chooser.filter_of(group) {
                 met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
             }
         }
@@ -103,14 +100,14 @@ impl Worker {
         for &node in targets.nodes.iter().filter(|node| **node != me) {
             met = Matched::Taken;
             reach = if has_no_others { Reach::OnlyPeers } else { Reach::Other };
-            self.hold(ticket);
+            self.tickets.hold(ticket);
             self.outbox.peer(node).push_plain(message, lane, ticket);
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
         if !targets.links.is_empty() && may_cross(message, links) {
             (met, reach) = (Matched::Taken, Reach::Other);
-            self.hold(ticket);
+            self.tickets.hold(ticket);
             let links = targets.links.drain(..).collect();
             self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
         }
@@ -157,17 +154,10 @@ impl Worker {
         group: Option<Arc<SharedFilter>>,
         ticket: Option<u32>,
     ) {
-        self.hold(ticket);
+        self.tickets.hold(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
         let message = message.clone();
         self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket, rest: None });
-    }
-
-    /// Adds one pending destination to the ticket, if there is one.
-    pub(super) fn hold(&mut self, ticket: Option<u32>) {
-        if let Some(ticket) = ticket {
-            self.tickets.hold(ticket);
-        }
     }
 
     /// Records one destination's outcome, and notifies the ticket's owner after the last one.
@@ -177,7 +167,7 @@ impl Worker {
             Owner::Flow { key, flow } => self.answer_flow(key, flow, outcome),
             Owner::Worker(address) => self.outbox.answer(address.worker, address.ticket, outcome),
             Owner::Batch { batch, index, .. } => {
-                self.answer_outer(batch, Some((index as usize, outcome)))
+                self.tickets.answer_batch(batch, index as usize, outcome)
             }
             Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
             Owner::Redelivery { index } => self.on_redelivered(index, outcome),
@@ -231,33 +221,14 @@ impl Worker {
     pub(super) fn publish_batch(&mut self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
         self.mailbox().release(messages.len(), bytes);
-        let batch = self.open_batch(messages.len(), done);
+        let batch = self.tickets.open_batch(messages.len(), done);
         for (index, message) in messages.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
             let lane = lane_of(&message.from);
             let owner = Owner::Batch { batch, index, is_publisher: true };
             self.publish(message, lane, Some(owner));
         }
-        self.close_batch(batch);
-    }
-
-    pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
-        // Expect one extra answer, which `close_batch` gives after all messages are routed.
-        let outcomes = vec![Outcome::NoSubscribers; len];
-        let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));
-        u32::try_from(batch).expect("fewer than 2^32 batches")
-    }
-
-    pub(super) fn close_batch(&mut self, batch: u32) {
-        self.answer_outer(batch, None);
-    }
-
-    pub(super) fn answer_outer(&mut self, batch: u32, answer: Option<(usize, Outcome)>) {
-        let Some(gather) = self.batches.get_mut(batch as usize) else { return };
-        if let Some((done, outcomes)) = gather.add(answer) {
-            self.batches.remove(batch as usize);
-            done.answer(outcomes.into());
-        }
+        self.tickets.close_batch(batch);
     }
 
     /// Proposes the new retained value. The publisher's acknowledgement also waits for this write.
@@ -266,7 +237,7 @@ impl Worker {
         match super::retained::command(message, self.now, &self.shared.limits, rules) {
             Ok(command) => {
                 let command = self.shared.ports.link_out.stamped(command, message);
-                self.hold(ticket);
+                self.tickets.hold(ticket);
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
                 let charge =
                     self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
@@ -275,7 +246,7 @@ impl Worker {
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();
                 if let Some(ticket) = ticket {
-                    self.hold(Some(ticket));
+                    self.tickets.hold(ticket);
                     self.release(ticket, Outcome::Refused(code));
                 }
             }

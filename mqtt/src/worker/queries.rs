@@ -156,7 +156,7 @@ impl Worker {
         for key in keys {
             self.close(key, close);
         }
-        self.close_relayed(usize::MAX, close);
+        self.relayed.close(usize::MAX, close);
         self.flush();
     }
 
@@ -171,7 +171,7 @@ impl Worker {
         });
         let keys: Vec<_> = leaving.map(|(key, _)| key).take(count).collect();
         let any = !keys.is_empty() || !self.relayed.is_empty();
-        self.close_relayed(count - keys.len(), Close::elsewhere());
+        self.relayed.close(count - keys.len(), Close::elsewhere());
         for key in keys {
             self.close(key, Close::elsewhere());
         }

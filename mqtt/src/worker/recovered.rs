@@ -29,7 +29,7 @@ impl Worker {
                 Update::Whole(recovered) => {
                     let key = self.adopt_recovered(recovered.session);
                     if !recovered.is_written {
-                        self.journal_whole(key, &[]);
+                        self.store.journal_whole(&mut self.slots, key, &[]);
                     }
                 }
                 Update::Ended => {}

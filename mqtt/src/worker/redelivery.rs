@@ -1,21 +1,17 @@
 //! Redelivers the unacknowledged messages of a disconnected shared-group member to another member
 //! (MQTT 5.0 §4.8.2): preferably on this worker, then on another worker, then on another node.
+//! Those of an ended session, its *leftovers*, are routed anew.
 
-use spanmq_session::{Message, QoS, Redispatch};
+use std::sync::Arc;
+
+use spanmq_session::{DropReason, Message, QoS, Redispatch};
 use spanmq_topic::SharedFilter;
 
-use super::mail::SlotKey;
+use super::groups::{Chosen, Dispatch};
+use super::mail::{Mail, SlotKey};
 use super::ticket::Owner;
 use super::{Worker, lane_of};
 use crate::ports::{Outcome, members_of};
-
-/// A message in transit from a persistent session to a group member on another worker or node. The
-/// journal keeps it until it arrives, so a crash in between can duplicate it but not lose it.
-pub(super) struct Redelivery {
-    key: SlotKey,
-    /// The message, or `None` if the redelivery was cancelled and the session has it back.
-    back: Option<Redispatch>,
-}
 
 impl Worker {
     pub(super) fn redeliver_shared(&mut self, key: SlotKey) {
@@ -25,9 +21,9 @@ impl Worker {
 
     /// Flushes completed redeliveries to the journal. Returns false while any are still pending.
     pub(crate) fn finish_redeliveries(&mut self) -> bool {
-        self.flush_unawaited();
+        self.store.flush_unawaited();
         self.flush();
-        self.redeliveries.is_empty() && self.leftovers.is_empty()
+        self.groups.redeliveries.is_empty() && self.groups.leftovers.is_empty()
     }
 
     fn redeliver_here(&mut self, key: SlotKey) {
@@ -73,19 +69,19 @@ impl Worker {
 
     fn start_redelivery(&mut self, key: SlotKey, back: Redispatch) {
         let (message, filter) = (back.message.clone(), back.filter.clone());
-        let index = self.redeliveries.insert(Redelivery { key, back: Some(back) });
-        let index = u32::try_from(index).expect("fewer than 2^32 messages");
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.redeliveries.push(index);
-        }
+        let index = self.groups.redeliveries.begin(key, back);
         let ticket = self.tickets.open(Owner::Redelivery { index });
         if !self.pass_on(&message, &filter, Some(ticket), 0) {
-            let mut targets = std::mem::take(&mut self.scratch.targets);
-            self.routes.targets(&message.topic, &mut targets);
-            let lane = lane_of(&message.from);
-            let all = members_of(&targets, &filter);
-            self.pass_to_node(&message, &filter, all, lane, ticket);
-            self.scratch.targets = targets;
+            self.routes.targets(&message.topic, &mut self.scratch.targets);
+            let members = members_of(&self.scratch.targets, &filter);
+            let (chooser, tried) =
+                (&mut self.groups.chooser, vec![self.shared.ports.identity.node]);
+            let chosen =
+                chooser.choose_untried(&self.view, self.now, &message, &filter, members, &tried);
+            if let Some(to @ Chosen::Node(_)) = chosen {
+                let lane = lane_of(&message.from);
+                self.dispatch(Dispatch::new(&message, &filter, lane, ticket, tried), to);
+            }
         }
         self.release(ticket, Outcome::NoSubscribers);
     }
@@ -93,13 +89,7 @@ impl Worker {
     /// Handles the outcome of a redelivery. If it failed, the message returns to its original
     /// session.
     pub(super) fn on_redelivered(&mut self, index: u32, outcome: Outcome) {
-        let Some(Redelivery { key, back }) = self.redeliveries.try_remove(index as usize) else {
-            return;
-        };
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.redeliveries.retain(|of| *of != index);
-        }
-        if let Some(back) = back {
+        if let Some((key, back)) = self.groups.redeliveries.end(index) {
             self.settle(key, back, outcome == Outcome::Held);
         }
     }
@@ -108,18 +98,14 @@ impl Worker {
     /// journal without knowing of them, so a crash would otherwise lose them. If another member
     /// still accepts such a message, it is delivered twice.
     pub(super) fn cancel_redeliveries(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        for index in std::mem::take(&mut slot.redeliveries) {
-            let given = self.redeliveries.get_mut(index as usize);
-            if let Some(back) = given.and_then(|given| given.back.take()) {
-                self.settle(key, back, false);
-            }
+        for back in self.groups.redeliveries.cancel(key) {
+            self.settle(key, back, false);
         }
     }
 
     fn settle(&mut self, key: SlotKey, back: Redispatch, taken: bool) {
         if !taken && !self.put_back(key, &back) {
-            self.shared.metrics.count_drop(spanmq_session::DropReason::Offline);
+            self.shared.metrics.count_drop(DropReason::Offline);
         }
         if self.slots.get(key).is_some() {
             self.scratch.ops.extend(back.op);
@@ -132,5 +118,59 @@ impl Worker {
         let (Some(options), Some(_)) = (options, self.slots.get(key)) else { return false };
         self.deliver_one(key.index, &back.message, &options, None);
         true
+    }
+
+    /// Collects the shared-group messages of an ended session. Call it before the session is
+    /// removed.
+    pub(super) fn keep_leftovers(&mut self, key: SlotKey) {
+        let Some(slot) = self.slots.get_mut(key) else { return };
+        let (mut in_memory, spilled) = (Vec::new(), slot.session.spilled_shared());
+        slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
+        in_memory.into_iter().for_each(|it| self.add_leftover(it.filter, Some(it.message)));
+        if spilled.is_empty() || !self.store.is_enabled() {
+            return;
+        }
+        self.groups.leftovers.begin_load();
+        let (mailbox, (filters, ids)): (_, (Vec<_>, Vec<_>)) =
+            (self.mailbox().clone(), spilled.into_iter().unzip());
+        self.store.load(ids, move |messages| {
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                worker.groups.leftovers.end_load();
+                for (filter, (_, message)) in filters.into_iter().zip(messages) {
+                    worker.add_leftover(filter, message);
+                }
+            })));
+        });
+    }
+
+    fn add_leftover(&mut self, filter: Arc<SharedFilter>, message: Option<Arc<Message>>) {
+        match self.groups.leftovers.push(filter, message) {
+            Ok(()) => self.flusher.arm(),
+            Err(reason) => self.shared.metrics.count_drop(reason),
+        }
+    }
+
+    /// Routes leftovers until their window is full. The ended session must already be removed from
+    /// the node's routes.
+    pub(super) fn route_leftovers(&mut self) {
+        for _ in 0..self.groups.leftovers.room() {
+            let Some((filter, message)) = self.groups.leftovers.pop() else { return };
+            let ticket = self.tickets.open(Owner::Leftover);
+            let mut targets = std::mem::take(&mut self.scratch.targets);
+            self.routes.targets(&message.topic, &mut targets);
+            let (members, lane) = (members_of(&targets, &filter), lane_of(&message.from));
+            let matched = self.route_group(&message, &filter, members, lane, Some(ticket));
+            self.scratch.targets = targets;
+            self.release(ticket, matched.outcome());
+        }
+    }
+
+    pub(super) fn on_leftover_routed(&mut self, outcome: Outcome) {
+        if let Some(reason) = self.groups.leftovers.on_outcome(outcome) {
+            self.shared.metrics.count_drop(reason);
+        }
+        if self.groups.leftovers.has_waiting() {
+            self.flusher.arm();
+        }
     }
 }

@@ -1,15 +1,24 @@
-//! Writes retained messages to the replicated state through Raft.
+//! Writes retained messages to the replicated state through Raft, and carries out what `replay`
+//! decides for new subscriptions.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_session::codec::encode_message;
-use spanmq_session::{Limits, Message};
+use spanmq_session::{Limits, MatchedOptions, Message};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply};
 
 use super::Worker;
+use super::mail::{Mail, SlotKey};
+use super::replay::{Actions, DiskRead, Next};
+use super::timers::Due;
 use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
+
+/// Time budget per tick for one session's retained replays.
+const FEED_TIME: Duration = Duration::from_millis(1);
 
 /// Builds the Raft command that sets or clears the retained message of a topic.
 ///
@@ -68,5 +77,85 @@ impl Worker {
         if let Some(ticket) = ticket {
             self.release(ticket, outcome);
         }
+    }
+
+    /// Gives the session as many retained messages as it can send now.
+    #[inline(never)] // Keeps `pump` small.
+    pub(super) fn feed_replays(&mut self, key: SlotKey) {
+        let until = Instant::now() + FEED_TIME;
+        while let Some(slot) = self.slots.get_mut(key)
+            && let Some(replays) = slot.replays.as_mut().filter(|it| it.can_continue(&slot.session))
+        {
+            match replays.step(&self.replayer.context(self.now, &slot.session), until) {
+                Next::Continue(actions) => self.perform_replay(key, actions),
+                Next::Read(read) => {
+                    self.read_from_disk(key, read);
+                    break;
+                }
+                Next::Yield => break,
+            }
+        }
+        if let Some(slot) = self.slots.get_mut(key) {
+            slot.replays.take_if(|replays| replays.is_empty());
+        }
+    }
+
+    /// Ends the replays on disconnect. A persistent session first queues as many of the retained
+    /// messages as its memory limit allows.
+    pub(super) fn end_replays(&mut self, key: SlotKey) {
+        let Some(replays) = self.slots.replays(key) else { return };
+        replays.read_inline();
+        self.feed_replays(key);
+        if let Some(slot) = self.slots.get_mut(key) {
+            slot.replays = None;
+        }
+    }
+
+    /// Sends the stored values that must precede a live message. Returns false if the live message
+    /// must be skipped.
+    #[cold]
+    pub(super) fn precede_live(
+        &mut self,
+        key: SlotKey,
+        live: &Message,
+        options: &MatchedOptions,
+    ) -> bool {
+        let Some(slot) = self.slots.get_mut(key) else { return true };
+        let Some(replays) = &mut slot.replays else { return true };
+        let context = self.replayer.context(self.now, &slot.session);
+        let Some(first) = replays.precede(&context, live, options) else { return false };
+        first.into_iter().for_each(|actions| self.perform_replay(key, actions));
+        true
+    }
+
+    pub(super) fn on_replay_timer(&mut self, key: SlotKey) {
+        let Some(replays) = self.slots.replays(key) else { return };
+        if replays.on_timer(self.now) {
+            self.timers.add(self.now + Duration::from_millis(1), key, Due::Replay);
+        }
+        self.mark_dirty(key);
+    }
+
+    fn perform_replay(&mut self, key: SlotKey, actions: Actions) {
+        if actions.set_timer {
+            self.timers.add(self.now, key, Due::Replay);
+        }
+        if let Some((message, options)) = actions.deliver {
+            self.deliver_one(key.index, &message, &options, None);
+        }
+    }
+
+    /// Reads payloads on another thread, and then continues the session's replay.
+    fn read_from_disk(&self, key: SlotKey, read: DiskRead) {
+        let mailbox = self.mailbox().clone();
+        self.shared.ports.retained.read_in_background(Box::new(move || {
+            let payloads = read.run();
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                if let Some(replays) = worker.slots.replays(key) {
+                    replays.on_read(payloads);
+                    worker.mark_dirty(key);
+                }
+            })));
+        }));
     }
 }

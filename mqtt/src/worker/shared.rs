@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     pub(crate) interest: Arc<InterestHub>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) store: Option<StoreHandle>,
-    pub(crate) balancers: GroupBalancers,
+    pub(crate) balancers: Arc<GroupBalancers>,
     pub(crate) sys: Arc<SysTopics>,
     pub(crate) late_messages: LateMessages<TicketAddress>,
     pub(crate) log_limit: LogLimit,
@@ -110,7 +110,7 @@ impl Shared {
         gateway_to: Option<NodeId>,
     ) -> Self {
         let NodeWide { metrics, interest, drain, sys, reconnects, connections, started } = node;
-        let balancers = GroupBalancers::new(config.shared_strategy, ports.identity.node);
+        let balancers = Arc::new(GroupBalancers::new(config.shared_strategy, ports.identity.node));
         let late_messages = LateMessages::new(store.clone(), limits.overflow);
         let topic_limits = TopicLimits {
             bytes_max: usize::from(limits.topic_bytes_max),

@@ -16,7 +16,7 @@ use spanmq_topic::{Subscription, TopicName};
 use super::denial_log::LoggedDenials;
 use super::mail::SlotKey;
 use super::output::Output;
-use super::replay_state::Replays;
+use super::replay::Replays;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::progress::Sampler;
@@ -57,8 +57,6 @@ pub(crate) struct Slot {
     /// After a move, the message IDs that the session already has. Duplicates of them may still be
     /// in transit to this worker, even after the session has begun to leave again.
     pub(crate) seen: Option<HashSet<MessageId>>,
-    /// Indexes of the pending redeliveries from this session to other shared-group members.
-    pub(crate) redeliveries: Vec<u32>,
     /// Whether the session ends with its connection, in which case its subscriptions are counted
     /// for linking. Fixed when the slot is created, although a DISCONNECT may end a persistent
     /// session.
@@ -69,6 +67,17 @@ impl Slot {
     /// The session's identity in the subscription table.
     pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber {
         Subscriber { slot: key.index, is_transient: self.transient }
+    }
+
+    /// Whether a retained replay can continue. For an offline client, it fills the session's queue.
+    pub(super) fn can_replay(&self) -> bool {
+        self.replays.as_ref().is_some_and(|replays| replays.can_continue(&self.session))
+    }
+
+    /// Whether the session can accept a message for a shared group. Checked before offering, so that
+    /// a message that goes to another member is not counted as dropped.
+    pub(super) fn has_room(&self) -> bool {
+        !self.unsaved && (self.session.is_persistent() || self.session.inbox_room() > 0)
     }
 
     /// Creates a slot for a session without a connection.
@@ -91,7 +100,6 @@ impl Slot {
             residence: Residence::Resident,
             recovered: false,
             seen: None,
-            redeliveries: Vec::new(),
         }
     }
 }
@@ -298,6 +306,10 @@ impl Slots {
 
     pub(super) fn output(&mut self, key: SlotKey) -> Option<&mut Output> {
         Some(&mut self.get_mut(key)?.conn.as_mut()?.output)
+    }
+
+    pub(super) fn replays(&mut self, key: SlotKey) -> Option<&mut Replays> {
+        self.get_mut(key)?.replays.as_deref_mut()
     }
 
     /// Looks up a slot without the generation check. Safe for indexes from the subscription table,

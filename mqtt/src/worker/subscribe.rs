@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::Worker;
 use super::close_reason::Close;
-use super::flush::CommandWaiter;
 use super::mail::{Mail, SlotKey};
+use super::outbox::CommandWaiter;
 use crate::codec::{Subscribe, Version};
 use crate::ports::{Action, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
@@ -95,7 +95,6 @@ impl Worker {
         filters: &[(String, SubscriptionOptions)],
     ) -> Result<(), Close> {
         let speaks_3_1 = matches!(requester, Requester::Client(_)) && self.speaks_3_1(key);
-        self.subscribes += 1;
         let mut pending = PendingSuback {
             key,
             connection,
@@ -104,7 +103,7 @@ impl Worker {
             batch: 0,
             added: Vec::new(),
             granted: SmallVec::new(),
-            number: self.subscribes,
+            number: self.replayer.next_subscribe(),
         };
         let too_many = filters.len() > self.shared.limits.filters_per_subscribe_max as usize;
         let mut stored = Vec::new();
@@ -130,13 +129,13 @@ impl Worker {
         }
         self.journal(key);
         self.store_subscriptions(key, stored);
-        if pending.batch <= self.routes_visible {
+        if self.route_waits.is_visible(pending.batch) {
             self.await_links(pending, RouteOutcome::Visible);
         } else {
             if let Some(conn) = self.conn(key, connection) {
                 conn.subacks_pending += pending.codes.len();
             }
-            self.subacks.entry(pending.batch).or_default().push(pending);
+            self.route_waits.hold_suback(pending.batch, pending);
         }
         Ok(())
     }
@@ -184,19 +183,18 @@ impl Worker {
         if slot.session.is_persistent() {
             stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
         }
-        let added = self.table.add(slot.subscriber(key), &filter, options, true, self.route_batch);
+        let added =
+            self.table.add(slot.subscriber(key), &filter, options, true, self.outbox.route_batch());
         pending.batch = pending.batch.max(added.batch);
         if let Some(op) = added.op {
             self.outbox.route(op);
         }
         if subscribed.wants_retained && self.shared.config.rules.retainer.keeps {
-            self.add_replay(
-                key,
-                pending.number,
-                filter.filter(),
-                options,
-                subscribed.before.is_none(),
-            );
+            let context = self.replayer.context(self.now, &slot.session);
+            let (is_new, local) =
+                (subscribed.before.is_none(), self.shared.sys.retained(filter.filter()));
+            let replays = slot.replays.get_or_insert_default();
+            replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
         }
         pending.granted.push(filter);
         Ok(options.qos.as_u8())
@@ -280,14 +278,9 @@ impl Worker {
 
     /// Completes the SUBACKs and waiters of route batches that have become visible or have failed.
     pub(super) fn on_routes(&mut self, batch: u64, outcome: RouteOutcome) {
-        self.routes_visible = self.routes_visible.max(batch);
-        for (of, reply) in self.route_waiters.extract_if(.., |(of, _)| *of <= batch) {
-            // The receiver may have been dropped.
-            let _ = reply.send(of < batch || outcome == RouteOutcome::Visible);
-        }
-        while let Some(first) = self.subacks.first_entry().filter(|it| *it.key() <= batch) {
-            let outcome = if *first.key() == batch { outcome } else { RouteOutcome::Visible };
-            for pending in first.remove() {
+        self.route_waits.advance(batch, outcome);
+        while let Some((subacks, outcome)) = self.route_waits.next_subacks(batch, outcome) {
+            for pending in subacks {
                 let key = pending.key;
                 if let Some(conn) = self.conn(key, pending.connection) {
                     conn.subacks_pending -= pending.codes.len();
@@ -340,7 +333,7 @@ impl Worker {
                 self.write(key, |encoder, out| encoder.suback(id, &pending.codes, out))
             }
         }
-        if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
+        if let Some(replays) = self.slots.replays(key) {
             replays.release(pending.number);
             self.mark_dirty(key);
         }
@@ -350,10 +343,8 @@ impl Worker {
     /// removed and refused (0x80). Returns whether there were any.
     fn roll_back(&mut self, pending: &mut PendingSuback) -> bool {
         let was_new = !pending.added.is_empty();
-        if let Some(replays) =
-            self.slots.get_mut(pending.key).and_then(|slot| slot.replays.as_mut())
-        {
-            replays.queue.retain(|replay| replay.subscribe != pending.number);
+        if let Some(replays) = self.slots.replays(pending.key) {
+            replays.cancel(pending.number);
         }
         for (place, filter) in std::mem::take(&mut pending.added) {
             self.unsubscribe_one(pending.key, &filter);
@@ -439,11 +430,8 @@ impl Worker {
                 revoked.iter().map(|filter| SubscriptionChange::Remove(filter.to_string().into()));
             self.store_subscriptions(key, removed.collect());
         }
-        if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
-            replays.queue.retain(|replay| !revoked.iter().any(|it| *it.filter() == replay.filter));
-            replays
-                .postponed
-                .retain(|topic, _| !revoked.iter().any(|it| it.filter().matches(topic)));
+        if let Some(replays) = self.slots.replays(key) {
+            replays.revoke(&revoked);
         }
     }
 }

@@ -21,7 +21,6 @@ use spanmq_session::{
     MatchedOptions, Message, MessageId, Session, SessionExpiry, SessionExport, SessionMeta,
 };
 use spanmq_state::Epoch;
-use tokio::sync::oneshot;
 
 use super::Worker;
 use super::clients::Place;
@@ -57,12 +56,6 @@ impl Worker {
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
     }
 
-    /// Resets the QoS 2 history of a session that arrives from another node. Messages that it
-    /// received here earlier may have remained in a different copy of the session.
-    pub(crate) fn reset_qos2_history(&mut self, client_id: &str) {
-        self.qos2_history.forget(client_id);
-    }
-
     /// Takeover step 3, on the new worker: creates a placeholder that buffers messages. Returns its
     /// slot, and the number of the route batch that makes its subscriptions visible.
     pub(crate) fn expect_session(
@@ -89,18 +82,6 @@ impl Worker {
         // Links learn persistent subscriptions from the directory, so a move must not affect them.
         slot.transient = false;
         self.adopt(slot)
-    }
-
-    /// Returns a receiver that completes when a batch of route changes is visible, or with false if
-    /// the batch has failed.
-    pub(crate) fn when_visible(&mut self, batch: u64) -> oneshot::Receiver<bool> {
-        let (sender, visible) = oneshot::channel();
-        if batch <= self.routes_visible {
-            let _ = sender.send(true);
-        } else {
-            self.route_waiters.push((batch, sender));
-        }
-        visible
     }
 
     /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
@@ -181,7 +162,7 @@ impl Worker {
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
         }
-        self.journal_whole(key, messages);
+        self.store.journal_whole(&mut self.slots, key, messages);
         let buffer = self.take_buffer(buffer);
         self.deliver_buffered(buffer, key, seen);
         key
@@ -208,9 +189,7 @@ impl Worker {
         else {
             return;
         };
-        if let Some(ticket) = ticket {
-            self.tickets.hold(ticket);
-        }
+        self.tickets.hold(ticket);
         if !buffer.push(message, options, ticket)
             && let Some(ticket) = ticket
         {

@@ -86,12 +86,12 @@ impl Worker {
         let missed = self.timers.missed(now);
         self.discount_pause(missed);
         self.recheck_lease(now);
-        self.recent.expire(now);
+        self.replayer.expire(now);
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
-        self.flush_unawaited();
-        self.try_to_save();
+        self.store.flush_unawaited();
+        self.store.probe_disk(&mut self.slots);
         self.timers.passes = self.timers.passes.wrapping_add(1);
         if self.timers.passes.is_multiple_of(SCAN_EVERY) {
             self.scan_connections(now);

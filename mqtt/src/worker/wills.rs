@@ -10,8 +10,8 @@ use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 
 use super::Worker;
-use super::flush::CommandWaiter;
 use super::mail::SlotKey;
+use super::outbox::CommandWaiter;
 use super::ticket::Owner;
 use crate::clock::expiry_clock_ms;
 use crate::ports::{Action, Client, OrphanedWill, Outcome, UNCLAIMED};

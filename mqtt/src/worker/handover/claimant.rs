@@ -82,9 +82,10 @@ pub(crate) async fn take_from_node(
     }
     let (buffer, batch, visible) = {
         let mut worker = worker.borrow_mut();
-        worker.reset_qos2_history(client_id);
+        // Messages that the session received here earlier may have remained in another copy of it.
+        worker.qos2_history.forget(client_id);
         let (buffer, batch) = worker.expect_session(client, subscriptions.clone());
-        (buffer, batch, worker.when_visible(batch))
+        (buffer, batch, worker.route_waits.when_visible(batch))
     };
     let is_visible = tokio::select! {
         visible = visible => visible == Ok(true),
@@ -110,7 +111,7 @@ pub(crate) async fn take_from_node(
     let (key, stored) = {
         let mut worker = worker.borrow_mut();
         let key = worker.arrive(buffer, client, terms, epoch, transfer, subscriptions);
-        (key, worker.when_stored())
+        (key, worker.store.when_stored())
     };
     settle(worker.clone(), shared.clone(), client_id.clone());
     // Continue after a write failure: the session is then in memory only, like all others.

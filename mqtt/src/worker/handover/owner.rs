@@ -56,7 +56,7 @@ pub(crate) async fn forget(
         unread.keep(shared, queued(&unread.export, 0));
         let name = client_id.clone();
         // Fails only if the worker has stopped.
-        let _ = ask(mailbox, move |worker| worker.forget_in_store(&name)).await;
+        let _ = ask(mailbox, move |worker| worker.store.forget_now(&name)).await;
     }
     shared.late_messages.leaving(client_id, false);
 }

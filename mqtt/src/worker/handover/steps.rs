@@ -68,7 +68,7 @@ impl Worker {
         let key = self.older_than(client_id, epoch)?;
         self.cancel_redeliveries(key);
         // Flush first, so that `complete` finds all spilled messages of the copy in the store.
-        self.send_store_now();
+        self.store.send_now();
         let limits = self.shared.limits.clone();
         let slot = self.slots.get_mut(key)?;
         let seen = slot.residence.received().cloned().unwrap_or_default();
@@ -85,11 +85,13 @@ impl Worker {
 
     /// Sends a fence to node `to`, after all messages that this worker has routed to it.
     pub(crate) fn send_fence(&mut self, to: NodeId, fence: Forward, done: Done<Outcomes>) {
-        self.send_store();
+        self.store.send_if_due();
         self.send_peers();
         // A fence must not overtake messages, so also send those that wait for the journal. Sending
         // them early matters only if the node crashes at this very moment.
-        self.send_peers_stored(u64::MAX);
+        for batches in self.store.drain_peers() {
+            self.outbox.forward(&self.shared, batches);
+        }
         self.shared.ports.peers.forward(to, vec![fence], done);
     }
 
@@ -185,7 +187,7 @@ impl Worker {
         let unread =
             export.zip(sent_copy).and_then(|(export, sent_copy)| self.follow(*export, *sent_copy));
         if keep && journaled && unread.is_none() {
-            self.forget_in_store(client_id);
+            self.store.forget_now(client_id);
         }
         unread
     }

@@ -1,10 +1,12 @@
 //! A ticket counts a message's pending destinations and combines their outcomes for its owner.
+//! A batch collects the outcomes of several messages for a sender outside the workers.
 
+use spanmq_queue::Gather;
 use spanmq_session::reason::QUOTA_EXCEEDED;
 use spanmq_session::{FlowId, Overflow};
 
 use super::mail::{SlotKey, TicketAddress};
-use crate::ports::{NOT_RETAINED, Outcome};
+use crate::ports::{Done, NOT_RETAINED, Outcome, Outcomes};
 
 /// Placeholder in a batch's ticket list for a message whose outcome is not needed.
 pub(super) const NO_TICKET: u32 = u32::MAX;
@@ -72,16 +74,17 @@ struct Ticket {
     outcome: Outcome,
 }
 
-/// All open tickets of one worker.
+/// All open tickets and batches of one worker.
 #[derive(Debug)]
 pub(crate) struct Tickets {
     entries: slab::Slab<Ticket>,
+    batches: slab::Slab<Gather<Outcome, Done<Outcomes>>>,
     overflow: Overflow,
 }
 
 impl Tickets {
     pub(crate) fn new(overflow: Overflow) -> Self {
-        Self { entries: slab::Slab::new(), overflow }
+        Self { entries: slab::Slab::new(), batches: slab::Slab::new(), overflow }
     }
 
     /// Opens a ticket with one pending count, which the caller releases after routing the message.
@@ -99,9 +102,9 @@ impl Tickets {
         u32::try_from(self.entries.insert(ticket)).expect("fewer than 2^32 tickets")
     }
 
-    /// Adds one pending destination to a ticket.
-    pub(crate) fn hold(&mut self, ticket: u32) {
-        if let Some(ticket) = self.entries.get_mut(ticket as usize) {
+    /// Adds one pending destination to the ticket, if there is one.
+    pub(crate) fn hold(&mut self, ticket: impl Into<Option<u32>>) {
+        if let Some(ticket) = ticket.into().and_then(|it| self.entries.get_mut(it as usize)) {
             ticket.open += 1;
         }
     }
@@ -120,6 +123,32 @@ impl Tickets {
         }
         let Ticket { owner, outcome, .. } = self.entries.remove(ticket as usize);
         Some((owner, outcome))
+    }
+
+    /// Opens a batch of `len` messages. `done` gets their outcomes once each has been answered and
+    /// the batch is closed.
+    pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
+        let outcomes = vec![Outcome::NoSubscribers; len];
+        let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));
+        u32::try_from(batch).expect("fewer than 2^32 batches")
+    }
+
+    /// Records the outcome of message `index` of a batch.
+    pub(super) fn answer_batch(&mut self, batch: u32, index: usize, outcome: Outcome) {
+        self.add_to_batch(batch, Some((index, outcome)));
+    }
+
+    /// Notes that all messages of a batch have been routed.
+    pub(super) fn close_batch(&mut self, batch: u32) {
+        self.add_to_batch(batch, None);
+    }
+
+    fn add_to_batch(&mut self, batch: u32, answer: Option<(usize, Outcome)>) {
+        let Some(gather) = self.batches.get_mut(batch as usize) else { return };
+        if let Some((done, outcomes)) = gather.add(answer) {
+            self.batches.remove(batch as usize);
+            done.answer(outcomes.into());
+        }
     }
 }
 
@@ -143,61 +172,4 @@ fn sum(a: Outcome, b: Outcome) -> Outcome {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ports::BUSY;
-
-    #[test]
-    fn full_queue_refuses_the_publisher_only_with_drop_newest() {
-        let full = Outcome::Refused(QUOTA_EXCEEDED);
-        assert_eq!(despite_full_queues(full, Overflow::DropOldest), Outcome::Held);
-        assert_eq!(despite_full_queues(full, Overflow::DropNewest), full);
-        let busy = despite_full_queues(Outcome::Refused(BUSY), Overflow::DropOldest);
-        assert_eq!(busy.for_publisher(), full, "a full disk refuses");
-    }
-
-    const OWNER: Owner = Owner::Batch { batch: 1, index: 0, is_publisher: true };
-
-    #[test]
-    fn ticket_completes_after_the_last_destination_answers() {
-        let mut tickets = Tickets::new(Overflow::DropNewest);
-        let ticket = tickets.open(OWNER);
-        tickets.hold(ticket);
-        assert!(tickets.release(ticket, Outcome::NoSubscribers).is_none());
-        let (_, outcome) = tickets.release(ticket, Outcome::Held).unwrap();
-        assert_eq!(outcome, Outcome::Held);
-        assert!(tickets.release(ticket, Outcome::Held).is_none(), "a late answer is harmless");
-    }
-
-    #[test]
-    fn one_refusing_destination_refuses_the_publish() {
-        let mut tickets = Tickets::new(Overflow::DropNewest);
-        let ticket = tickets.open(OWNER);
-        tickets.hold(ticket);
-        tickets.release(ticket, Outcome::Refused(0x97));
-        let (_, outcome) = tickets.release(ticket, Outcome::Held).unwrap();
-        assert_eq!(outcome, Outcome::Refused(0x97));
-    }
-
-    #[test]
-    fn temporary_refusal_takes_priority_over_a_final_one() {
-        let (full, busy) = (Outcome::Refused(0x97), Outcome::Refused(BUSY));
-        assert_eq!((sum(full, busy), sum(busy, full)), (busy, busy));
-    }
-
-    #[test]
-    fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
-        let full = Outcome::Refused(0x97);
-        let mut tickets = Tickets::new(Overflow::DropOldest);
-        for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)]
-        {
-            let ticket = tickets.open(owner);
-            assert_eq!(tickets.release(ticket, full).unwrap().1, expected);
-        }
-        let ticket = tickets.open(OWNER);
-        tickets.hold(ticket);
-        tickets.release(ticket, Outcome::Refused(NOT_RETAINED));
-        let (_, outcome) = tickets.release(ticket, full).unwrap();
-        assert_eq!(outcome, Outcome::Refused(NOT_RETAINED));
-    }
-}
+mod tests;

@@ -1,0 +1,144 @@
+//! Lets a QoS 1/2 message wait while all members of its group on this node are full, which slows its
+//! publisher instead of losing the message. This backpressure is meant for slow members: once a
+//! group has accepted nothing for a while, its messages no longer wait.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use spanmq_clock::Instant;
+use spanmq_session::Message;
+use spanmq_topic::SharedFilter;
+
+use crate::worker::full_queues::FullQueues;
+
+/// How long a message waits for a member with queue space. After that it goes to another node, is
+/// dropped, or is refused with 0x97 (see `ticket::despite_full_queues`).
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A stuck group is reset after this long without a drop, so that its messages may wait again.
+const STUCK_RESET: Duration = Duration::from_secs(10);
+/// Maximum number of waiting messages across all groups of a worker.
+const WAITING_MAX: usize = 100_000;
+
+/// Messages that wait because the queues of all group members are full.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    groups: HashMap<Arc<SharedFilter>, VecDeque<Waiting>>,
+    len: usize,
+    /// Groups whose members are all full: since when, and the time of the last dropped message.
+    stuck: HashMap<Arc<SharedFilter>, (Instant, Option<Instant>)>,
+}
+
+/// A message in the backlog. It holds its ticket.
+pub(crate) struct Waiting {
+    pub(crate) message: Arc<Message>,
+    pub(crate) ticket: u32,
+    until: Instant,
+}
+
+impl Backlog {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Whether a new message for the group must queue behind others.
+    pub(crate) fn has_queue(&self, filter: &SharedFilter) -> bool {
+        self.groups.contains_key(filter)
+    }
+
+    /// The groups that have a queue.
+    pub(crate) fn filters(&self) -> Vec<Arc<SharedFilter>> {
+        self.groups.keys().cloned().collect()
+    }
+
+    /// Queues a message for a group whose members are all full. Returns false if it may not wait.
+    pub(crate) fn push(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+        now: Instant,
+    ) -> bool {
+        let (since, _) = *self.stuck.entry(filter.clone()).or_insert((now, None));
+        let may_wait = self.len < WAITING_MAX && now.saturating_duration_since(since) < WAIT_MAX;
+        let Some(ticket) = ticket.filter(|_| may_wait) else { return false };
+        let waiting = Waiting { message: message.clone(), ticket, until: now + WAIT_MAX };
+        self.groups.entry(filter.clone()).or_default().push_back(waiting);
+        self.len += 1;
+        true
+    }
+
+    /// Takes a group's oldest message, or removes its queue if that is empty.
+    pub(crate) fn pop(&mut self, filter: &SharedFilter) -> Option<Waiting> {
+        let waiting = self.groups.get_mut(filter)?.pop_front();
+        if waiting.is_some() {
+            self.len -= 1;
+        } else {
+            self.groups.remove(filter);
+        }
+        waiting
+    }
+
+    /// Puts a message that no member accepted back at the front. Returns it instead if it has waited
+    /// too long.
+    pub(crate) fn put_back(
+        &mut self,
+        filter: &SharedFilter,
+        waiting: Waiting,
+        now: Instant,
+    ) -> Option<Waiting> {
+        if waiting.until <= now {
+            return Some(waiting);
+        }
+        if let Some(queue) = self.groups.get_mut(filter) {
+            queue.push_front(waiting);
+            self.len += 1;
+        }
+        None
+    }
+
+    /// Clears a group's stuck state after a member has accepted a message.
+    pub(crate) fn mark_progress(&mut self, filter: &SharedFilter) {
+        if !self.stuck.is_empty() {
+            self.stuck.remove(filter);
+        }
+    }
+
+    pub(crate) fn note_drop(&mut self, filter: &Arc<SharedFilter>, now: Instant) {
+        self.stuck.entry(filter.clone()).or_insert((now, None)).1 = Some(now);
+    }
+
+    /// Adds the groups that have recently dropped messages to `queues`.
+    pub(crate) fn report_full(&mut self, now: Instant, queues: &mut FullQueues) {
+        let is_past = |at: Instant| now.saturating_duration_since(at) >= STUCK_RESET;
+        self.stuck.retain(|_, (since, lost)| !is_past(lost.unwrap_or(*since)));
+        let lose = self.stuck.iter().filter(|(_, (_, lost))| lost.is_some());
+        lose.for_each(|(filter, _)| queues.add(filter.to_string().into()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::worker::groups::sample;
+
+    #[test]
+    fn messages_of_a_stuck_group_wait_again_only_after_progress() {
+        let ((message, filter), mut backlog, now) = (sample(), Backlog::default(), Instant::now());
+        assert!(backlog.push(&message, &filter, Some(1), now));
+        assert!(!backlog.push(&message, &filter, Some(2), now + WAIT_MAX));
+        backlog.mark_progress(&filter);
+        assert!(backlog.push(&message, &filter, Some(3), now + WAIT_MAX));
+    }
+
+    #[test]
+    fn message_keeps_its_position_until_its_wait_ends() {
+        let ((message, filter), mut backlog, now) = (sample(), Backlog::default(), Instant::now());
+        (1..=2).for_each(|ticket| assert!(backlog.push(&message, &filter, Some(ticket), now)));
+        let first = backlog.pop(&filter).unwrap();
+        assert!(backlog.put_back(&filter, first, now).is_none());
+        let first = backlog.pop(&filter).unwrap();
+        assert_eq!(backlog.put_back(&filter, first, now + WAIT_MAX).unwrap().ticket, 1);
+    }
+}

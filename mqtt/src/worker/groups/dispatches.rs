@@ -1,0 +1,182 @@
+//! Follows a message for a group that spans several nodes until one of them accepts it.
+
+use std::sync::Arc;
+
+use spanmq_session::Message;
+use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_state::NodeId;
+use spanmq_topic::SharedFilter;
+
+use super::chooser::Chosen;
+use crate::ports::{BUSY, Outcome, UNREACHABLE};
+use crate::worker::ticket::Tickets;
+
+/// A message in transit to a member of a group that spans several nodes. Their number is bounded,
+/// like that of tickets, by the publishers' limits on unacknowledged messages.
+pub(crate) struct Dispatch {
+    message: Arc<Message>,
+    filter: Arc<SharedFilter>,
+    lane: u64,
+    /// The ticket that receives the final outcome.
+    ticket: u32,
+    tried: Vec<NodeId>,
+    /// The first unreachable node with members. The message is queued for it if no other accepts.
+    unreachable: Option<NodeId>,
+    /// The refusal code, if a node's members were all full or busy.
+    full: Option<u8>,
+    /// Whether all nodes were tried, and the message is being queued for the unreachable one.
+    kept: bool,
+}
+
+impl Dispatch {
+    /// The nodes in `tried` are excluded.
+    pub(crate) fn new(
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        lane: u64,
+        ticket: u32,
+        tried: Vec<NodeId>,
+    ) -> Self {
+        let (message, filter) = (message.clone(), filter.clone());
+        Self { message, filter, lane, ticket, tried, unreachable: None, full: None, kept: false }
+    }
+
+    fn attempt(&mut self, index: u32, to: Chosen, me: NodeId) -> Attempt {
+        self.tried.push(match to {
+            Chosen::Node(node) => node,
+            Chosen::Worker(_) => me,
+        });
+        let (message, filter) = (self.message.clone(), self.filter.clone());
+        Attempt { index, to, message, filter, lane: self.lane, has_alternative: !self.kept }
+    }
+}
+
+/// A message to send. Its outcome goes to [`Dispatches::on_outcome`], with `index`.
+pub(crate) struct Attempt {
+    pub(crate) index: u32,
+    pub(crate) to: Chosen,
+    pub(crate) message: Arc<Message>,
+    pub(crate) filter: Arc<SharedFilter>,
+    pub(crate) lane: u64,
+    /// Whether an unreachable node should refuse the message instead of queueing it.
+    pub(crate) has_alternative: bool,
+}
+
+/// What the worker must do after the outcome of an attempt.
+pub(crate) enum Next {
+    Try(Attempt),
+    /// Release the ticket. `dropped` is the group, if the worker must count a drop for it.
+    End {
+        ticket: u32,
+        outcome: Outcome,
+        dropped: Option<Arc<SharedFilter>>,
+    },
+}
+
+pub(crate) struct Dispatches {
+    node: NodeId,
+    open: slab::Slab<Dispatch>,
+}
+
+impl Dispatches {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self { node, open: slab::Slab::new() }
+    }
+
+    /// Holds the ticket of the dispatch, and returns the first attempt.
+    pub(crate) fn begin(
+        &mut self,
+        dispatch: Dispatch,
+        to: Chosen,
+        tickets: &mut Tickets,
+    ) -> Attempt {
+        tickets.hold(dispatch.ticket);
+        let entry = self.open.vacant_entry();
+        let index = u32::try_from(entry.key()).expect("fewer than 2^32 messages");
+        entry.insert(dispatch).attempt(index, to, self.node)
+    }
+
+    /// Handles the outcome from the chosen node or worker. If its members have left, are full or
+    /// are unreachable, asks `choose` for a node that is not in the given list of tried ones.
+    pub(crate) fn on_outcome(
+        &mut self,
+        index: u32,
+        outcome: Outcome,
+        choose: impl FnOnce(&Message, &Arc<SharedFilter>, &[NodeId]) -> Option<Chosen>,
+    ) -> Option<Next> {
+        let dispatch = self.open.get_mut(index as usize)?;
+        match outcome {
+            Outcome::NoSubscribers => {}
+            // The chosen node has dropped this QoS 0 message and counted the drop.
+            Outcome::Refused(QUOTA_EXCEEDED) if !dispatch.message.qos.is_acknowledged() => {
+                return self.end(index, outcome, false);
+            }
+            Outcome::Refused(UNREACHABLE) => {
+                dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
+            }
+            Outcome::Refused(code @ (QUOTA_EXCEEDED | BUSY)) => {
+                // Prefer `BUSY`, which tells the publisher that a retry may succeed.
+                dispatch.full = Some(if dispatch.full == Some(BUSY) { BUSY } else { code });
+            }
+            Outcome::Held | Outcome::Refused(_) => return self.end(index, outcome, false),
+        }
+        if !dispatch.kept
+            && let Some(to) = choose(&dispatch.message, &dispatch.filter, &dispatch.tried)
+        {
+            return Some(Next::Try(dispatch.attempt(index, to, self.node)));
+        }
+        // No reachable member accepts the message, so queue it for an unreachable one.
+        if let Some(node) = dispatch.unreachable.take() {
+            dispatch.kept = true;
+            return Some(Next::Try(dispatch.attempt(index, Chosen::Node(node), self.node)));
+        }
+        // If only one node was tried, that node has counted the drop itself.
+        let is_uncounted = dispatch.full == Some(QUOTA_EXCEEDED) && dispatch.tried.len() > 1;
+        let outcome = dispatch.full.map_or(Outcome::NoSubscribers, Outcome::Refused);
+        self.end(index, outcome, is_uncounted)
+    }
+
+    fn end(&mut self, index: u32, outcome: Outcome, is_uncounted: bool) -> Option<Next> {
+        let Dispatch { ticket, filter, .. } = self.open.try_remove(index as usize)?;
+        Some(Next::End { ticket, outcome, dropped: is_uncounted.then_some(filter) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::worker::groups::sample;
+
+    /// Tries node 2, then node 3, with these outcomes. Returns what follows.
+    fn after(first: Outcome, second: Outcome) -> Option<Next> {
+        let ((message, filter), mut dispatches) = (sample(), Dispatches::new(1));
+        let dispatch = Dispatch::new(&message, &filter, 0, 7, Vec::new());
+        let mut tickets = Tickets::new(spanmq_session::Overflow::DropOldest);
+        let index = dispatches.begin(dispatch, Chosen::Node(2), &mut tickets).index;
+        dispatches
+            .on_outcome(index, first, |_, _, tried| (tried == [2]).then_some(Chosen::Node(3)));
+        dispatches.on_outcome(index, second, |_, _, _| None)
+    }
+
+    #[test]
+    fn message_is_queued_for_an_unreachable_node_if_no_other_accepts() {
+        let next = after(Outcome::Refused(UNREACHABLE), Outcome::NoSubscribers);
+        assert!(matches!(
+            next,
+            Some(Next::Try(Attempt { to: Chosen::Node(2), has_alternative: false, .. }))
+        ));
+    }
+
+    #[test]
+    fn drop_is_counted_here_if_several_nodes_are_full() {
+        let full = Outcome::Refused(QUOTA_EXCEEDED);
+        assert!(matches!(after(full, full), Some(Next::End { ticket: 7, dropped: Some(_), .. })));
+    }
+
+    #[test]
+    fn busy_takes_priority_over_a_full_queue() {
+        let busy = Outcome::Refused(BUSY);
+        let next = after(busy, Outcome::Refused(QUOTA_EXCEEDED));
+        assert!(matches!(next, Some(Next::End { outcome, dropped: None, .. }) if outcome == busy));
+    }
+}

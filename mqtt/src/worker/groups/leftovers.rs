@@ -1,0 +1,99 @@
+//! Queues the undelivered shared-subscription messages of ended sessions, and limits how many are
+//! on their way to other group members.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_session::{DropReason, Message};
+use spanmq_topic::SharedFilter;
+
+use crate::ports::Outcome;
+
+/// Maximum number of messages in flight to other members, like a publisher's send window.
+const WINDOW: usize = 128;
+/// Maximum total size of the queued messages per worker. Further ones are dropped and counted.
+const WEIGHT_MAX: usize = 256 << 20;
+
+#[derive(Default)]
+pub(crate) struct Leftovers {
+    waiting: VecDeque<(Arc<SharedFilter>, Arc<Message>)>,
+    weight: usize,
+    /// Number of routed messages without an outcome yet, plus pending loads from the store.
+    in_flight: usize,
+}
+
+impl Leftovers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.in_flight == 0
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Notes that spilled messages are being loaded from the store.
+    pub(crate) fn begin_load(&mut self) {
+        self.in_flight += 1;
+    }
+
+    pub(crate) fn end_load(&mut self) {
+        self.in_flight -= 1;
+    }
+
+    /// Queues a message; `None` stands for one that could not be loaded. The error is the drop to
+    /// count.
+    pub(crate) fn push(
+        &mut self,
+        filter: Arc<SharedFilter>,
+        message: Option<Arc<Message>>,
+    ) -> Result<(), DropReason> {
+        let message = message.ok_or(DropReason::Lost)?;
+        if self.weight >= WEIGHT_MAX {
+            return Err(DropReason::QueueFull);
+        }
+        self.weight += message.weight();
+        self.waiting.push_back((filter, message));
+        Ok(())
+    }
+
+    /// The number of messages that may be routed now.
+    pub(crate) fn room(&self) -> usize {
+        WINDOW.saturating_sub(self.in_flight)
+    }
+
+    /// Takes the next message to route. Its outcome goes to [`Self::on_outcome`].
+    pub(crate) fn pop(&mut self) -> Option<(Arc<SharedFilter>, Arc<Message>)> {
+        let (filter, message) = self.waiting.pop_front()?;
+        self.weight -= message.weight();
+        self.in_flight += 1;
+        Some((filter, message))
+    }
+
+    /// Returns the drop to count, if the message was not accepted.
+    pub(crate) fn on_outcome(&mut self, outcome: Outcome) -> Option<DropReason> {
+        self.in_flight -= 1;
+        if self.waiting.is_empty() {
+            self.waiting = VecDeque::new();
+        }
+        // A drop at a full group (`QUOTA_EXCEEDED`) has been counted already.
+        let is_settled = matches!(outcome, Outcome::Held | Outcome::Refused(QUOTA_EXCEEDED));
+        (!is_settled).then_some(DropReason::Offline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::worker::groups::sample;
+
+    #[test]
+    fn routed_message_occupies_the_window_until_its_outcome() {
+        let ((message, filter), mut leftovers) = (sample(), Leftovers::default());
+        leftovers.push(filter, Some(message)).unwrap();
+        leftovers.pop().unwrap();
+        assert_eq!((leftovers.room(), leftovers.is_empty()), (WINDOW - 1, false));
+        assert_eq!(leftovers.on_outcome(Outcome::NoSubscribers), Some(DropReason::Offline));
+        assert!(leftovers.is_empty());
+    }
+}

@@ -1,0 +1,58 @@
+//! The state and decisions of shared subscriptions on one worker. The worker carries them out in
+//! `group_delivery` and `redelivery`.
+
+mod backlog;
+mod chooser;
+mod dispatches;
+mod leftovers;
+mod redeliveries;
+
+use std::sync::Arc;
+
+use spanmq_state::NodeId;
+
+use self::backlog::Backlog;
+use self::chooser::Chooser;
+use self::dispatches::Dispatches;
+use self::leftovers::Leftovers;
+use self::redeliveries::Redeliveries;
+use crate::routing::balancers::GroupBalancers;
+
+pub(super) use chooser::Chosen;
+pub(super) use dispatches::{Attempt, Dispatch, Next};
+
+/// The stages that a message for a shared group can pass through, in order.
+pub(super) struct Groups {
+    /// Picks a node, and on this node a worker.
+    pub(super) chooser: Chooser,
+    /// Tries other nodes if the chosen one does not accept the message.
+    pub(super) dispatches: Dispatches,
+    /// Lets it wait while all members on this node are full.
+    pub(super) backlog: Backlog,
+    /// Passes it on if its member disconnects without acknowledging it.
+    pub(super) redeliveries: Redeliveries,
+    /// Routes it again if its member's session ends.
+    pub(super) leftovers: Leftovers,
+}
+
+impl Groups {
+    pub(super) fn new(node: NodeId, worker: u16, balancers: Arc<GroupBalancers>) -> Self {
+        Self {
+            chooser: Chooser::new(node, worker, balancers),
+            dispatches: Dispatches::new(node),
+            backlog: Backlog::default(),
+            redeliveries: Redeliveries::default(),
+            leftovers: Leftovers::default(),
+        }
+    }
+}
+
+/// A message and a group for unit tests.
+#[cfg(test)]
+fn sample() -> (Arc<spanmq_session::Message>, Arc<spanmq_topic::SharedFilter>) {
+    let mut ids = crate::ids::MessageIds::new();
+    let mut message = super::sys_topics::message("t".parse().unwrap(), "x".into(), &mut ids);
+    message.qos = spanmq_session::QoS::AtLeastOnce;
+    let filter = spanmq_topic::SharedFilter { group: "g".into(), filter: "t".parse().unwrap() };
+    (Arc::new(message), Arc::new(filter))
+}

@@ -1,0 +1,72 @@
+//! Tracks the messages that disconnected group members are passing to other members.
+
+use hashbrown::HashMap;
+use spanmq_session::Redispatch;
+
+use crate::worker::mail::SlotKey;
+
+/// A message in transit from a persistent session to a group member on another worker or node. The
+/// journal keeps it until it arrives, so a crash in between can duplicate it but not lose it.
+struct Redelivery {
+    key: SlotKey,
+    /// The message, or `None` if the redelivery was cancelled and the session has it back.
+    back: Option<Redispatch>,
+}
+
+#[derive(Default)]
+pub(crate) struct Redeliveries {
+    open: slab::Slab<Redelivery>,
+    /// The indexes in `open` that are not cancelled, by session and oldest first.
+    by_session: HashMap<SlotKey, Vec<u32>>,
+}
+
+impl Redeliveries {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Records that a message has left a session. Returns the index for [`Self::end`].
+    pub(crate) fn begin(&mut self, key: SlotKey, back: Redispatch) -> u32 {
+        let index = self.open.insert(Redelivery { key, back: Some(back) });
+        let index = u32::try_from(index).expect("fewer than 2^32 messages");
+        self.by_session.entry(key).or_default().push(index);
+        index
+    }
+
+    /// Ends a redelivery that has its outcome. Returns the message and its original session, unless
+    /// it was cancelled.
+    pub(crate) fn end(&mut self, index: u32) -> Option<(SlotKey, Redispatch)> {
+        let Redelivery { key, back } = self.open.try_remove(index as usize)?;
+        if let Some(indexes) = self.by_session.get_mut(&key) {
+            indexes.retain(|of| *of != index);
+            if indexes.is_empty() {
+                self.by_session.remove(&key);
+            }
+        }
+        Some((key, back?))
+    }
+
+    /// Cancels a session's redeliveries, and returns their messages.
+    pub(crate) fn cancel(&mut self, key: SlotKey) -> Vec<Redispatch> {
+        let indexes = self.by_session.remove(&key).into_iter().flatten();
+        indexes.filter_map(|index| self.open.get_mut(index as usize)?.back.take()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::worker::groups::sample;
+
+    #[test]
+    fn each_message_is_returned_once_by_end_or_cancel() {
+        let ((message, filter), mut redeliveries) = (sample(), Redeliveries::default());
+        let back = Redispatch { qos: message.qos, filter, message, op: None };
+        let key = SlotKey { index: 0, generation: 0 };
+        let [ended, cancelled] = [back.clone(), back].map(|back| redeliveries.begin(key, back));
+        assert!(redeliveries.end(ended).is_some());
+        assert_eq!(redeliveries.cancel(key).len(), 1);
+        assert!(!redeliveries.is_empty(), "the outcome is still awaited");
+        assert!(redeliveries.end(cancelled).is_none() && redeliveries.is_empty());
+    }
+}

@@ -1,0 +1,393 @@
+//! Collects the output of a tick, and sends it in one batch per destination. `flush` decides the
+//! order of the destinations.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use spanmq_session::{Message, MessageId};
+use spanmq_state::command::SessionCommand;
+use spanmq_state::{Command, NodeId, Reply, portions};
+use tokio::sync::oneshot;
+
+use super::barrier::Barrier;
+use super::mail::{Delivery, Mail, SlotKey};
+use super::shared::Shared;
+use super::throttle::Charge;
+use super::ticket::NO_TICKET;
+use crate::ports::{BUSY, BoxFuture, Done, Forward, LinkForward, Outcome, Outcomes, ProposeError};
+use crate::routing::node_routes::{RouteBatch, RouteOp};
+
+/// Maximum session claims per proposal. Even with client IDs and user names of 64 KiB each, they
+/// fill at most half of a proposal's size limit.
+const CLAIMS_MAX: usize = 32;
+
+/// A tick ends early after this many publishes or bytes, so that its output is still in the CPU
+/// cache when it is written and freed.
+const TICK_PUBLISHES_MAX: u64 = 512;
+const TICK_BYTES_MAX: usize = 256 * 1024;
+
+/// The output collected during one tick.
+pub(crate) struct Outbox {
+    worker: u16,
+    /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
+    read: (u64, usize),
+    deliveries: Vec<Vec<Delivery>>,
+    answers: Vec<Vec<(u32, Outcome)>>,
+    peers: Vec<PeerBatch>,
+    /// QoS 2 publishes for peers, which may be sent only after the journal has recorded their flow.
+    peers_stored: Vec<PeerBatch>,
+    /// Whether the message being routed goes into `peers_stored` instead of `peers`.
+    pub(super) only_when_stored: bool,
+    /// The session that published the message being routed.
+    pub(super) publisher: Option<SlotKey>,
+    links: Vec<LinkForward>,
+    link_tickets: Vec<u32>,
+    routes: Vec<RouteOp>,
+    route_batch: u64,
+    commands: Vec<Command>,
+    /// The recipient of each reply, parallel to `commands`.
+    waiters: Vec<CommandWaiter>,
+    /// Session claims of CONNECTs. They are proposed separately from `commands`, so that a rejected
+    /// command (for example an oversized one) does not fail them.
+    claims: Vec<DirectoryRequest>,
+    /// Sessions that have messages to send.
+    dirty: Vec<SlotKey>,
+    /// Connections with buffered responses to write.
+    unsent: Vec<SlotKey>,
+    /// Connections with pending link control publishes.
+    control: Vec<SlotKey>,
+    /// Barrier markers to send after this tick's deliveries.
+    barriers: Vec<(u16, Arc<Barrier>)>,
+}
+
+/// A CONNECT's command for the session directory, and the channel for its reply.
+type DirectoryRequest = (Command, ReplySender);
+type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
+
+/// The recipient of the reply to a proposed command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommandWaiter {
+    Nobody,
+    /// The reply only refunds the throttling budget of the connection that caused the command.
+    Client(Option<Charge>),
+    /// The write of a retained message, which counts as one destination of the publish.
+    Retained {
+        ticket: Option<u32>,
+        charge: Option<Charge>,
+    },
+    /// A will's completion record in the directory, which the client's next connection waits for.
+    Will {
+        index: u32,
+    },
+}
+
+impl Outbox {
+    pub(crate) fn new(worker: u16, workers: usize) -> Self {
+        Self {
+            worker,
+            read: (0, 0),
+            deliveries: (0..workers).map(|_| Vec::new()).collect(),
+            answers: (0..workers).map(|_| Vec::new()).collect(),
+            peers: Vec::new(),
+            peers_stored: Vec::new(),
+            only_when_stored: false,
+            publisher: None,
+            links: Vec::new(),
+            link_tickets: Vec::new(),
+            routes: Vec::new(),
+            route_batch: 1,
+            commands: Vec::new(),
+            waiters: Vec::new(),
+            claims: Vec::new(),
+            dirty: Vec::new(),
+            unsent: Vec::new(),
+            control: Vec::new(),
+            barriers: Vec::new(),
+        }
+    }
+
+    /// Counts input towards the size limit of the tick.
+    pub(super) fn count_read(&mut self, publishes: u64, bytes: usize) {
+        self.read.0 += publishes;
+        self.read.1 += bytes;
+    }
+
+    pub(super) fn is_tick_long(&self) -> bool {
+        self.read.0 >= TICK_PUBLISHES_MAX || self.read.1 >= TICK_BYTES_MAX
+    }
+
+    pub(super) fn reset_read(&mut self) {
+        self.read = (0, 0);
+    }
+
+    pub(crate) fn deliver(&mut self, worker: u16, delivery: Delivery) {
+        if let Some(batch) = self.deliveries.get_mut(usize::from(worker)) {
+            batch.push(delivery);
+        }
+    }
+
+    pub(crate) fn answer(&mut self, worker: u16, ticket: u32, outcome: Outcome) {
+        if let Some(batch) = self.answers.get_mut(usize::from(worker)) {
+            batch.push((ticket, outcome));
+        }
+    }
+
+    /// The batch for a peer; the caller adds a message to it.
+    pub(super) fn peer(&mut self, node: NodeId) -> &mut PeerBatch {
+        let peers = if self.only_when_stored { &mut self.peers_stored } else { &mut self.peers };
+        let at = peers.iter().position(|batch| batch.node == node).unwrap_or_else(|| {
+            peers.push(PeerBatch::new(node));
+            peers.len() - 1
+        });
+        &mut peers[at]
+    }
+
+    pub(crate) fn link(&mut self, forward: LinkForward, ticket: Option<u32>) {
+        self.links.push(forward);
+        self.link_tickets.push(ticket.unwrap_or(NO_TICKET));
+    }
+
+    pub(crate) fn route(&mut self, op: RouteOp) {
+        self.routes.push(op);
+    }
+
+    /// Number of the batch of route changes that this tick will send.
+    pub(super) fn route_batch(&self) -> u64 {
+        self.route_batch
+    }
+
+    pub(crate) fn command(&mut self, command: Command, waiter: CommandWaiter) {
+        self.commands.push(command);
+        self.waiters.push(waiter);
+    }
+
+    pub(super) fn has_commands(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
+    /// Queues a CONNECT's command for the session directory. The receiver gets the reply.
+    pub(super) fn claim(
+        &mut self,
+        command: SessionCommand,
+    ) -> oneshot::Receiver<Result<Reply, ProposeError>> {
+        let (reply, answer) = oneshot::channel();
+        self.claims.push((Command::Session(command), reply));
+        answer
+    }
+
+    pub(crate) fn dirty(&mut self, key: SlotKey) {
+        self.dirty.push(key);
+    }
+
+    pub(super) fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    pub(super) fn take_dirty(&mut self) -> Vec<SlotKey> {
+        std::mem::take(&mut self.dirty)
+    }
+
+    /// Reuses the emptied list from [`Self::take_dirty`], unless a new one has been started.
+    pub(super) fn recycle_dirty(&mut self, emptied: Vec<SlotKey>) {
+        if self.dirty.is_empty() {
+            self.dirty = emptied;
+        }
+    }
+
+    pub(super) fn unsent(&mut self, key: SlotKey) {
+        self.unsent.push(key);
+    }
+
+    pub(super) fn drain_unsent(&mut self) -> impl Iterator<Item = SlotKey> {
+        self.unsent.drain(..)
+    }
+
+    pub(super) fn take_control(&mut self) -> Vec<SlotKey> {
+        std::mem::take(&mut self.control)
+    }
+
+    pub(crate) fn control(&mut self, key: SlotKey) {
+        self.control.push(key);
+    }
+
+    pub(crate) fn barrier(&mut self, to: u16, barrier: Arc<Barrier>) {
+        self.barriers.push((to, barrier));
+    }
+
+    pub(super) fn send_routes(&mut self, shared: &Shared) {
+        if self.routes.is_empty() {
+            return;
+        }
+        let ops = std::mem::take(&mut self.routes);
+        let batch = RouteBatch { worker: self.worker, batch: self.route_batch, ops };
+        self.route_batch += 1;
+        shared.routes.report(batch, &shared.retained_in_flight);
+    }
+
+    /// Takes the commands, divided into proposals, with the recipients of their replies.
+    pub(super) fn take_proposals(
+        &mut self,
+    ) -> impl Iterator<Item = (Vec<Command>, Vec<CommandWaiter>)> + use<> {
+        let mut waiters = std::mem::take(&mut self.waiters).into_iter();
+        portions(std::mem::take(&mut self.commands)).map(move |commands| {
+            let waiters = waiters.by_ref().take(commands.len()).collect();
+            (commands, waiters)
+        })
+    }
+
+    pub(super) fn send_claims(&mut self, shared: &Shared) {
+        while !self.claims.is_empty() {
+            let count = self.claims.len().min(CLAIMS_MAX);
+            let (commands, waiting): (Vec<_>, Vec<_>) = self.claims.drain(..count).unzip();
+            let replies = shared.ports.propose.propose(commands);
+            tokio::task::spawn_local(answer_claims(replies, waiting));
+        }
+    }
+
+    pub(super) fn send_deliveries(&mut self, shared: &Shared) {
+        for worker in 0..self.deliveries.len() {
+            let Some(batch) = self.deliveries.get_mut(worker).map(std::mem::take) else {
+                continue;
+            };
+            if batch.is_empty() {
+                continue;
+            }
+            let (messages, bytes) = Delivery::measure(&batch);
+            let mailbox = &shared.workers[worker];
+            if mailbox.reserve(messages, bytes) {
+                mailbox.send(Mail::Deliver(batch));
+            } else {
+                shared.metrics.worker_inbox_full.add(messages as u64);
+                self.refuse_deliveries(&batch);
+            }
+        }
+    }
+
+    /// Handles a full mailbox at the target worker: drops QoS 0, and refuses QoS 1/2 as `BUSY`.
+    fn refuse_deliveries(&mut self, batch: &[Delivery]) {
+        for address in batch.iter().flat_map(Delivery::tickets) {
+            self.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
+        }
+    }
+
+    pub(super) fn send_barriers(&mut self, shared: &Shared) {
+        for (worker, barrier) in self.barriers.drain(..) {
+            if let Some(mailbox) = shared.workers.get(usize::from(worker)) {
+                mailbox.send(Mail::Task(Box::new(move |_| barrier.reached())));
+            }
+        }
+    }
+
+    pub(super) fn send_answers(&mut self, shared: &Shared) {
+        for worker in 0..self.answers.len() {
+            if let Some(answers) = self.answers.get_mut(worker)
+                && !answers.is_empty()
+            {
+                let answers = std::mem::take(answers);
+                shared.workers[worker].send(Mail::Answers(answers));
+            }
+        }
+    }
+
+    pub(super) fn send_links(&mut self, shared: &Shared) {
+        if self.links.is_empty() {
+            return;
+        }
+        let batch = std::mem::take(&mut self.links);
+        let tickets = std::mem::take(&mut self.link_tickets);
+        shared.metrics.messages_linked.add(batch.len() as u64);
+        let done = self.external(shared, tickets);
+        shared.ports.link_out.append(batch, done);
+    }
+
+    /// Sends the batches for peers. Returns those that may be sent only after the journal has
+    /// recorded their QoS 2 flows.
+    pub(super) fn send_peers(&mut self, shared: &Shared) -> Vec<PeerBatch> {
+        let batches = std::mem::take(&mut self.peers);
+        self.forward(shared, batches);
+        std::mem::take(&mut self.peers_stored)
+    }
+
+    pub(super) fn forward(&self, shared: &Shared, batches: Vec<PeerBatch>) {
+        for PeerBatch { node, forwards, tickets } in batches {
+            shared.metrics.messages_forwarded.add(tickets.len() as u64);
+            let done = self.external(shared, tickets);
+            shared.ports.peers.forward(node, forwards, done);
+        }
+    }
+
+    /// Returns a callback that sends the outcomes to this worker's mailbox, if any ticket needs
+    /// them.
+    fn external(&self, shared: &Shared, tickets: Vec<u32>) -> Done<Outcomes> {
+        if tickets.iter().all(|ticket| *ticket == NO_TICKET) {
+            return Done::ignore();
+        }
+        let mailbox = shared.workers[usize::from(self.worker)].clone();
+        Done::new(move |outcomes| mailbox.send(Mail::External { tickets, outcomes }))
+    }
+}
+
+async fn answer_claims(
+    replies: BoxFuture<Result<Vec<Reply>, ProposeError>>,
+    waiting: Vec<ReplySender>,
+) {
+    let (mut replies, error) = match replies.await {
+        Ok(replies) => (replies.into_iter(), ProposeError::Open),
+        Err(error) => (Vec::new().into_iter(), error),
+    };
+    for reply in waiting {
+        // The connection may have ended meanwhile.
+        let _ = reply.send(replies.next().ok_or_else(|| error.clone()));
+    }
+}
+
+/// The messages for one peer. They are grouped into bursts as they are added (decision 25).
+pub(super) struct PeerBatch {
+    node: NodeId,
+    forwards: Vec<Forward>,
+    /// One ticket per message, including the messages within bursts.
+    tickets: Vec<u32>,
+}
+
+impl PeerBatch {
+    fn new(node: NodeId) -> Self {
+        Self { node, forwards: Vec::new(), tickets: Vec::new() }
+    }
+
+    /// Adds a message outside any burst, because a shared-group message may need to be rerouted
+    /// alone.
+    pub(super) fn push(&mut self, forward: Forward, ticket: Option<u32>) {
+        self.forwards.push(forward);
+        self.tickets.push(ticket.unwrap_or(NO_TICKET));
+    }
+
+    /// Adds a message for plain subscribers, to the last burst if it fits there.
+    pub(super) fn push_plain(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) {
+        if !self.last_burst(lane).is_some_and(|last| last.rest.push(&last.message, message)) {
+            self.forwards.push(Forward::plain(message.clone(), lane));
+        }
+        self.tickets.push(ticket.unwrap_or(NO_TICKET));
+    }
+
+    /// Adds the next message of a series whose first message is `like`, to the last burst if it
+    /// fits. No other message may have been added since the series began.
+    #[inline]
+    pub(super) fn push_like(
+        &mut self,
+        like: &Message,
+        (id, payload): (MessageId, &[u8]),
+        lane: u64,
+        ticket: Option<u32>,
+    ) {
+        let joins = |last: &mut Forward| last.rest.push_like(&last.message, like, id, payload);
+        if !self.last_burst(lane).is_some_and(joins) {
+            let message = Message { id, payload: Bytes::copy_from_slice(payload), ..like.clone() };
+            self.forwards.push(Forward::plain(Arc::new(message), lane));
+        }
+        self.tickets.push(ticket.unwrap_or(NO_TICKET));
+    }
+
+    fn last_burst(&mut self, lane: u64) -> Option<&mut Forward> {
+        self.forwards.last_mut().filter(|it| it.lane == lane && it.plain && it.groups.is_empty())
+    }
+}

@@ -1,0 +1,411 @@
+//! One session's pending replays, and the decision of what it gets next.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashbrown::{HashMap, HashSet};
+use spanmq_clock::Instant;
+use spanmq_session::codec::decode_message;
+use spanmq_session::{MatchedOptions, Message, Session, SubscriptionOptions};
+use spanmq_state::Payload;
+use spanmq_topic::{Subscription, TopicFilter, TopicName};
+
+use super::order::{Ahead, LEAD_MAX, RecentValues, Since, Verdict};
+use crate::clock::expiry_clock_ms_at;
+use crate::ports::{Retained, RetainedSource};
+
+/// Number of retained messages read from the replicated state at a time.
+const PORTION: usize = 256;
+/// How long a live message may wait for the lock on the retained store.
+const LOCK_WAIT: Duration = Duration::from_millis(5);
+/// Maximum number of a session's replays or subscriptions that a live message is compared with.
+const COMPARED_MAX: usize = 64;
+/// Maximum number of topics per session that are tracked as replayed early, and as sent ahead of
+/// their live messages.
+const REMEMBERED_MAX: usize = 100_000;
+/// Maximum number of times that a replay restarts because the session's queue overflowed during it.
+const RESTARTS_MAX: u8 = 2;
+/// Replays allowed per session beyond twice its subscription count, before duplicates are merged.
+const REPEATS_MAX: usize = 1_024;
+/// Payload bytes that are read from disk at a time for one session, plus one payload.
+const READ_BYTES: usize = 64 << 10;
+
+/// Everything that a session's replays read but do not own.
+pub(crate) struct Context<'a> {
+    pub(super) now: Instant,
+    pub(super) session: &'a Session,
+    pub(super) recent: &'a RecentValues,
+    pub(super) source: &'a dyn RetainedSource,
+}
+
+impl Context<'_> {
+    fn since(&self) -> Since {
+        self.recent.since(expiry_clock_ms_at(self.now))
+    }
+}
+
+/// What the worker must do for one stored value.
+#[derive(Default)]
+pub(crate) struct Actions {
+    /// Set a timer that calls [`Replays::on_timer`] as soon as possible.
+    pub(crate) set_timer: bool,
+    pub(crate) deliver: Option<(Arc<Message>, MatchedOptions)>,
+}
+
+/// The result of [`Replays::step`].
+pub(crate) enum Next {
+    /// Perform the actions, and take another step if the session has room.
+    Continue(Actions),
+    /// Run this on a thread that may block, and pass the result to [`Replays::on_read`].
+    Read(DiskRead),
+    /// Continue in the next tick.
+    Yield,
+}
+
+/// Payloads to read from disk, by topic.
+pub(crate) struct DiskRead(Vec<(Arc<str>, Payload)>);
+
+impl DiskRead {
+    pub(crate) fn run(self) -> Vec<(Arc<str>, Bytes, Payload)> {
+        self.0.into_iter().map(|(topic, it)| (topic, it.read(), it)).collect()
+    }
+}
+
+/// The replay of retained messages for one filter of one SUBSCRIBE.
+struct Replay {
+    /// Sequence number of the SUBSCRIBE that started this replay.
+    subscribe: u64,
+    /// Whether the SUBACK has been sent, so that the replay may start.
+    is_due: bool,
+    filter: TopicFilter,
+    terms: Terms,
+    /// Retained messages that were read but not yet sent.
+    waiting: BTreeMap<Arc<str>, Retained>,
+    /// The cursor of the next page of retained messages, or `None` after the last page.
+    cursor: Option<usize>,
+    /// Topics whose stored value was sent early, before a live message on the same topic.
+    early: HashSet<Arc<str>>,
+    restarts_left: u8,
+}
+
+/// The delivery options for the messages of a replay.
+#[derive(Clone)]
+struct Terms {
+    options: MatchedOptions,
+    since: Since,
+    no_local: bool,
+    /// Whether the subscription is new, rather than a replacement for the same filter.
+    is_new: bool,
+}
+
+impl Replay {
+    fn new(subscribe: u64, filter: TopicFilter, terms: Terms) -> Self {
+        let (waiting, early, restarts_left) = (BTreeMap::new(), HashSet::new(), RESTARTS_MAX);
+        Self {
+            subscribe,
+            is_due: false,
+            filter,
+            terms,
+            waiting,
+            cursor: Some(0),
+            early,
+            restarts_left,
+        }
+    }
+
+    /// The payloads on disk among the next messages to send.
+    fn next_on_disk(&self) -> DiskRead {
+        let mut bytes = 0;
+        let next = self.waiting.values().take_while(|retained| {
+            let fits = bytes < READ_BYTES;
+            bytes += retained.message.len();
+            fits
+        });
+        let on_disk = next.filter(|retained| retained.message.is_on_disk());
+        DiskRead(on_disk.map(|it| (it.topic.clone(), it.message.clone())).collect())
+    }
+}
+
+/// How a session's replays get payloads that are on disk.
+#[derive(Default, PartialEq)]
+enum DiskReads {
+    /// They are read on another thread.
+    #[default]
+    Background,
+    /// Such a read is under way, and the replays wait for it.
+    Pending,
+    /// The worker reads them itself, within its time budget: the replays are about to end.
+    Blocking,
+}
+
+/// The pending retained replays of a session. Allocated only while it is not empty.
+#[derive(Default)]
+pub(crate) struct Replays {
+    /// The replays, ordered by the sequence number of their SUBSCRIBE.
+    queue: VecDeque<Replay>,
+    /// Topics whose stored value is read again when the replay timer fires.
+    postponed: HashMap<TopicName, Terms>,
+    ahead: HashMap<TopicName, (Ahead, Instant)>,
+    has_timer: bool,
+    /// Total number of entries in the `early` sets of all replays in `queue`.
+    early_count: usize,
+    /// Whether the session's queue has overflowed during the replay at the front of `queue`.
+    has_lost: bool,
+    disk_reads: DiskReads,
+}
+
+impl Replays {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.postponed.is_empty() && self.ahead.is_empty()
+    }
+
+    /// Whether the next replay may run, and the session has room for its messages.
+    pub(crate) fn can_continue(&self, session: &Session) -> bool {
+        let due =
+            self.queue.front().filter(|it| it.is_due && self.disk_reads != DiskReads::Pending);
+        due.is_some_and(|replay| session.has_replay_room(replay.terms.options.qos))
+    }
+
+    /// Queues the replay for one filter of SUBSCRIBE number `subscribe`, to start at
+    /// [`Self::release`]. `local` are matching values that are not in the replicated state.
+    pub(crate) fn add(
+        &mut self,
+        context: &Context<'_>,
+        subscribe: u64,
+        (filter, options): (&TopicFilter, SubscriptionOptions),
+        is_new: bool,
+        local: impl IntoIterator<Item = Retained>,
+    ) {
+        let Some(matched) = options.matched(false) else { return };
+        let (since, no_local) = (context.since(), options.no_local);
+        let terms = Terms { options: matched.for_retained(), since, no_local, is_new };
+        let mut replay = Replay::new(subscribe, filter.clone(), terms);
+        replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
+        self.queue.push_back(replay);
+        self.merge(context.session);
+    }
+
+    /// Removes the replays of a SUBSCRIBE that was rolled back.
+    pub(crate) fn cancel(&mut self, subscribe: u64) {
+        self.queue.retain(|replay| replay.subscribe != subscribe);
+    }
+
+    /// Removes the replays of subscriptions that are no longer allowed.
+    pub(crate) fn revoke(&mut self, revoked: &[Subscription]) {
+        self.queue.retain(|replay| !revoked.iter().any(|it| *it.filter() == replay.filter));
+        self.postponed.retain(|topic, _| !revoked.iter().any(|it| it.filter().matches(topic)));
+    }
+
+    /// Notes that the session's queue has overflowed, which may have dropped replayed messages.
+    pub(crate) fn note_overflow(&mut self) {
+        self.has_lost |= !self.queue.is_empty();
+    }
+
+    /// Makes [`Self::step`] read payloads itself, because the replays are about to end.
+    pub(crate) fn read_inline(&mut self) {
+        self.disk_reads = DiskReads::Blocking;
+    }
+
+    /// Puts bytes that were read from disk in place of their handles. The front replay may have
+    /// changed meanwhile; bytes that it does not need are dropped.
+    pub(crate) fn on_read(&mut self, read: Vec<(Arc<str>, Bytes, Payload)>) {
+        self.disk_reads = DiskReads::Background;
+        let Some(replay) = self.queue.front_mut() else { return };
+        for (topic, bytes, handle) in read {
+            if let Some(next) = replay.waiting.get_mut(&topic).filter(|it| it.message.is(&handle)) {
+                next.message = bytes.into();
+            }
+        }
+    }
+
+    /// Lets the replays of a SUBSCRIBE begin.
+    pub(crate) fn release(&mut self, subscribe: u64) {
+        let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
+        let own = self.queue.range_mut(first..).take_while(|replay| replay.subscribe == subscribe);
+        own.for_each(|replay| replay.is_due = true);
+    }
+
+    /// Removes duplicate and unsubscribed replays if there are too many. This bounds the queue of a
+    /// client that keeps subscribing without reading.
+    fn merge(&mut self, session: &Session) {
+        if self.queue.len() <= 2 * session.subscription_count() + REPEATS_MAX {
+            return;
+        }
+        let is_wanted = |filter: &TopicFilter| {
+            session.subscription(&Subscription::Plain(filter.clone())).is_some()
+        };
+        let last: HashMap<_, _> =
+            self.queue.iter().map(|replay| (replay.filter.clone(), replay.subscribe)).collect();
+        self.queue
+            .retain(|it| last.get(&it.filter) == Some(&it.subscribe) && is_wanted(&it.filter));
+    }
+
+    /// Removes the finished replay at the front, or restarts it if messages may have been dropped.
+    fn end_first(&mut self, now: Since) {
+        let Some(ended) = self.queue.pop_front() else { return };
+        self.early_count = self.early_count.saturating_sub(ended.early.len());
+        if ended.restarts_left > 0 && std::mem::take(&mut self.has_lost) {
+            let terms = Terms { since: now, is_new: false, ..ended.terms };
+            let again = Replay::new(ended.subscribe, ended.filter, terms);
+            self.queue.push_front(Replay {
+                is_due: true,
+                restarts_left: ended.restarts_left - 1,
+                ..again
+            });
+        }
+    }
+
+    /// Requeues the postponed topics at the front, and removes the expired entries of `ahead`.
+    /// Returns whether the timer must be set again.
+    pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
+        self.ahead.retain(|_, (_, until)| now < *until);
+        for (topic, terms) in self.postponed.drain() {
+            let Ok(filter) = TopicFilter::new(topic.as_str()) else { continue };
+            self.queue.push_front(Replay {
+                is_due: true,
+                restarts_left: 0,
+                ..Replay::new(0, filter, terms)
+            });
+        }
+        self.has_timer = !self.ahead.is_empty();
+        self.has_timer
+    }
+
+    /// Takes one value, reads one page, or ends a replay. Slow work is not started after `until`.
+    pub(crate) fn step(&mut self, context: &Context<'_>, until: Instant) -> Next {
+        let Some(replay) = self.queue.front_mut() else { return Next::Yield };
+        if replay.waiting.first_key_value().is_some_and(|(_, next)| next.message.is_on_disk()) {
+            if self.disk_reads != DiskReads::Blocking {
+                self.disk_reads = DiskReads::Pending;
+                return Next::Read(replay.next_on_disk());
+            } else if Instant::now() >= until {
+                return Next::Yield;
+            }
+        }
+        if let Some((topic, retained)) = replay.waiting.pop_first() {
+            if !replay.early.contains(&topic) {
+                let terms = replay.terms.clone();
+                return Next::Continue(self.decide(context, &retained, terms, true));
+            }
+        } else if let Some(cursor) = replay.cursor {
+            let (client_id, source) = (context.session.client_id(), context.source);
+            if Instant::now() >= until {
+                return Next::Yield;
+            }
+            let Some((page, next)) = source.page_for(client_id, &replay.filter, cursor, PORTION)
+            else {
+                return Next::Yield;
+            };
+            replay.waiting.extend(page.into_iter().map(|it| (it.topic.clone(), it)));
+            replay.cursor = next;
+        } else {
+            self.end_first(context.since());
+        }
+        Next::Continue(Actions::default())
+    }
+
+    /// Decides whether a stored value is sent, skipped or postponed.
+    fn decide(
+        &mut self,
+        context: &Context<'_>,
+        retained: &Retained,
+        terms: Terms,
+        may_wait: bool,
+    ) -> Actions {
+        let Context { now, session, recent, .. } = *context;
+        let now_ms = expiry_clock_ms_at(now);
+        let Some(message) = read(retained, now, now_ms) else { return Actions::default() };
+        let gets_live = !(terms.no_local && message.from == *session.client_id());
+        let verdict = recent.judge((now, now_ms), &message, terms.since, gets_live);
+        match verdict {
+            Verdict::Send => {}
+            Verdict::Skip => return Actions::default(),
+            Verdict::Wait if !may_wait => return Actions::default(),
+            Verdict::Wait => drop(self.postponed.insert(message.topic.clone(), terms.clone())),
+            Verdict::SendAhead if self.ahead.len() >= REMEMBERED_MAX => {}
+            Verdict::SendAhead => {
+                let matching =
+                    session.subscriptions().filter(|(it, _)| it.filter().matches(&message.topic));
+                let is_only = terms.is_new
+                    && session.subscription_count() <= COMPARED_MAX
+                    && matching.count() == 1;
+                let ahead = Ahead::new(&message, terms.since, is_only);
+                self.ahead.insert(message.topic.clone(), (ahead, now + LEAD_MAX));
+            }
+        }
+        Actions {
+            set_timer: verdict != Verdict::Send && !std::mem::replace(&mut self.has_timer, true),
+            deliver: (verdict != Verdict::Wait).then(|| (Arc::new(message), terms.options)),
+        }
+    }
+
+    /// Orders a live message against the replays. Returns the actions to perform before it is
+    /// delivered, or `None` if it must be skipped because the session already has a newer value.
+    pub(crate) fn precede(
+        &mut self,
+        context: &Context<'_>,
+        live: &Message,
+        options: &MatchedOptions,
+    ) -> Option<Vec<Actions>> {
+        if options.shared.is_some() {
+            return Some(Vec::new());
+        }
+        let is_acknowledged = live.qos.min(options.qos).is_acknowledged();
+        let ahead = self.ahead.get(&live.topic).filter(|_| live.retain);
+        if ahead.is_some_and(|(ahead, _)| ahead.replaces(live, is_acknowledged)) {
+            return None;
+        }
+        self.postponed.remove(&live.topic);
+        // A live retained message supersedes the stored value (see `RecentValues::judge`).
+        let compared = if live.retain { 0 } else { self.queue.len().min(COMPARED_MAX) };
+        Some((0..compared).filter_map(|at| self.take_early(context, at, live)).collect())
+    }
+
+    /// Takes the stored value of a live message's topic, if replay number `at` has not reached that
+    /// topic yet. A payload on disk is read here, because the live message cannot wait.
+    fn take_early(&mut self, context: &Context<'_>, at: usize, live: &Message) -> Option<Actions> {
+        let replay = self.queue.get_mut(at).filter(|it| it.filter.matches(&live.topic))?;
+        if self.early_count >= REMEMBERED_MAX || !replay.early.insert(live.topic.clone().into()) {
+            return None;
+        }
+        self.early_count += 1;
+        let waiting = replay.waiting.remove(live.topic.as_str());
+        let unread = || {
+            let (cursor, topic) = (replay.cursor?, TopicFilter::new(live.topic.as_str()).ok()?);
+            let until = Instant::now() + LOCK_WAIT;
+            loop {
+                match context.source.page_for(context.session.client_id(), &topic, cursor, 1) {
+                    Some((mut page, _)) => return page.pop(),
+                    None if Instant::now() < until => std::thread::yield_now(),
+                    None => break,
+                }
+            }
+            // The store stayed locked. Let the normal replay send the value, even if out of order.
+            replay.early.remove(live.topic.as_str());
+            None
+        };
+        let retained = waiting.or_else(unread)?;
+        let terms = replay.terms.clone();
+        Some(self.decide(context, &retained, terms, false))
+    }
+}
+
+/// Decodes a stored retained message. `None` if it has expired or cannot be decoded.
+fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
+    if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
+        return None;
+    }
+    let mut message = match decode_message(&retained.message.read(), now, Duration::ZERO) {
+        Ok(message) => message,
+        Err(error) => {
+            tracing::warn!(topic = %retained.topic, %error, "a retained message cannot be read");
+            return None;
+        }
+    };
+    // Storage time counts towards expiry [MQTT-3.3.2-6]. Use wall time, as it spans nodes.
+    let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
+    message.received = now.checked_sub(waited).unwrap_or(message.received);
+    Some(message)
+}

@@ -1,0 +1,81 @@
+//! Holds SUBACKs and session moves back until a batch of route changes is visible to publishers.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::oneshot;
+
+use crate::routing::visibility::RouteOutcome;
+
+/// Everything that waits for one worker's route changes. `S` is a pending SUBACK.
+pub(super) struct RouteWaits<S> {
+    /// All batches up to this number are visible, or have been reported as failed.
+    visible: u64,
+    subacks: BTreeMap<u64, Vec<S>>,
+    waiters: Vec<(u64, oneshot::Sender<bool>)>,
+}
+
+impl<S> RouteWaits<S> {
+    pub(super) fn new() -> Self {
+        Self { visible: 0, subacks: BTreeMap::new(), waiters: Vec::new() }
+    }
+
+    pub(super) fn is_visible(&self, batch: u64) -> bool {
+        batch <= self.visible
+    }
+
+    pub(super) fn hold_suback(&mut self, batch: u64, suback: S) {
+        self.subacks.entry(batch).or_default().push(suback);
+    }
+
+    /// Returns a receiver that completes when a batch is visible, or with false if it has failed.
+    pub(super) fn when_visible(&mut self, batch: u64) -> oneshot::Receiver<bool> {
+        let (sender, visible) = oneshot::channel();
+        if self.is_visible(batch) {
+            let _ = sender.send(true);
+        } else {
+            self.waiters.push((batch, sender));
+        }
+        visible
+    }
+
+    /// Records the outcome of `batch`, which implies that all earlier batches are visible. The caller
+    /// must then take everything from [`Self::next_subacks`].
+    pub(super) fn advance(&mut self, batch: u64, outcome: RouteOutcome) {
+        self.visible = self.visible.max(batch);
+        for (of, reply) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
+            // The receiver may have been dropped.
+            let _ = reply.send(of < batch || outcome == RouteOutcome::Visible);
+        }
+    }
+
+    /// Takes the SUBACKs of the oldest batch up to `batch`, with the outcome of their own batch.
+    pub(super) fn next_subacks(
+        &mut self,
+        batch: u64,
+        outcome: RouteOutcome,
+    ) -> Option<(Vec<S>, RouteOutcome)> {
+        let (of, subacks) =
+            self.subacks.first_entry().filter(|it| *it.key() <= batch)?.remove_entry();
+        Some((subacks, if of == batch { outcome } else { RouteOutcome::Visible }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_applies_only_to_its_own_batch() {
+        let (mut waits, failed) = (RouteWaits::new(), RouteOutcome::Failed);
+        (1..=3).for_each(|batch| waits.hold_suback(batch, batch));
+        let mut waiters = [1, 2, 3].map(|batch| waits.when_visible(batch));
+        waits.advance(2, failed);
+        assert_eq!(
+            waiters.each_mut().map(|it| it.try_recv().ok()),
+            [Some(true), Some(false), None]
+        );
+        assert_eq!(waits.next_subacks(2, failed), Some((vec![1], RouteOutcome::Visible)));
+        assert_eq!(waits.next_subacks(2, failed), Some((vec![2], failed)));
+        assert_eq!(waits.next_subacks(2, failed), None);
+    }
+}

@@ -1,0 +1,391 @@
+//! Batches a tick's writes to the session store, and holds back acknowledgements and packets until
+//! the journal has confirmed those writes.
+
+mod unsaved;
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use spanmq_session::{JournalOp, Message, MessageId};
+use tokio::sync::oneshot;
+
+use self::unsaved::Unsaved;
+use super::Flusher;
+use super::clients::Clients;
+use super::mail::SlotKey;
+use super::outbox::PeerBatch;
+use super::slot::{Slot, Slots};
+use super::ticket::Tickets;
+use crate::ports::{BUSY, Outcome};
+use crate::session_store::{
+    LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored, Unwritten,
+};
+
+/// Number of pending journal records that forces a write even if nothing waits for them. Fewer are
+/// written with the next awaited record, or in the next housekeeping pass.
+const UNAWAITED_MAX: usize = 1_024;
+/// Number of unsaved sessions rewritten per batch once the disk accepts writes again.
+const REWRITES_MAX: usize = 64;
+
+/// One worker's pending writes to the session store, and everything that waits for them. Without a
+/// store (durability `memory`), nothing is held back.
+pub(crate) struct StoreGate {
+    worker: u16,
+    handle: Option<StoreHandle>,
+    flusher: Rc<Flusher>,
+    /// Number of the batch that this tick will send. The store confirms batches in order.
+    batch: u64,
+    /// Number of the last batch for which the store has reported a result.
+    answered: u64,
+    records: Records,
+    /// Whether something waits for `records` to be written, so they must be sent in this tick.
+    awaited: bool,
+    /// The tickets that wait for `records`.
+    tickets: Vec<u32>,
+    // Each entry of these lists waits for the batch with the given number.
+    held_tickets: VecDeque<(u64, Vec<u32>)>,
+    held_outputs: VecDeque<(u64, SlotKey)>,
+    /// Bounded by the publishers' Receive Maximum.
+    held_peers: VecDeque<(u64, Vec<PeerBatch>)>,
+    waiters: Vec<(u64, oneshot::Sender<bool>)>,
+    unsaved: Unsaved,
+}
+
+/// Something that no longer waits for the store.
+pub(super) enum Released {
+    /// Tickets to release with the outcome from [`StoreGate::confirm`].
+    Tickets(Vec<u32>),
+    /// A connection whose held output may be written.
+    Output(SlotKey),
+    /// QoS 2 publishes to forward.
+    Peers(Vec<PeerBatch>),
+}
+
+impl StoreGate {
+    pub(super) fn new(worker: u16, handle: Option<StoreHandle>, flusher: Rc<Flusher>) -> Self {
+        Self {
+            worker,
+            handle,
+            flusher,
+            batch: 1,
+            answered: 0,
+            records: Records::default(),
+            awaited: false,
+            tickets: Vec::new(),
+            held_tickets: VecDeque::new(),
+            held_outputs: VecDeque::new(),
+            held_peers: VecDeque::new(),
+            waiters: Vec::new(),
+            unsaved: Unsaved::default(),
+        }
+    }
+
+    /// Whether there is a session store, so that sessions survive a restart.
+    pub(super) fn is_enabled(&self) -> bool {
+        self.handle.is_some()
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.handle.as_ref().is_some_and(StoreHandle::is_replicated)
+    }
+
+    /// Whether this tick has collected any records.
+    pub(super) fn has_records(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// Whether a failed write has left any session's journal incomplete.
+    pub(super) fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Queues a session's ops, and empties `ops`. Holds back packets that must not be sent before
+    /// these ops are written (`JournalOp::goes_before_the_packet`). Returns whether any were queued.
+    pub(super) fn journal(
+        &mut self,
+        slots: &mut Slots,
+        key: SlotKey,
+        ops: &mut Vec<JournalOp>,
+    ) -> bool {
+        let Some(slot) = self.handle.as_ref().and_then(|_| slots.get_mut(key)) else {
+            ops.clear();
+            return false;
+        };
+        slot.journaled = true;
+        // After a failover, the new primary knows only the subscriptions that were replicated.
+        let subscribes = |op: &JournalOp| {
+            matches!(op, JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_))
+                && self.is_replicated()
+        };
+        let gates = ops.iter().any(|op| op.goes_before_the_packet() || subscribes(op));
+        self.awaited |= !ops.iter().all(JournalOp::may_wait);
+        self.records.ops(&slot.client.client_id, ops.drain(..));
+        if gates {
+            self.hold_output(key, slot);
+        }
+        self.flusher.arm();
+        true
+    }
+
+    /// Stores the body of a message whose delivery was just journaled, and delays the publisher's
+    /// acknowledgement until the write completes.
+    pub(super) fn journal_body(
+        &mut self,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+        tickets: &mut Tickets,
+    ) {
+        self.records.body(message);
+        if let Some(ticket) = ticket {
+            tickets.hold(ticket);
+            self.tickets.push(ticket);
+        }
+    }
+
+    /// Writes a full snapshot of a new or moved persistent session to the journal.
+    pub(super) fn journal_whole(
+        &mut self,
+        slots: &mut Slots,
+        key: SlotKey,
+        messages: &[Arc<Message>],
+    ) {
+        let Some(slot) = self.handle.as_ref().and_then(|_| slots.get_mut(key)) else { return };
+        if !slot.session.is_persistent() {
+            return;
+        }
+        slot.journaled = true;
+        for message in messages.iter().filter(|message| message.qos.is_acknowledged()) {
+            self.records.body(message);
+        }
+        self.records.replace(slot.client.client_id.clone(), slot.session.snapshot());
+        self.send_this_tick();
+    }
+
+    /// Journals a batch of a link buffer. The result is that of [`Self::when_stored`].
+    pub(crate) fn journal_link_batch(&mut self, batch: LinkBatch) -> oneshot::Receiver<bool> {
+        self.records.link_batch(batch);
+        self.when_stored()
+    }
+
+    /// Deletes the journal entries of a session that has ended or moved away.
+    pub(super) fn forget(&mut self, slot: &Slot) {
+        if self.is_enabled() && slot.journaled {
+            self.records.forget(slot.client.client_id.clone());
+            self.send_this_tick();
+        }
+    }
+
+    /// Deletes a session that has moved away from the store. The write is sent immediately, because
+    /// the session may return to another worker before this tick ends.
+    pub(super) fn forget_now(&mut self, client_id: &Arc<str>) {
+        if self.is_enabled() {
+            self.records.forget(client_id.clone());
+            self.send_now();
+        }
+    }
+
+    /// Loads spilled messages. The store works in order, so the load follows this tick's spills and
+    /// precedes any later deletion.
+    pub(super) fn load(
+        &mut self,
+        ids: Vec<MessageId>,
+        answer: impl FnOnce(Loaded) + Send + 'static,
+    ) {
+        self.send_now();
+        if let Some(handle) = &self.handle {
+            handle.load(ids, answer);
+        }
+    }
+
+    /// Delays the acknowledgement of a duplicate until all journal writes so far are replicated.
+    /// The session already has the message, but the journal's replicas may not.
+    pub(super) fn await_copies(&mut self, ticket: Option<u32>, tickets: &mut Tickets) {
+        if let Some(ticket) = ticket
+            && self.is_replicated()
+        {
+            tickets.hold(ticket);
+            self.tickets.push(ticket);
+            self.send_this_tick();
+        }
+    }
+
+    /// Holds back a reconnected client's output until the journal is replicated, because the
+    /// messages that are resent to it may not be replicated yet.
+    pub(super) fn hold_for_copies(&mut self, slots: &mut Slots, key: SlotKey) {
+        if self.is_replicated()
+            && let Some(slot) = slots.get_mut(key).filter(|slot| slot.journaled)
+        {
+            self.hold_output(key, slot);
+        }
+    }
+
+    fn hold_output(&mut self, key: SlotKey, slot: &mut Slot) {
+        if let Some(conn) = &mut slot.conn {
+            conn.output.hold_until(self.batch);
+            self.held_outputs.push_back((self.batch, key));
+        }
+    }
+
+    /// Holds back QoS 2 publishes for peers until their flows are journaled, or returns them if that
+    /// has happened. The flows were sent to the store earlier in this tick or, for a retry, before it.
+    pub(super) fn hold_peers(&mut self, batches: Vec<PeerBatch>) -> Option<Vec<PeerBatch>> {
+        if self.answered == self.last_sent() {
+            return Some(batches);
+        }
+        self.held_peers.push_back((self.last_sent(), batches));
+        None
+    }
+
+    /// Gives up waiting for the journal, and returns all publishes that are held back for peers.
+    pub(super) fn drain_peers(&mut self) -> impl Iterator<Item = Vec<PeerBatch>> {
+        self.held_peers.drain(..).map(|(_, batches)| batches)
+    }
+
+    /// Returns a receiver that completes when the records collected so far are written, with false
+    /// if the write failed.
+    pub(crate) fn when_stored(&mut self) -> oneshot::Receiver<bool> {
+        let (waiter, stored) = oneshot::channel();
+        if self.records.is_empty() {
+            let _ = waiter.send(true);
+        } else {
+            self.waiters.push((self.batch, waiter));
+            self.awaited = true;
+        }
+        stored
+    }
+
+    fn send_this_tick(&mut self) {
+        self.awaited = true;
+        self.flusher.arm();
+    }
+
+    /// Schedules the pending records for writing even though nothing waits for them.
+    pub(super) fn flush_unawaited(&mut self) {
+        if self.has_records() {
+            self.send_this_tick();
+        }
+    }
+
+    /// Sends the tick's batch to the store if something waits for it or it has become large.
+    pub(super) fn send_if_due(&mut self) {
+        if self.awaited || self.records.len() >= UNAWAITED_MAX {
+            self.send_now();
+        }
+    }
+
+    /// Sends all pending records to the store.
+    pub(super) fn send_now(&mut self) {
+        if self.records.is_empty() && self.tickets.is_empty() {
+            return;
+        }
+        let Some(handle) = &self.handle else { return };
+        let (batch, records) = (self.batch, std::mem::take(&mut self.records));
+        (self.batch, self.awaited) = (batch + 1, false);
+        self.held_tickets.push_back((batch, std::mem::take(&mut self.tickets)));
+        handle.write(StoreBatch { worker: self.worker, batch, records });
+    }
+
+    fn last_sent(&self) -> u64 {
+        self.batch - 1
+    }
+
+    /// Records the store's result, and returns the outcome for the tickets that waited for it. The
+    /// caller must then take everything from [`Self::next_released`].
+    pub(super) fn confirm(
+        &mut self,
+        stored: Stored,
+        slots: &mut Slots,
+        clients: &Clients,
+    ) -> Outcome {
+        let Stored { batch, unwritten } = stored;
+        self.answered = batch;
+        let written = unwritten.is_none();
+        // Do this before answering, because a refused sender may retry immediately.
+        self.unsaved.end_rewrite(batch, slots);
+        match unwritten {
+            Some(unwritten) => self.note_unwritten(unwritten, slots, clients),
+            None => self.rewrite(REWRITES_MAX, slots),
+        }
+        for (_, waiter) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
+            // The receiver may have been dropped.
+            let _ = waiter.send(written);
+        }
+        if written { Outcome::Held } else { Outcome::Refused(BUSY) }
+    }
+
+    /// The next thing that waited for a confirmed batch. Tickets come first, so that their
+    /// acknowledgements are written together with the held output.
+    pub(super) fn next_released(&mut self) -> Option<Released> {
+        let batch = self.answered;
+        (pop_confirmed(&mut self.held_tickets, batch).map(Released::Tickets))
+            .or_else(|| pop_confirmed(&mut self.held_outputs, batch).map(Released::Output))
+            .or_else(|| pop_confirmed(&mut self.held_peers, batch).map(Released::Peers))
+    }
+
+    fn note_unwritten(&mut self, unwritten: Vec<Unwritten>, slots: &mut Slots, clients: &Clients) {
+        for Unwritten { client_id, messages } in unwritten {
+            // Skip a session that has moved: its new worker writes a full snapshot.
+            if let Some(place) = clients.place(&client_id).filter(|it| it.worker == self.worker)
+                && let Some(slot) = slots.get_mut(place.key)
+            {
+                self.unsaved.add(place.key, slot, messages);
+            }
+        }
+    }
+
+    /// Rewrites one unsaved session, to probe whether the disk accepts writes.
+    pub(super) fn probe_disk(&mut self, slots: &mut Slots) {
+        self.rewrite(1, slots);
+    }
+
+    fn rewrite(&mut self, count: usize, slots: &mut Slots) {
+        let Some(keys) = self.unsaved.next_to_rewrite(count) else { return };
+        for &key in &keys {
+            let messages = slots.get(key).into_iter().flat_map(|slot| slot.session.messages());
+            let messages: Vec<_> = messages.collect();
+            self.journal_whole(slots, key, &messages);
+        }
+        self.send_now();
+        self.unsaved.begin_rewrite(self.last_sent(), keys);
+    }
+}
+
+fn pop_confirmed<T>(held: &mut VecDeque<(u64, T)>, batch: u64) -> Option<T> {
+    held.pop_front_if(|(of, _)| *of <= batch).map(|(_, it)| it)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A gate whose store never runs, after it has sent batch 1.
+    fn gate() -> StoreGate {
+        let mut gate = StoreGate::new(0, Some(StoreHandle::new(Arc::default())), Rc::default());
+        gate.forget_now(&"c".into());
+        gate
+    }
+
+    fn confirm(gate: &mut StoreGate, batch: u64, unwritten: Option<Vec<Unwritten>>) -> Outcome {
+        gate.confirm(Stored { batch, unwritten }, &mut Slots::default(), &Clients::new())
+    }
+
+    #[test]
+    fn peer_batches_wait_until_the_last_write_is_confirmed() {
+        let mut gate = gate();
+        assert!(gate.hold_peers(Vec::new()).is_none() && gate.next_released().is_none());
+        assert_eq!(confirm(&mut gate, 1, None), Outcome::Held);
+        assert!(matches!(gate.next_released(), Some(Released::Tickets(_))));
+        assert!(matches!(gate.next_released(), Some(Released::Peers(_))));
+        assert!(gate.hold_peers(Vec::new()).is_some());
+    }
+
+    #[test]
+    fn failed_write_refuses_only_up_to_its_batch() {
+        let mut gate = gate();
+        gate.forget_now(&"d".into());
+        assert_eq!(confirm(&mut gate, 1, Some(Vec::new())), Outcome::Refused(BUSY));
+        assert!(gate.next_released().is_some());
+        assert!(gate.next_released().is_none(), "batch 2 is still open");
+    }
+}
