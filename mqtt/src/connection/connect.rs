@@ -94,16 +94,14 @@ impl Admitted {
         };
         let mut worker = cell.borrow_mut();
         worker.begin();
-        // If the session has just arrived from another node, keep the message IDs that it must skip
-        // as duplicates.
+        // A session that has just arrived from another node keeps its IDs of duplicates to skip.
         let seen = worker.take_seen(&parts.client.client_id);
         let (session, moved) = match parts.fetched {
             Fetched::Nothing => (None, None),
             Fetched::Moved(mut arrival) => {
                 (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
             }
-            // The session is on this worker: there must be no `await` between detaching and
-            // reattaching it.
+            // There must be no `await` between detaching the session and reattaching it.
             Fetched::Here => {
                 (worker.give_up(&client.client_id, parts.connack.session_present), None)
             }
@@ -126,8 +124,7 @@ impl Admitted {
         }
         drop(worker);
         if shared.forced_close(is_relayed).is_some() || is_banned(shared, &client) {
-            // A shutdown, drain or ban may have closed the other connections before this one was
-            // attached.
+            // A shutdown, drain or ban may have missed this connection, which was not attached yet.
             close_after_connack(cell.clone(), shared.clone(), client, key, number);
         }
         if came_from_elsewhere {
@@ -149,7 +146,7 @@ fn close_after_connack(
     key: SlotKey,
     number: u64,
 ) {
-    let stored = cell.borrow_mut().when_stored();
+    let stored = cell.borrow_mut().store.when_stored();
     tokio::task::spawn_local(async move {
         // Continue even if the store has stopped; no CONNACK is sent in that case.
         let _ = stored.await;

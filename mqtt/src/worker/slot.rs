@@ -1,5 +1,7 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
+mod residence;
+
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
 use std::rc::Rc;
@@ -9,16 +11,13 @@ use std::time::Duration;
 use indexmap::IndexMap;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{
-    FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
-};
-use spanmq_state::{Epoch, NodeId};
+use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
 use spanmq_topic::{Subscription, TopicName};
 
 use super::denial_log::LoggedDenials;
 use super::mail::SlotKey;
 use super::output::Output;
-use super::replay_state::Replays;
+use super::replay::Replays;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::progress::Sampler;
@@ -27,6 +26,8 @@ use crate::ports::{Action, Client, ControlPublish, LinkClient, Ruling, UserPrope
 use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
+
+pub(crate) use residence::{Buffer, Residence, SentCopy};
 
 /// A session together with the worker's runtime state for it.
 pub(crate) struct Slot {
@@ -51,19 +52,12 @@ pub(crate) struct Slot {
     pub(super) replays: Option<Box<Replays>>,
     /// Number of messages dropped since the session came to this worker.
     pub(crate) dropped: u64,
-    /// Set while the session moves to another worker or node: the message IDs received meanwhile.
-    pub(crate) frozen: Option<HashSet<MessageId>>,
-    /// Set once a copy of the session was sent to another node.
-    pub(crate) sent_copy: Option<Box<SentCopy>>,
+    pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
     /// After a move, the message IDs that the session already has. Duplicates of them may still be
-    /// in transit to this worker.
+    /// in transit to this worker, even after the session has begun to leave again.
     pub(crate) seen: Option<HashSet<MessageId>>,
-    /// Set if this slot is a placeholder that buffers messages for a session that is moving here.
-    pub(crate) buffer: Option<Buffer>,
-    /// Indexes of the pending redeliveries from this session to other shared-group members.
-    pub(crate) redeliveries: Vec<u32>,
     /// Whether the session ends with its connection, in which case its subscriptions are counted
     /// for linking. Fixed when the slot is created, although a DISCONNECT may end a persistent
     /// session.
@@ -74,6 +68,17 @@ impl Slot {
     /// The session's identity in the subscription table.
     pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber {
         Subscriber { slot: key.index, is_transient: self.transient }
+    }
+
+    /// Whether a retained replay can continue. For an offline client, it fills the session's queue.
+    pub(super) fn can_replay(&self) -> bool {
+        self.replays.as_ref().is_some_and(|replays| replays.can_continue(&self.session))
+    }
+
+    /// Whether the session can accept a message for a shared group. Checked before offering, so that
+    /// a message that goes to another member is not counted as dropped.
+    pub(super) fn has_room(&self) -> bool {
+        !self.unsaved && (self.session.is_persistent() || self.session.inbox_room() > 0)
     }
 
     /// Creates a slot for a session without a connection.
@@ -93,12 +98,9 @@ impl Slot {
             denied: crate::worker::denied::Denied::default(),
             replays: None,
             dropped: 0,
-            frozen: None,
-            sent_copy: None,
+            residence: Residence::Resident,
             recovered: false,
             seen: None,
-            buffer: None,
-            redeliveries: Vec::new(),
         }
     }
 }
@@ -307,6 +309,10 @@ impl Slots {
         Some(&mut self.get_mut(key)?.conn.as_mut()?.output)
     }
 
+    pub(super) fn replays(&mut self, key: SlotKey) -> Option<&mut Replays> {
+        self.get_mut(key)?.replays.as_deref_mut()
+    }
+
     /// Looks up a slot without the generation check. Safe for indexes from the subscription table,
     /// because subscriptions are removed together with their session.
     pub(crate) fn at_mut(&mut self, index: u32) -> Option<&mut Slot> {
@@ -336,25 +342,8 @@ impl Slots {
     }
 }
 
-/// Describes the copy of a session that was sent to its newest claimant, to identify the messages
-/// that the copy lacks.
-pub(crate) struct SentCopy {
-    /// The epoch of the claim for which the copy was made.
-    pub(crate) epoch: Epoch,
-    /// Nodes that may still hold messages for the session.
-    pub(crate) pending_sources: Vec<NodeId>,
-    /// Sequence number of the first queue entry that arrived after the copy was made.
-    pub(crate) from: u64,
-}
-
 /// The subscriptions of a session, with their options.
 pub(crate) type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
-
-/// Messages that the new worker received for a moving session before the session arrived.
-#[derive(Default)]
-pub(crate) struct Buffer {
-    pub(super) waiting: Vec<(Arc<Message>, MatchedOptions, Option<u32>)>,
-}
 
 pub(crate) type Question = (Action, Arc<str>);
 

@@ -21,21 +21,14 @@ use spanmq_session::{
     MatchedOptions, Message, MessageId, Session, SessionExpiry, SessionExport, SessionMeta,
 };
 use spanmq_state::Epoch;
-use tokio::sync::oneshot;
 
 use super::Worker;
 use super::clients::Place;
 use super::close_reason::Close;
 use super::mail::SlotKey;
-use super::slot::{Buffer, Slot, Subscriptions};
+use super::slot::{Buffer, Residence, Slot, Subscriptions};
 use super::timers::Due;
 use crate::ports::{BUSY, Client, Outcome};
-
-/// Maximum number of message IDs recorded during one move. Only a stalled move reaches it, and
-/// messages may then be duplicated.
-const NOTED_MAX: usize = 65_536;
-/// Maximum number of messages buffered during one move. Further ones are refused.
-const BUFFERED_MAX: usize = 10_000;
 
 /// A session that has left its old worker.
 pub(crate) struct Transfer {
@@ -53,8 +46,7 @@ impl Worker {
         }
         self.close(place.key, Close::taken_over(false));
         let slot = self.slots.get_mut(place.key)?;
-        // The session may already be frozen for a superseded claim; keep the IDs recorded so far.
-        slot.frozen.get_or_insert_default();
+        slot.residence.freeze();
         // Start the expiry timer, in case the move never completes.
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         if let Some(at) = slot.ends_at {
@@ -62,12 +54,6 @@ impl Worker {
         }
         let subscriptions = slot.session.subscriptions();
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
-    }
-
-    /// Resets the QoS 2 history of a session that arrives from another node. Messages that it
-    /// received here earlier may have remained in a different copy of the session.
-    pub(crate) fn reset_qos2_history(&mut self, client_id: &str) {
-        self.qos2_history.forget(client_id);
     }
 
     /// Takeover step 3, on the new worker: creates a placeholder that buffers messages. Returns its
@@ -92,37 +78,27 @@ impl Worker {
             let _ = session.subscribe(filter, options, &mut ignored);
         }
         let mut slot = Slot::new(session, client.clone());
-        slot.buffer = Some(Buffer::default());
+        slot.residence = Residence::Expected(Buffer::default());
         // Links learn persistent subscriptions from the directory, so a move must not affect them.
         slot.transient = false;
         self.adopt(slot)
-    }
-
-    /// Returns a receiver that completes when a batch of route changes is visible, or with false if
-    /// the batch has failed.
-    pub(crate) fn when_visible(&mut self, batch: u64) -> oneshot::Receiver<bool> {
-        let (sender, visible) = oneshot::channel();
-        if batch <= self.routes_visible {
-            let _ = sender.send(true);
-        } else {
-            self.route_waiters.push((batch, sender));
-        }
-        visible
     }
 
     /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
     pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
         let place = self.shared.clients.place(client_id)?;
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
-        let seen = slot.frozen.take().unwrap_or_default();
+        let (seen, _) = slot.residence.thaw();
         let export = self.give_up(client_id, true)?;
         Some(Transfer { export, seen })
     }
 
     /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
     pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
-        let slot = self.remove(key);
-        slot.and_then(|mut slot| slot.buffer.take()).unwrap_or_default()
+        match self.remove(key).map(|slot| slot.residence) {
+            Some(Residence::Expected(buffer)) => buffer,
+            _ => Buffer::default(),
+        }
     }
 
     /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
@@ -136,7 +112,7 @@ impl Worker {
         if let Some(slot) = self.slots.get_mut(key) {
             slot.seen = Some(seen);
         }
-        for (message, options, ticket) in buffer.waiting {
+        for (message, options, ticket) in buffer.into_deliveries() {
             self.deliver_one(key.index, &message, &options, ticket);
             if let Some(ticket) = ticket {
                 self.release(ticket, Outcome::Held);
@@ -186,7 +162,7 @@ impl Worker {
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
         }
-        self.journal_whole(key, messages);
+        self.store.journal_whole(&mut self.slots, key, messages);
         let buffer = self.take_buffer(buffer);
         self.deliver_buffered(buffer, key, seen);
         key
@@ -194,44 +170,30 @@ impl Worker {
 
     /// Refuses the buffered messages with `BUSY` after a failed move.
     pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
-        for (_, _, ticket) in self.take_buffer(key).waiting {
+        for (_, _, ticket) in self.take_buffer(key).into_deliveries() {
             if let Some(ticket) = ticket {
                 self.release(ticket, Outcome::Refused(BUSY));
             }
         }
     }
 
-    /// Buffers a delivery for a session that is still moving here. Returns false if the slot is not
-    /// a placeholder for such a session.
+    /// Buffers a delivery for a placeholder, or refuses it if the buffer is full.
     pub(super) fn buffer_delivery(
         &mut self,
         index: u32,
         message: &Arc<Message>,
         options: &MatchedOptions,
         ticket: Option<u32>,
-    ) -> bool {
-        let Some(buffer) = self.slots.at_mut(index).and_then(|slot| slot.buffer.as_mut()) else {
-            return false;
+    ) {
+        let Some(Slot { residence: Residence::Expected(buffer), .. }) = self.slots.at_mut(index)
+        else {
+            return;
         };
-        if let Some(ticket) = ticket {
-            self.tickets.hold(ticket);
-        }
-        if buffer.waiting.len() < BUFFERED_MAX {
-            buffer.waiting.push((message.clone(), options.clone(), ticket));
-        } else if let Some(ticket) = ticket {
-            self.release(ticket, Outcome::Refused(BUSY));
-        }
-        true
-    }
-}
-
-impl Slot {
-    /// Records the ID of a message that a frozen session has received.
-    pub(super) fn note_seen(&mut self, id: MessageId) {
-        if let Some(seen) = &mut self.frozen
-            && seen.len() < NOTED_MAX
+        self.tickets.hold(ticket);
+        if !buffer.push(message, options, ticket)
+            && let Some(ticket) = ticket
         {
-            seen.insert(id);
+            self.release(ticket, Outcome::Refused(BUSY));
         }
     }
 }
