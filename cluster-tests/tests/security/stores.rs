@@ -52,7 +52,7 @@ fn flood_of_silent_connections_blocks_no_client_and_leaks_no_memory() -> anyhow:
     })
 }
 
-// L8: a retained message above either limit is refused with "quota exceeded".
+// L8: a retained message above the count or size limit is refused with "quota exceeded".
 #[test]
 fn retained_store_limits_message_count_and_payload_size() -> anyhow::Result<()> {
     let cluster = node_with(
@@ -136,7 +136,7 @@ fn offline_client_queue_is_bounded_and_evictions_are_counted() -> anyhow::Result
     let keeper = Connect::new("keeper").persistent();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
     client.subscribe("q", 1)?;
-    // Wait for the close. Until then, messages would be in flight, where they cannot be evicted.
+    // Wait until the client is offline: messages in flight to it could not be evicted.
     client.send_packet(0xe0, &[])?;
     client.expect_close(Duration::from_secs(20))?;
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;

@@ -51,14 +51,14 @@ impl Instant {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// Returns `None` if the result is out of range.
+    /// This instant plus `duration`; `None` if the result is out of range.
     #[must_use]
     pub fn checked_add(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;
         Some(Self { nanos: self.nanos.checked_add(nanos)? })
     }
 
-    /// Returns `None` if the result is out of range.
+    /// This instant minus `duration`; `None` if the result is out of range.
     #[must_use]
     pub fn checked_sub(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;

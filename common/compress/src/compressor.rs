@@ -14,10 +14,10 @@ const GROWTH_MAX: usize = 128;
 /// Rate limit of [`Effort::Limited`], in input bytes: the sustained rate and the burst size.
 const BYTES_PER_S: f64 = 256.0 * 1024.0;
 const BURST_BYTES: f64 = 2048.0 * 1024.0;
-/// After a write of at least this size has shrunk by less than 3 %, such writes are sent
-/// uncompressed for a while. Smaller writes still gain from their topics, whatever the payload.
+/// If a write of at least this size shrinks by less than 3 %, large writes are sent uncompressed
+/// for a while. Smaller writes are still compressed, because their topics compress well.
 const LARGE_BYTES: usize = 2 * 1024;
-/// After an incompressible write, this multiple of its size is sent uncompressed, up to a limit.
+/// After an incompressible write, skip compression for this multiple of its size, up to a limit.
 const SKIP_FACTOR: usize = 16;
 const SKIP_BYTES_MAX: usize = 1 << 20;
 
@@ -34,8 +34,8 @@ pub struct Compressor {
 }
 
 impl Compressor {
-    /// Returns `None` if `packet_bytes_max`, the receiver's packet limit, is too small for
-    /// carriers.
+    /// Creates a compressor. Returns `None` if `packet_bytes_max`, the receiver's packet size
+    /// limit, is too small for packets with compressed data.
     #[must_use]
     pub fn new(effort: Effort, packet_bytes_max: usize, now: Instant) -> Option<Self> {
         let space =
@@ -65,7 +65,7 @@ impl Compressor {
             .chunks(self.chunk_bytes)
             .all(|chunk| append_carrier(stream, chunk, &mut carriers).is_some());
         if !is_whole {
-            // A new deflate stream has no back-references, so the receiver can keep reading.
+            // Compression failed. Start a new deflate stream, which cannot refer to unsent data.
             self.stream = None;
         } else if bytes >= LARGE_BYTES && carriers.len() > bytes - bytes / 32 {
             self.to_skip = SKIP_BYTES_MAX.min(bytes.saturating_mul(SKIP_FACTOR));
@@ -93,7 +93,7 @@ impl Compressor {
 fn append_carrier(stream: &mut Compress, chunk: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let mut deflated = Vec::with_capacity(chunk.len() + GROWTH_MAX);
     stream.compress_vec(chunk, &mut deflated, FlushCompress::Sync).ok()?;
-    // A full buffer means that the flush is incomplete.
+    // If the output buffer is full, deflate may not have flushed everything, so fail.
     let payload =
         deflated.strip_suffix(&FLUSH_END).filter(|_| deflated.len() < deflated.capacity())?;
     out.push(FIRST);

@@ -40,8 +40,8 @@ impl Decompressor {
                 Ok(Next::Packet(bytes)) => self.passing = bytes,
                 Ok(Next::Incomplete) => break,
                 _ if out.len() > start => break,
-                // One carrier per call, so that the caller can count them: one may inflate to
-                // nothing.
+                // Inflate one compressed packet per call. One may produce no output, so the caller
+                // cannot bound its work by output size alone.
                 Ok(Next::Carrier { payload, rest }) => {
                     self.inflate(payload, out)?;
                     *input = rest;

@@ -16,7 +16,7 @@ mod tests;
 pub use compressor::Compressor;
 pub use decompressor::{Damaged, Decompressor};
 
-/// User property of a CONNACK.
+/// The CONNACK user property with which a server offers compression.
 pub const OFFER: (&str, &str) = ("spanmq-compression", "deflate");
 /// Maximum uncompressed size of the data in one carrier packet.
 pub const CHUNK_BYTES: usize = 32 * 1024;
@@ -25,7 +25,7 @@ pub const CHUNK_BYTES: usize = 32 * 1024;
 const FIRST: u8 = 0x30;
 /// Variable header of a carrier packet: the topic `$z` and an empty property list.
 const HEAD: [u8; 5] = [0, 2, b'$', b'z', 0];
-/// Ends every flush of a deflate stream, so it is not sent.
+/// The bytes that end every deflate flush. The sender strips them and the receiver adds them back.
 const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
 
 /// How much both sides compress. The client chooses.
@@ -44,12 +44,12 @@ pub enum OfferResponse {
     Incomplete,
     /// The client sent an ordinary packet, so the connection stays uncompressed.
     Declined,
-    /// The client sent the [`Effort::acceptance`] packet of this effort.
+    /// The client accepted compression at this level, with an [`Effort::acceptance`] packet.
     Accepted(Effort),
 }
 
 impl Effort {
-    /// The packet that accepts the offer.
+    /// The packet with which a client accepts the server's compression offer at this level.
     #[must_use]
     pub fn acceptance(self) -> [u8; 8] {
         let [a, b, c, d, e] = HEAD;
@@ -58,7 +58,7 @@ impl Effort {
 }
 
 impl OfferResponse {
-    /// Reads the response from `input`. Bytes are consumed only if they are an acceptance.
+    /// Reads the client's response to the compression offer. Consumes only an acceptance packet.
     pub fn take(input: &mut &[u8]) -> Self {
         for effort in [Effort::Limited, Effort::Unlimited] {
             if let Some(rest) = input.strip_prefix(&effort.acceptance()) {

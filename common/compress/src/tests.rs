@@ -100,7 +100,7 @@ fn incompressible_write_suspends_compression_of_large_writes() {
 }
 
 #[test]
-fn limited_effort_compresses_a_burst_then_256_kib_per_second() {
+fn rate_limited_mode_compresses_256_kib_per_second_after_an_initial_burst() {
     let (start, message) = (Instant::now(), packet(&[b'x'; 65_536 - 9]));
     for (effort, expected) in [(Effort::Limited, [32, 4]), (Effort::Unlimited, [50, 50])] {
         let mut writer = compressor(effort, start);

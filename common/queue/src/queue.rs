@@ -50,7 +50,7 @@ pub struct Queue<E> {
     unsent: Vec<VecDeque<u64>>,
     /// Current usage, indexed by tier.
     usage: [Usage; 2],
-    /// Per tier, a lower bound for the sequence numbers of its entries.
+    /// Per tier (memory or disk), a lower bound for the sequence numbers of its entries.
     oldest: [u64; 2],
 }
 
@@ -186,13 +186,13 @@ impl<E: Queued> Queue<E> {
         }
     }
 
-    /// The current usage of one tier.
+    /// The number of messages and bytes queued in one tier (memory or disk).
     #[must_use]
     pub fn usage(&self, tier: Tier) -> Usage {
         self.usage[tier as usize]
     }
 
-    /// The current usage of both tiers together.
+    /// The number of messages and bytes queued in memory and on disk together.
     #[must_use]
     pub fn total(&self) -> Usage {
         let [memory, disk] = self.usage;

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use crate::{Admission, Overflow, Queue, Queued, Tier, Usage, lane_of};
 
-/// Lane and tier of a message of ten bytes.
+/// A test message of ten bytes, with its lane and its tier (memory or disk).
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Message(u64, Tier);
 
@@ -99,7 +99,7 @@ fn full_queue_without_a_reader_does_not_grow() {
 }
 
 #[test]
-fn oversized_message_evicts_nothing_and_limits_are_per_tier() {
+fn full_memory_tier_evicts_only_for_a_memory_message_that_can_fit() {
     let (mut queue, limit) = (filled(10), Usage { messages: usize::MAX, bytes: 100 });
     assert_eq!(queue.admit(101, Tier::Memory, limit, Overflow::DropOldest), Admission::Full);
     assert_eq!(queue.admit(100, Tier::Memory, limit, Overflow::DropOldest), Admission::Evict(0));

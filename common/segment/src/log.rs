@@ -75,8 +75,8 @@ impl SegmentLog {
             stopped: None,
             buffer: Vec::new(),
         };
-        // The existing records may still be only in the page cache, but new records will mark them
-        // as synced.
+        // Sync the existing records, which may be only in the page cache: the headers of new
+        // records will claim that they are durable.
         log.sync()?;
         Ok((log, report))
     }

@@ -17,7 +17,7 @@ pub(crate) const HEADER_BYTES: u64 = 32;
 pub(crate) const RECORD_HEAD_BYTES: usize = 20;
 
 const MAGIC: &[u8; 8] = b"SPANMQSG";
-/// The part of the record head that `length` counts: sequence and unsynced.
+/// Bytes of the record header that its `length` field includes: `sequence` and `unsynced`.
 const COUNTED_HEAD: usize = 12;
 
 /// What is wrong with a segment header.

@@ -229,7 +229,7 @@ pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) 
     let highest = bad.saturating_add((rest.len() / RECORD_HEAD_BYTES) as u64 + 1);
     while let Some(candidate) = rest.get(at..) {
         let Some(sequence) = record::peek_sequence(candidate) else { break };
-        // The sequence is compared first, because a checksum at every offset would take minutes.
+        // Check the sequence number first: a checksum at every offset would take minutes.
         if sequence <= bad || sequence > highest {
             at += 1;
             continue;

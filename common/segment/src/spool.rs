@@ -46,7 +46,7 @@ impl Spool {
         for record in log.iter_from(log.first()) {
             let (number, bytes) = record?;
             match bytes.split_first().map(|(kind, rest)| (*kind, rest.first_chunk())) {
-                // `spanmq repair` leaves an empty record for a damaged one.
+                // Skip an empty record, which `spanmq repair` writes in place of a damaged one.
                 None => {}
                 Some((MARK, Some(done))) => replay(Replayed::DoneBefore(u64::from_be_bytes(*done))),
                 Some(_) => replay(Replayed::Message(number, bytes)),

@@ -72,7 +72,7 @@ fn reset_log_continues_at_the_given_sequence() {
 }
 
 #[test]
-fn purge_deletes_whole_files_and_hides_other_purged_records() {
+fn purge_deletes_old_files_and_makes_all_purged_records_unreadable() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = ten_synced(dir.path());
     let files = segment_files(dir.path()).len();

@@ -27,7 +27,8 @@ pub fn restarts() -> u64 {
     RESTARTS.load(Ordering::Relaxed)
 }
 
-/// Counts and logs a restart. Owners of actix actors call it: only they can replace an actor's address.
+/// Counts and logs a restart after a panic. Public for the owners of actix actors, which restart an
+/// actor themselves because they must replace its address.
 pub fn record_restart(part: &str) {
     RESTARTS.fetch_add(1, Ordering::Relaxed);
     tracing::error!(%part, "a part of the node panicked; restarting it");

@@ -62,7 +62,7 @@ mod tests {
         let (mut server, _) = listener.accept()?;
         client.write_all(&[0; 1_000])?;
         server.read_exact(&mut [0; 1_000])?;
-        // The reply carries the acknowledgement.
+        // Send a reply, which carries the TCP acknowledgement of the client's bytes.
         server.write_all(&[0; 7])?;
         client.read_exact(&mut [0; 7])?;
         assert_eq!(counters(&client), Some(Counters { acknowledged: 1_001, received: 7 }));

@@ -51,7 +51,7 @@ fn key_in(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>
 
 fn decrypt(section: &Section, password: Option<&str>) -> Result<PrivateKeyDer<'static>, Problem> {
     let password = password.ok_or(Problem::Encrypted)?;
-    // The label only selects the result type; PEM decoding is the same for an encrypted key.
+    // Decode as a plain key to get the DER bytes; the PEM label only selects the result type.
     let encrypted: PrivatePkcs8KeyDer<'_> = section.decode("PRIVATE KEY")?;
     let open = || -> pkcs8::Result<SecretDocument> {
         EncryptedPrivateKeyInfoOwned::try_from(encrypted.secret_pkcs8_der())?.decrypt(password)

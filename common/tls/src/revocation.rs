@@ -102,8 +102,8 @@ pub struct ClientChain {
 }
 
 impl ClientChain {
-    /// `shown` is the client's chain, which leads to one of `authorities`. With `fetches`, the CRL
-    /// that the client's certificate points to is used too.
+    /// Extracts the data for revocation checks from `shown`, the client's chain, which leads to one
+    /// of `authorities`. With `fetches`, the CRL URL in the client's certificate is used too.
     #[must_use]
     pub fn new(
         shown: &[CertificateDer<'_>],
@@ -141,7 +141,7 @@ impl ClientChain {
     }
 }
 
-/// The first CRL distribution point with plain HTTP. RFC 5280 intends that, as the list is signed.
+/// The certificate's first `http://` CRL URL. RFC 5280 intends plain HTTP, as a CRL is signed.
 fn list_url(certificate: &X509Certificate<'_>) -> Option<String> {
     let points = certificate.iter_extensions().find_map(|it| match it.parsed_extension() {
         ParsedExtension::CRLDistributionPoints(points) => Some(points),

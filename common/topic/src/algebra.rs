@@ -99,7 +99,7 @@ fn walk_intersection<'a>(
     loop {
         let piece = match (a, b) {
             (None, None) => return true,
-            // With `#`, the result is the rest of the other filter; no rest means the parent level.
+            // `#` intersects to the other filter's remaining levels; if none, to the parent level.
             (Some("#"), rest) | (rest, Some("#")) => {
                 return rest.is_none_or(|rest| emit(rest).is_continue());
             }

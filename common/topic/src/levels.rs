@@ -86,7 +86,7 @@ impl Levels {
         self.free.push(id);
     }
 
-    /// How many distinct words are held.
+    /// The number of distinct topic levels that are interned.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.index.len()

@@ -6,9 +6,9 @@ pub const TEXT_BYTES_MAX: usize = 65_535;
 /// The maximum length and number of levels of a topic name or filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicLimits {
-    /// Default: 65,535 bytes.
+    /// Maximum length of a topic name or filter. Default: 65,535 bytes.
     pub bytes_max: usize,
-    /// Default: 128 levels.
+    /// Maximum number of levels in a topic name or filter. Default: 128.
     pub levels_max: usize,
 }
 

@@ -131,7 +131,8 @@ impl<V> NameTable<V> {
 
     /// As [`for_each_matching`](Self::for_each_matching), until `found` breaks.
     ///
-    /// Cost: a literal level is one probe, `+` visits all siblings, `#` the whole subtree.
+    /// Cost: a literal level is one hash lookup, `+` visits all children of a trie node, and `#`
+    /// its whole subtree.
     pub fn try_for_each_matching<B>(
         &self,
         filter: &str,

@@ -23,7 +23,7 @@ pub fn union(filters: &[TopicFilter]) -> Union {
     }
     let is_redundant = |index: usize, filter: &TopicFilter| {
         let mut found = false;
-        // Any filter that covers this one also matches its text, read as a topic name.
+        // Find candidates by matching this filter as a topic name: every covering filter matches.
         first.for_each_match_with_filter(filter, |other, first| {
             found |= if other == filter { *first < index } else { is_subset(filter, other) };
         });

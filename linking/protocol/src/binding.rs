@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rule_only_the_first_principal_is_admitted() {
+    fn without_an_inbound_rule_only_the_first_client_identity_is_admitted() {
         let rule = InboundRule::default();
         let first = client("a", Some("clink"), None);
         assert!(may_act_as(&first, &rule, None));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn inbound_rule_overrides_the_first_principal_and_must_fully_match() {
+    fn with_an_inbound_rule_only_clients_matching_all_its_fields_are_admitted() {
         let rule = InboundRule {
             clientid_prefix: Some("clink-us-".into()),
             username: Some("clink".into()),

@@ -75,7 +75,7 @@ pub enum Event {
         actor: ActorKey,
         incarnation: u64,
     },
-    /// The actor was removed from the replicated state by something other than this expiry.
+    /// The remote actor was removed from the replicated state for a reason other than expiry.
     ActorRemoved(ActorKey),
 
     Tick,

@@ -136,13 +136,15 @@ pub enum Command {
         carrier_qos: Qos,
         resend: bool,
     },
-    /// The item exceeds the remote's packet size limit: report that. It is settled next.
+    /// Report that the item exceeds the remote's packet size limit. A `Settle` command drops it
+    /// next.
     TooLarge {
         item: Item,
         /// The largest payload that the remote accepts, in bytes.
         payload_max: usize,
     },
-    /// The remote has read this item but does not acknowledge it. It is resent, or settled next.
+    /// Report that the remote has read this item without acknowledging it. The item is then resent
+    /// or dropped.
     Unacknowledged {
         item: Item,
     },

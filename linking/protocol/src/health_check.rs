@@ -22,7 +22,8 @@ const UNWANTED_MAX: Duration = Duration::from_secs(5);
 /// Delay before a "not authorized" PUBACK is reported as a fault, because the repeated handshake
 /// may give a more precise reason.
 const FORBIDDEN_MAX: Duration = Duration::from_secs(5);
-/// How long the fault stays after the last refusal, unless the remote accepts a message earlier.
+/// How long a "not authorized" fault is shown after the last refused message, unless the remote
+/// accepts a message earlier.
 const FORBIDDEN_SHOWN: Duration = Duration::from_secs(60);
 /// Minimum interval between repeated handshakes. It doubles while they find no problem, because
 /// each may cause a full route bootstrap.

@@ -26,7 +26,8 @@ use spanmq_reason_code::ReasonCode;
 use std::time::Duration;
 use strum::IntoStaticStr;
 
-/// Heartbeat interval. A reconnect also forces a bootstrap if the last acknowledgement is older.
+/// Interval between heartbeats. After a reconnect, all routes are sent again if the remote's last
+/// acknowledgement is older than this.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for the SUBACK, and again for the handshake response and its PUBACK (W-20). Three round
 /// trips are added to it.

@@ -22,11 +22,11 @@ use crate::crossing::{receives, sends_synced};
 pub const READER_SUFFIX: &str = ":retained";
 /// Maximum number of topics that are compared individually; above it, all topics are compared.
 const SUSPECT_TOPICS_MAX: usize = 100;
-/// Maximum number of topics whose last direction is tracked; above it, the map is cleared and all
-/// topics are compared.
+/// Maximum number of topics for which the direction (sent or received) of the last retained message
+/// is tracked; above it, the map is cleared and all topics are compared.
 const DIRECTIONS_MAX: usize = 100_000;
-/// Consecutive trial logins that must disconnect the link before the reader is blamed for it. A
-/// single disconnect may be a network failure.
+/// After this many consecutive disconnects of the link during a trial login of the retained-message
+/// reader, that login counts as the cause. A single one may be a network failure.
 const DISPLACED_MAX: u32 = 2;
 
 /// `retained_sync` in the status of a link: the running comparison, or else the last one.
@@ -70,8 +70,8 @@ pub enum Reading {
 impl Trials {
     pub fn reading(&mut self, connection: SystemTime) -> Reading {
         if self.displaced >= DISPLACED_MAX {
-            // Skip the reader for the first connection after the failed trials. Later connections
-            // try again, because the remote may have been reconfigured.
+            // Trial logins of the retained-message reader kept disconnecting the link, so skip it
+            // for one connection. Later ones retry, as the remote may have been reconfigured.
             self.verdict.get_or_insert((connection, Reading::Displaces));
         }
         self.verdict.filter(|(of, _)| *of == connection).map_or(Reading::Untried, |(_, it)| it)
@@ -200,14 +200,14 @@ impl SuspectTopics {
         self.due = Some(Scope::All);
     }
 
-    /// Notes that the remote may have lost its values: it has no session for the link, or its state
-    /// is unknown.
+    /// Notes that the remote may have lost its retained messages: it has no session for the link,
+    /// or its state is unknown.
     pub fn suspect_remote(&mut self) {
         self.is_remote_new = true;
     }
 
-    /// Takes the scope of the comparison that is due. The flag is set for a full comparison if the
-    /// remote may have lost its values.
+    /// Takes the topics whose retained messages are due for comparison. The flag is true if all
+    /// topics are due and the remote may have lost its retained messages.
     pub fn take(&mut self) -> Option<(Scope, bool)> {
         let scope = self.due.take()?;
         let is_remote_new = scope == Scope::All && std::mem::take(&mut self.is_remote_new);

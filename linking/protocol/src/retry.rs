@@ -26,7 +26,8 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// `base` is the interval between the starts of two attempts, before jitter.
+    /// Creates a retry schedule. `base` is the interval between the starts of two attempts, before
+    /// jitter.
     pub(crate) fn new(base: Duration) -> Retry {
         Retry {
             base,

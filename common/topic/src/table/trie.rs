@@ -230,7 +230,7 @@ impl<V> WildTrie<V> {
                 text.get(*text_at as usize).copied().map_or(0, u32::from)
             }
         });
-        // Most leaves may match, so collect the hits and prefetch their entries too.
+        // Many filters may match, so collect them first and prefetch their entries together.
         let mut hits = SmallVec::<[u32; AHEAD]>::new();
         for (leaf, text_at) in leaves {
             let (entry, matches) = match self.deep_filter(*leaf) {
@@ -411,7 +411,7 @@ impl<V> WildTrie<V> {
         let word_at = self.node(at).text_at as usize;
         let (word, _) =
             filter.get(word_at..).map(split_word).expect("a leaf has a word for its edge");
-        // One past the end when the filter ends with this word: then `get(text_at..)` is None.
+        // If the filter ends with this level, the offset is past its end and `get` returns `None`.
         let node = Node::new(at, level, number(word_at + word.len() + 1));
         let new = put(&mut self.nodes, &mut self.free_nodes, node);
         self.attach(at, level, new);

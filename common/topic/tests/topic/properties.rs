@@ -13,7 +13,7 @@ fn parsed(filters: &[String]) -> Vec<TopicFilter> {
     filters.iter().map(|filter| TopicFilter::new(filter.as_str()).unwrap()).collect()
 }
 
-/// Uses few distinct words, so that random filters and names often match.
+/// Generates a topic level from a small set, so that random filters and names often match.
 fn word() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["a", "b", "$x", "", "a-word-longer-than-the-inline-form"])
 }

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn throttle_caps_idle_credit_and_holds_rate_with_large_messages() {
+    fn throttle_holds_its_rate_despite_idle_time_and_large_messages() {
         let (start, mut throttle, mut written) = (Instant::now(), Throttle::default(), 0);
         throttle.set(Some(10_000));
         throttle.available_bytes(start, 0);

@@ -17,11 +17,12 @@ pub struct VolumeRecord {
     /// The start of the period, in Unix seconds.
     pub since_s: u64,
     pub bytes: u64,
-    /// The node's counter at the time `bytes` was computed. It makes storing a record idempotent.
+    /// The node's byte counter when `bytes` was computed, so that no traffic is counted twice.
     pub counter: Counter,
 }
 
-/// The bytes that a link has transferred on one node since the start identified by `run`.
+/// The bytes that a link has transferred on one node since counting began. `run` identifies that
+/// beginning, so that a restarted counter is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     pub run: u64,

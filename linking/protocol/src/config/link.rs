@@ -22,7 +22,7 @@ pub const POOL_UNSET: u32 = 8;
 pub struct LinkConfig {
     /// Name of the link and of the remote cluster.
     pub name: String,
-    /// Default: true.
+    /// Whether the link is enabled. Default: true.
     pub enable: bool,
     pub server: Servers,
     /// Prefix of all client ids (W-4). Default: name of this cluster.

@@ -13,14 +13,14 @@ use crate::topics::{may_cross, may_leave};
 pub struct MqttOptions {
     /// Topic filters of the messages to send to the remote. Default: none.
     pub send: TopicList,
-    /// Default: the newest MQTT version that the remote accepts.
+    /// The MQTT version to connect with. Default: the newest that the remote accepts.
     pub version: MqttVersion,
     /// With MQTT 3.1.1, try to connect with the bridge bit set in the protocol level. Default:
     /// true.
     pub bridge: bool,
     /// Preserve the retain flag of outgoing messages. Default: true.
     pub retain: bool,
-    /// Default: 30 s.
+    /// The MQTT Keep Alive interval to request. Default: 30 s.
     pub keepalive: Span,
     /// How long the remote is asked to keep the session (5.0). Default: one day.
     pub session_expiry: Span,

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SslConfig {
-    /// Default: false.
+    /// Whether the link connects with TLS. Default: false.
     pub enable: bool,
     /// A file path, or inline PEM text that each node saves to a file (C-10). `None` selects the
     /// system's root certificates.
@@ -18,13 +18,13 @@ pub struct SslConfig {
     pub keyfile: Option<Secret>,
     /// Password of the private key.
     pub password: Option<Secret>,
-    /// Default: `verify_peer`.
+    /// Whether the server's certificate is verified. Default: `verify_peer`.
     pub verify: Verify,
-    /// Default: the server's host name, unless it is an IP address.
+    /// The name sent as SNI. Default: the server's host name, unless it is an IP address.
     pub server_name_indication: ServerName,
     /// Maximum number of intermediate certificates in a chain. Default: 10.
     pub depth: u32,
-    /// Default: TLS 1.3 and 1.2.
+    /// The allowed TLS versions. Default: 1.3 and 1.2.
     pub versions: Vec<TlsVersion>,
     /// Protocol names offered in the handshake. Default: none.
     pub alpn: Vec<String>,

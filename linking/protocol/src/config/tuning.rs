@@ -109,15 +109,17 @@ pub enum HopBufferMode {
 /// Settings of the buffer in which each node queues a link's outgoing messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BufferConfig {
-    /// Default: disk.
+    /// Whether messages are buffered on disk or in memory. Default: disk.
     pub mode: BufferMode,
-    /// Default: 1 GB. `resource_opts.max_buffer_bytes` sets it too.
+    /// Size limit of the buffer on disk, also set by `resource_opts.max_buffer_bytes`. Default: 1
+    /// GB.
     pub disk_max_bytes: ByteSize,
-    /// Default: 64 MB.
+    /// Size limit of the buffer in memory. Default: 64 MB.
     pub memory_max_bytes: ByteSize,
-    /// Default: infinity. `resource_opts.request_ttl` sets it too.
+    /// How long a message may stay buffered, also set by `resource_opts.request_ttl`. Default:
+    /// infinity.
     pub max_age: DurationOrInfinity,
-    /// Default: drop the oldest.
+    /// What to do when the buffer is full. Default: drop the oldest message.
     pub overflow: Overflow,
     pub replay_rate: ReplayRate,
     /// The link's traffic classes (`classes`). Default: none.

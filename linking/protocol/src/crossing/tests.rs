@@ -5,7 +5,7 @@ use crate::config::{ParseContext, Reveal, parse_create};
 use crate::mqtt::tests::{link, record};
 
 #[test]
-fn plain_cluster_link_alters_no_message_and_stores_no_extra_fields() {
+fn default_cluster_link_adds_nothing_to_messages_or_its_stored_config() {
     let plain = link(json!({ "protocol": "link" }));
     assert!(matches!(leave(&plain, &record(1), None, "us#1"), Ok(Cow::Borrowed(_))));
     let stored = plain.to_json(Reveal::Stored);

@@ -20,7 +20,7 @@ pub struct TransitDemand<'a> {
 }
 
 impl<'a> TransitDemand<'a> {
-    /// `asked` is the name of the transit link over which the routes will be requested.
+    /// Starts an empty set of routes to request over the transit link named `asked`.
     pub fn new(local_cluster: &'a str, asked: &'a str) -> Self {
         Self { local_cluster, asked, paths: BTreeMap::new() }
     }

@@ -91,7 +91,7 @@ impl Expiry {
                     if replaced {
                         entry.sweep = Some(Sweep::new(now));
                     } else if let Some(sweep) = &mut entry.sweep {
-                        // Restart the tracking: the old connection's batches will never be applied.
+                        // Start over: the old connection's route batches will never be applied.
                         *sweep = Sweep::new(now);
                     }
                 }

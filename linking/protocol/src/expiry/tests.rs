@@ -49,7 +49,7 @@ fn hold(cluster: &str) -> Command {
 }
 
 #[test]
-fn silent_actor_expires_if_a_sibling_is_active_after_its_ttl() {
+fn silent_actor_expires_after_its_ttl_if_another_remote_node_is_active() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("eu", "n2", 1, false);

@@ -119,8 +119,8 @@ impl Forwarder {
         if let State::Connected { window, .. } = self.state { window.connections() } else { 1 }
     }
 
-    /// Handles an event and returns the commands to perform, in order. A late event changes nothing
-    /// but a counter.
+    /// Handles an event and returns the commands to perform, in order. An event that no longer
+    /// applies, such as a duplicate acknowledgement, changes at most a counter.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();
         match event {
@@ -382,8 +382,9 @@ impl Forwarder {
         }
     }
 
-    /// On a watchdog timeout, counts a strike against each unacknowledged item that precedes an
-    /// acknowledged one, and drops it at the limit. A dead connection causes no strikes.
+    /// After an acknowledgement timeout, counts a failure for each unacknowledged item that
+    /// precedes an acknowledged one, and drops the item at `SILENCES_MAX`. A dead connection counts
+    /// no failures.
     fn strike_unanswered(&mut self, out: &mut Vec<Command>) {
         let is_answered =
             |it: &WindowSlot| it.settled && it.sent_before && it.item.qos != Qos::AtMostOnce;
@@ -417,7 +418,7 @@ impl Forwarder {
         }
         (self.cursor, self.inflight, self.is_full, self.progress) = (0, 0, false, None);
         self.fail_departing();
-        // Return the items to the buffer, unless some have strikes, which must keep adding up.
+        // Return the items to the buffer, unless that would lose an item's count of missed acks.
         if self.settings.has_classes
             && reason.word != ReasonWord::UnackedTooLong
             && self.queue.iter().all(|entry| entry.silences == 0)

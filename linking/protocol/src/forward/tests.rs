@@ -156,7 +156,7 @@ fn a_smaller_window_after_a_reconnect_is_respected() {
 }
 
 #[test]
-fn reason_codes_below_0x80_are_success_and_the_others_are_final() {
+fn puback_with_an_error_code_fails_the_message_without_a_retry() {
     let (mut rig, _) = Rig::with(4, items(1..=4));
     for (seq, code, outcome) in [
         (1, 0x00, Outcome::Held),

@@ -36,7 +36,8 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// `set` is the link's `max_inflight`, and `theirs` the remote's Receive Maximum.
+    /// Creates a window from `set`, the link's `max_inflight`, and `theirs`, the remote's Receive
+    /// Maximum.
     pub(crate) fn new(set: Option<u16>, theirs: Option<u16>) -> Window {
         let theirs = usize::from(theirs.unwrap_or(u16::MAX).max(1));
         let max = theirs.min(set.map_or(MOST, |set| usize::from(set.max(1))));

@@ -88,7 +88,7 @@ fn refusal_fault_clears_after_a_delivery_or_one_minute() {
 }
 
 #[test]
-fn handshakes_back_off_until_a_new_symptom_appears() {
+fn repeated_handshakes_back_off_until_a_different_problem_appears() {
     let mut rig = Rig::new();
     let unwanted = |answers: &mut AckCounts| answers.unwanted += 1;
     let (asked, fault) = rig.during(3_600, unwanted);

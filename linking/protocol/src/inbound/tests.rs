@@ -34,7 +34,7 @@ fn dropped<T>(decision: Result<T, Dropped>) -> Option<(u8, DropCause)> {
 }
 
 #[test]
-fn client_identity_is_checked_before_the_link_is_found_disabled() {
+fn wrong_client_identity_is_refused_even_if_the_link_is_disabled() {
     let (topics, rule) = (topics(&["t/#"]), InboundRule::default());
     let client = ClientIdentity::default();
     let refused = admit(None, &client);

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// Measurement period: well above a satellite round trip, and well below every timeout.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Bytes allowed on top of the measured capacity, so that the measurement can grow.
+/// Unacknowledged bytes allowed above the line's measured capacity, so that a higher capacity can
+/// be discovered.
 const FLOOR_BYTES: u64 = 4 * 1024;
 /// Initial capacity estimate. Together with `FLOOR_BYTES`, about TCP's initial window.
 const FIRST_BYTES: u64 = 12 * 1024;

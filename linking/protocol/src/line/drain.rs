@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drain_estimate_allows_for_higher_priorities_and_ignores_outages() {
+    fn drain_estimate_after_an_outage_subtracts_higher_priority_traffic() {
         let (start, mut drain) = (Instant::now(), Drain::default());
         for second in 0..64 {
             drain.added(9, 400);

@@ -48,7 +48,7 @@ pub struct Verdict {
     pub is_dead: bool,
     pub wants_ping: bool,
     pub progress: Option<Progress>,
-    /// The progress was made on a queue of data, which delays anything sent after it.
+    /// The connection is working through queued data, which delays any request sent after it.
     pub is_queueing: bool,
 }
 
@@ -77,7 +77,8 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Set `is_behind_buffer` if [`Self::suspects_buffer`] was true for an earlier connection.
+    /// Starts monitoring a connection. Set `is_behind_buffer` if [`Self::suspects_buffer`] detected
+    /// a buffering proxy on an earlier connection.
     pub fn new(
         now: Instant,
         ping_period: Duration,

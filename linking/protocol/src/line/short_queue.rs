@@ -9,11 +9,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Bytes allowed on top of those read recently, so that the rate can grow.
+/// Unread bytes allowed above the amount that the remote read recently, so that the rate can grow.
 const FLOOR_BYTES: u64 = 4 * 1024;
-/// Added to the measurement window, to cover pauses of the sender.
+/// Extra time in the window over which the remote's reads are counted, to cover sender pauses.
 const SLACK: Duration = Duration::from_millis(250);
-/// Minimum interval between probes, which drain the line to remeasure a grown round-trip time.
+/// Minimum interval between round-trip probes. A probe pauses sending until the line is empty, to
+/// detect an increased round-trip time.
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
 /// Maximum number of unanswered pings that are tracked.
 const PINGS_MAX: usize = 1_024;
@@ -75,7 +76,8 @@ impl ShortQueue {
         self.forget_old_answers(now);
     }
 
-    /// Whether a ping is due: a whole portion was written since the last one, or a probe is ready.
+    /// Whether a ping is due: enough bytes were written since the last one, or the line has emptied
+    /// for a round-trip probe.
     pub fn wants_ping(&self, written: u64) -> bool {
         written - self.pinged >= self.portion() || (self.is_probing && self.unanswered.is_empty())
     }
@@ -160,7 +162,8 @@ mod tests {
         assert!(used > 0.9, "{used}");
     }
 
-    /// The queue grows by the time that the path no longer takes, until the line is next idle.
+    /// When the round trip drops from 600 to 50 ms, the queueing delay may grow by at most those
+    /// 550 ms.
     #[test]
     fn shorter_round_trip_does_not_increase_total_latency() {
         let (_, before) = backlog_on(20_000, |_| 600);

@@ -54,7 +54,7 @@ impl<I: Iterator<Item = RouteOp>> Batches<I> {
         actor: &str,
         limits: BatchLimits,
     ) -> Batches<I> {
-        // Map, keys, incarnation, list header and operation take less than 64 bytes.
+        // Apart from the actor name and the routes, an encoded batch takes less than 64 bytes.
         let overhead = actor.len().saturating_add(64);
         Batches { ops: ops.into_iter().peekable(), limits, overhead }
     }

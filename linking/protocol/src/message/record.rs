@@ -58,7 +58,7 @@ impl Sender {
 /// `Debug` omits the content, to keep user data out of logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MessageRecord {
-    /// Globally unique; opaque.
+    /// The message ID: opaque and globally unique.
     pub id: [u8; 16],
     /// QoS of the original message, not of the PUBLISH that forwards it over the link.
     pub qos: Qos,

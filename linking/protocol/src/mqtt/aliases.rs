@@ -38,7 +38,7 @@ pub struct Aliases {
 }
 
 impl Aliases {
-    /// `max` is the remote's Topic Alias Maximum.
+    /// Creates an empty alias table. `max` is the remote's Topic Alias Maximum.
     pub fn new(max: u16) -> Self {
         Self { max: max.min(ALIASES_MAX).into(), ..Self::default() }
     }

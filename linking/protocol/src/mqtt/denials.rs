@@ -87,7 +87,8 @@ impl Denials {
         self.trial_at.is_some()
     }
 
-    /// Called once every planned filter is granted. Resets the back-off unless refusals remain.
+    /// Resets the retry back-off, unless a filter is still refused. Call it once the remote has
+    /// granted all requested filters.
     pub(super) fn all_granted(&mut self) {
         if self.denied.is_empty() {
             (self.hangups, self.rounds, self.suspect) = (0, 0, None);

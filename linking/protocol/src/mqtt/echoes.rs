@@ -15,7 +15,8 @@ const ECHO_WITHIN: Duration = Duration::from_secs(5);
 const KNOWN_ECHO_WITHIN: Duration = Duration::from_secs(600);
 /// Maximum number of sent messages to remember; the oldest is evicted first.
 const SENT_MAX: usize = 65_536;
-/// Bound of the evidence score, so that this many contrary observations can reverse the conclusion.
+/// Bound of the count of echoed minus unechoed messages, so that a change in the remote's behaviour
+/// is noticed within about this many messages.
 const EVIDENCE_MAX: i8 = 8;
 
 #[derive(Debug, Default)]
@@ -68,8 +69,8 @@ impl Echoes {
             self.sent.pop_front();
             let Some((entries, open)) = self.open.get_mut(&hash) else { continue };
             *entries -= 1;
-            // Echoes arrive in order, so the oldest entry is unechoed only if all with this hash
-            // are.
+            // Echoes arrive in order, so the expired message had no echo only if no message with
+            // the same hash had one.
             if *open > *entries {
                 *open -= 1;
                 self.evidence = (self.evidence - 1).max(-EVIDENCE_MAX);

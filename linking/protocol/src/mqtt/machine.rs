@@ -46,7 +46,8 @@ struct Connection {
 }
 
 impl Session {
-    /// `recorded` holds the filters stored by the last [`Command::Record`] on any node.
+    /// Creates the state machine. `recorded` holds the filters that the remote session may be
+    /// subscribed to, as stored by the last [`Command::Record`] on any node.
     pub fn new(link: Arc<LinkConfig>, recorded: Filters, entropy: Entropy, now: Instant) -> Self {
         let options = link.mqtt.clone().unwrap_or_default();
         let mut topics = link.prefixes.there(&link.topics);
@@ -189,11 +190,11 @@ impl Session {
         self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing, out);
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
-            // The advice for these reasons is about `$LINK/#`, which an MQTT link does not use.
+            // Use a generic reason: these two advise on `$LINK/#`, which MQTT links do not use.
             ReasonWord::AclDenied | ReasonWord::RemoteProtocolError => {
                 self.reason.word = ReasonWord::SessionEnded
             }
-            // Warn explicitly, because the link is up half of the time and would look healthy.
+            // Warn explicitly: with a client ID conflict, the link is often up and looks healthy.
             ReasonWord::ClientIdConflict => out.push(Command::Warn(self.reason.clone())),
             _ => {}
         }

@@ -260,8 +260,8 @@ impl Outbox {
         ) {
             let failures = self.failures.entry(flight.message).or_default();
             failures.refusals += 1;
-            // Keep retrying on "Quota exceeded": a full disk or used-up quota would refuse the next
-            // message too. Retained messages are the exception, as only their store may be full.
+            // Retry "Quota exceeded" without limit, as the next message would be refused too. Not
+            // for a retained message: only the remote's retained store may be full.
             if failures.refusals < REFUSALS_MAX
                 || (code == ReasonCode::QUOTA_EXCEEDED && !flight.retain)
             {

@@ -24,7 +24,7 @@ pub(super) fn plan(
     limit: usize,
     is_denied: impl Fn(&str) -> bool,
 ) -> Plan {
-    // Replace a refused filter with the configured one, which may be all that the remote allows.
+    // Replace a refused filter with its covering `topics` filter, which the remote may allow.
     let allowed = wanted.iter().filter_map(|filter| {
         match filter.len() > FILTER_BYTES_MAX || is_denied(filter) {
             true => topics.iter().find(|topic| is_subset(filter, topic) && !is_denied(topic)),
@@ -48,8 +48,8 @@ pub(super) fn plan(
             filters.insert(0, topic.clone());
             is_widened = true;
         }
-        // This drops filters only if the remote has refused a broad filter, which the status
-        // reports.
+        // Filters are cut off here only if the remote refused the broad filter that would replace
+        // them. The link's status reports that refusal.
         filters.truncate(limit.max(topics.len()));
     }
     let may_use =

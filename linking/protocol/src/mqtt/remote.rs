@@ -31,7 +31,7 @@ pub struct SessionReport {
     pub maximum_qos: u8,
     pub maximum_packet_size: Option<u32>,
     pub retain_available: bool,
-    /// `None` with MQTT 3.1.1, which does not report a session expiry.
+    /// The session expiry in effect, in seconds; `None` with MQTT 3.1.1, which does not report it.
     pub session_expiry_s: Option<u64>,
 }
 

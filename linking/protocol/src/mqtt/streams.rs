@@ -77,7 +77,7 @@ pub enum SendResult {
     Unsent,
     /// Sent but not confirmed; the node must offer it again.
     Unconfirmed,
-    /// Finished, with this MQTT reason code.
+    /// The message needs no further attempt; this MQTT reason code is its final result.
     Code(ReasonCode),
     Expired,
     /// Abandoned, because the remote does not acknowledge it.

@@ -94,8 +94,8 @@ impl Subscriptions {
         self.granted.keys().any(|wide| is_subset(filter, wide) && self.plan.filters.contains(wide))
     }
 
-    /// Describes one refused filter. `is_covered` selects whether a broader subscription covers it;
-    /// if none does, its messages are missed.
+    /// Describes one filter that the remote refused. `is_covered` selects between filters that a
+    /// broader subscription covers and filters whose messages are therefore missed.
     fn denial(&self, is_covered: bool) -> Option<String> {
         // Iterate in reverse: `#` sorts first, and a client's own filter is more informative than
         // the broad fallback filter.
@@ -265,7 +265,7 @@ impl Subscriptions {
         }
     }
 
-    /// Recomputes the subscription plan if needed. Returns whether there is work to do.
+    /// Recomputes the filters to subscribe to, if needed. Returns whether there is work to do.
     fn plan_again(&mut self, now: Instant) -> bool {
         let mut denials = std::mem::take(&mut self.denials);
         // Do not retry a refused filter that a fallback filter covers, as that would duplicate

@@ -195,7 +195,7 @@ proptest! {
 }
 
 #[test]
-fn receive_maximum_is_respected_and_disconnect_returns_unsent_messages() {
+fn message_held_back_by_receive_maximum_is_reported_unsent_on_disconnect() {
     let mut rig = Rig::new(|remote| remote.receive_maximum = Some(2));
     let ids = rig.offer(4);
     assert_eq!(ids.len(), 2);
@@ -288,7 +288,7 @@ fn filter_of_a_delayed_suback_is_subscribed_before_it_is_replicated() {
 }
 
 #[test]
-fn sends_by_priority_across_nodes_and_reserves_space_for_higher_ones() {
+fn higher_priority_messages_from_any_node_are_admitted_and_sent_first() {
     let mut rig = Rig::new(|_| {});
     let mut offer = |node, messages: &[(u8, u8)]| {
         let messages = messages.iter().map(|&(number, priority)| {

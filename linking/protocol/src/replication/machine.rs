@@ -319,7 +319,7 @@ impl Replication {
         self.acknowledged_at = Some(now);
         self.heartbeat_at = now + self.settings.heartbeat_interval;
         if need || !self.bootstrapped || stale {
-            // Report the phase first: the snapshot may be fed back while its command is performed.
+            // Report the phase first: `TakeSnapshot` may complete the bootstrap synchronously.
             self.show_quietly(Phase::Bootstrapping, out);
             self.start_bootstrap(now, out);
         } else {

@@ -69,8 +69,8 @@ impl ReadPlan {
 
     /// Handles a SUBACK refusal of `filter` while the connection had `granted` subscriptions.
     pub fn refused(&mut self, filter: &str, code: ReasonCode, granted: usize) -> Refusal {
-        // MQTT 3.1.1 has only one failure code, so assume a quota unless the filter was the only
-        // one.
+        // MQTT 3.1.1 has only one failure code, so assume that the remote's subscription limit was
+        // reached, unless the connection had no other subscription.
         if matches!(code, ReasonCode::UNSPECIFIED_ERROR | ReasonCode::QUOTA_EXCEEDED) && granted > 0
         {
             self.at_once = self.at_once.min(granted);
@@ -82,7 +82,7 @@ impl ReadPlan {
     }
 
     /// Handles a disconnect with `held` subscriptions granted or requested. Returns whether the
-    /// plan has changed, so that the next attempt will differ.
+    /// next attempt will read different filters, or fewer at once.
     pub fn interrupted(&mut self, word: ReasonWord, held: usize, was_subscribing: bool) -> bool {
         let Some(filter) = self.pending.front().cloned() else { return false };
         let is_refusal =
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_plan_resumes_and_splits_a_twice_interrupted_filter() {
+    fn reading_resumes_after_a_disconnect_and_splits_the_filter_after_two() {
         let mut plan = plan(&["a/#", "b/#"], ["b/1/state".to_owned()]);
         plan.done("a/#");
         assert!(!plan.interrupted(ReasonWord::ConnectionLost, 1, false));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_adapts_to_a_subscription_quota() {
+    fn fewer_filters_are_read_at_once_after_hitting_a_subscription_quota() {
         let mut plan = plan(&["a", "b"], []);
         assert_eq!(plan.refused("b", 0x80.into(), 50), Refusal::OverQuota);
         assert_eq!((plan.at_once, plan.next(100).len()), (50, 2));

@@ -111,7 +111,7 @@ impl<'a> HttpRequest<'a> {
             has_gap |= value.is_empty() && !out.contains('?');
             out.extend(utf8_percent_encode(value, IN_URL));
         });
-        // Proxies resolve `..` even if its slashes are encoded.
+        // Decode slashes before checking for `..`: proxies resolve it even between encoded ones.
         let path =
             target.split('?').next().unwrap_or_default().replace("%2F", "/").replace("%5C", "/");
         let has_dots = path.split('/').any(|level| [".", ".."].contains(&level));
@@ -135,7 +135,7 @@ impl<'a> HttpRequest<'a> {
                 "the URL or a header would exceed 8,000 bytes",
             ));
         }
-        // Ignore the publisher's content type: a 415 response to it would block all other messages.
+        // Ignore the publisher's content type: a 415 for it is retried and would block the link.
         let content_type = match event.is_raw_in(&http.body) {
             false => "application/json",
             true if http.body.is_base64 => "text/plain",
@@ -149,7 +149,8 @@ impl<'a> HttpRequest<'a> {
         Ok(())
     }
 
-    /// Adds the headers of Standard Webhooks, and returns the body. None: no message was added.
+    /// Adds the Standard Webhooks headers and returns the body; `None` if the request has no
+    /// message.
     pub fn finish(&mut self, credentials: &HttpCredentials, now_s: u64) -> Option<Bytes> {
         let (mut id, last) = self.ids.take()?;
         let body = match &self.bodies[..] {

@@ -39,7 +39,7 @@ impl KafkaRecord {
             has_gap |= value.is_empty();
             out.extend(value.chars().map(allowed));
         });
-        // Kafka's internal topics begin with two underscores.
+        // A placeholder must not select one of Kafka's internal topics, which begin with `__`.
         if has_gap
             || !KafkaOptions::is_topic(&topic)
             || (topic.starts_with("__") && !kafka.topic.is_fixed())

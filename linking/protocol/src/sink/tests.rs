@@ -115,7 +115,7 @@ fn invalid_sink_settings_are_refused_with_advice() {
 }
 
 #[test]
-fn binary_payload_is_base64_encoded_sent_raw_or_refused() {
+fn body_template_decides_if_a_binary_payload_is_base64_raw_or_refused() {
     let binary = record("c", "t/1", &[0xFF, 0, 1]);
     let body = |http| request(json!({ "http": http }), &binary).map(|request| request.2);
     let all: Value = serde_json::from_slice(&body(json!({})).unwrap()).unwrap();

@@ -11,7 +11,8 @@ pub(super) struct Node {
     /// The interned word on the edge from the parent to this node.
     pub(super) level: LevelId,
     pub(super) plus: u32,
-    /// The entry of the filter that ends at this node; `hash` is that of the same filter plus `/#`.
+    /// Entry index of the filter that ends at this node. `hash` is the index for that filter +
+    /// `/#`.
     pub(super) here: u32,
     pub(super) hash: u32,
     pub(super) first_level: LevelId,
@@ -39,7 +40,7 @@ impl Node {
         [self.plus, self.here, self.hash, self.first] == [NONE; 4] && self.spilled == 0
     }
 
-    /// If this node has exactly one entry, directly or in an inline leaf, returns it as a leaf.
+    /// If exactly one filter is stored at this node or in a leaf child, returns it as a leaf.
     pub(super) fn only_entry(&self, leaf: impl Fn(u32) -> u32) -> Option<u32> {
         let mut held = [self.here, self.hash, self.plus, self.first]
             .into_iter()

@@ -27,12 +27,12 @@ pub struct HttpOptions {
     pub origin: String,
     /// Path and query.
     pub target: Template,
-    /// Default: POST.
+    /// The HTTP request method. Default: POST.
     pub method: &'static str,
     /// Request headers. A value may be a secret or a `file://PATH` reference.
     #[debug(skip)]
     pub headers: Vec<(String, Template)>,
-    /// Default: a JSON object with all fields of the message.
+    /// Template of the request body. Default: a JSON object with all fields of the message.
     pub body: Body,
     /// Maximum messages per request. If above 1, the body is a JSON array. Default: 1.
     pub batch_size: u32,

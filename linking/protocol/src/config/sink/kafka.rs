@@ -29,7 +29,7 @@ pub struct KafkaOptions {
     pub value: Body,
     /// Whether to use `acks = all` and an idempotent producer. Default: true.
     pub waits_for_replicas: bool,
-    /// Default: none.
+    /// The compression codec for record batches. Default: none.
     pub compression: KafkaCompression,
     /// The SASL mechanism used with `username` and `password`. Default: PLAIN.
     pub sasl: Sasl,

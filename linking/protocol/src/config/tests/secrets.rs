@@ -80,7 +80,7 @@ fn redaction_placeholder_is_literal_in_non_secret_fields() {
 }
 
 #[test]
-fn password_file_reference_is_shown_and_numeric_password_is_text() {
+fn password_may_be_a_number_or_an_unredacted_file_reference() {
     let link = created(json!({ "password": "file:///run/secrets/clink" }));
     assert_eq!(link.to_json(Reveal::Redacted)["password"], "file:///run/secrets/clink");
     let password = link.password.unwrap();
