@@ -42,7 +42,7 @@ struct Args {
     /// Two short runs with fixed seeds, for CI: at most five minutes on two cores
     #[arg(long, group = "what")]
     short: bool,
-    /// About thirty minutes: all faults, and a test that the checkers find planted bugs
+    /// About thirty minutes of runs with all faults, and a test that the checkers find planted bugs
     #[arg(long, group = "what")]
     long: bool,
     /// Runs with new seeds for this long: 90s, 30m, 8h
@@ -116,7 +116,7 @@ enum Command {
         /// The first seed
         #[arg(long, value_name = "SEED", default_value_t = 1)]
         from: u64,
-        /// Length of the outage
+        /// How long the HTTP and Kafka receivers are down
         #[arg(long, value_name = "TIME", default_value = "70s")]
         outage: String,
     },
@@ -127,7 +127,7 @@ enum Command {
         /// How many sites
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=400))]
         count: u16,
-        /// How long the sites are cut off
+        /// How long the sites are cut off from the hub
         #[arg(long, value_name = "TIME", default_value = "60s")]
         cut: String,
     },

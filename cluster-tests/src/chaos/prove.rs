@@ -1,5 +1,5 @@
-//! Runs the mutants. The intended checker must detect each planted bug, and the same run must pass
-//! without the bug.
+//! Tests the chaos checkers with mutants, which are nodes with a planted bug. The intended checker
+//! must detect each bug, and the same run must pass without the bug.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub struct Proof {
     pub caught_by: Option<String>,
     /// Number of seeds tried.
     pub tried: u64,
-    /// Guarantees other than the expected ones that were also violated.
+    /// Guarantees that the planted bug violated in addition to those it was expected to break.
     pub others: Vec<Promise>,
     /// The verdict of the control run without the bug.
     pub control: Verdict,

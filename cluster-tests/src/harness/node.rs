@@ -163,8 +163,8 @@ impl Node {
         Ok(())
     }
 
-    /// The address to pass for `flag`: `first` on the first start, and the previous address on a
-    /// restart.
+    /// The listen address to pass as the value of `flag`: `first` on the node's first start, and
+    /// the address of its previous run on a restart.
     fn address_for(&self, flag: &str, first: &str) -> String {
         let known = self.addresses.as_ref().and_then(|a| match flag {
             "--listen-cluster" => Some(a.cluster),

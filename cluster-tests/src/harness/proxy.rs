@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The chunk size on a line with a bandwidth limit: about one IP packet.
+/// The size of the chunks that a bandwidth-limited proxy forwards: about one IP packet.
 const PACKET_BYTES: usize = 1_500;
 const CATCH_UP: Duration = Duration::from_millis(20);
 /// The receive buffer size of a [`FaultProxy::line`]. The kernel acknowledges this much data before
@@ -93,7 +93,7 @@ impl Effects {
         self.paced_pieces.fetch_add(1, Ordering::Relaxed);
         let mut free_at =
             self.free_at[direction as usize].lock().unwrap_or_else(PoisonError::into_inner);
-        // Allow catching up by `CATCH_UP`, so that a late timer does not reduce the bandwidth.
+        // Start up to `CATCH_UP` in the past, so that a late timer does not reduce the bandwidth.
         let earliest = Instant::now() - CATCH_UP;
         let takes = Duration::from_secs(bytes as u64) / bytes_per_s;
         let end = free_at.map_or(earliest, |at| at.max(earliest)) + takes;

@@ -122,6 +122,8 @@ impl Rest {
         Ok(String::from_utf8_lossy(&piece[..length]).into_owned())
     }
 
+    /// Sends a GET request.
+    ///
     /// # Errors
     /// When there is no response. An HTTP error status is returned as `Ok`.
     pub fn get(&self, path: &str) -> anyhow::Result<RestResponse> {
@@ -129,6 +131,8 @@ impl Rest {
         answer(self.agent.get(url).header("authorization", &self.authorization).call()?)
     }
 
+    /// Sends a DELETE request.
+    ///
     /// # Errors
     /// As [`Rest::get`].
     pub fn delete(&self, path: &str) -> anyhow::Result<RestResponse> {
@@ -136,6 +140,8 @@ impl Rest {
         answer(self.agent.delete(url).header("authorization", &self.authorization).call()?)
     }
 
+    /// Sends a POST request with a JSON body.
+    ///
     /// # Errors
     /// As [`Rest::get`].
     pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<RestResponse> {
@@ -143,6 +149,8 @@ impl Rest {
         answer(request.header("authorization", &self.authorization).send_json(body)?)
     }
 
+    /// Sends a PUT request with a JSON body.
+    ///
     /// # Errors
     /// As [`Rest::get`].
     pub fn put(&self, path: &str, body: &Value) -> anyhow::Result<RestResponse> {

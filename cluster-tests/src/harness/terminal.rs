@@ -26,7 +26,7 @@ struct Captured {
 
 /// A command running in a pseudo terminal. Dropping it kills the command.
 pub struct Terminal {
-    /// `None` after `close`.
+    /// The pseudo terminal, or `None` after `close`.
     pty: Option<Arc<Pty>>,
     child: Child,
     captured: Arc<Mutex<Captured>>,
@@ -77,8 +77,10 @@ impl Terminal {
         self.pty.as_deref().context("the terminal is closed")
     }
 
+    /// A copy of the emulated screen.
+    ///
     /// # Panics
-    /// When the reader thread has panicked.
+    /// When the thread that reads the command's output has panicked.
     #[must_use]
     pub fn screen(&self) -> Screen {
         self.captured.lock().expect("the reader does not panic").parser.screen().clone()
@@ -126,6 +128,8 @@ impl Terminal {
         })
     }
 
+    /// Types `keys` into the terminal.
+    ///
     /// # Errors
     /// When the terminal is closed.
     pub fn press(&self, keys: &str) -> anyhow::Result<()> {
@@ -133,12 +137,16 @@ impl Terminal {
         Ok(())
     }
 
+    /// Sends `signal` to the command.
+    ///
     /// # Errors
     /// When the command has ended.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         Ok(kill(Pid::from_raw(i32::try_from(self.child.id())?), signal)?)
     }
 
+    /// Changes the size of the terminal.
+    ///
     /// # Errors
     /// When a dimension is 0, or the terminal cannot be resized.
     pub fn resize(&self, columns: u16, rows: u16) -> anyhow::Result<()> {

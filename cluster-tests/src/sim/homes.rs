@@ -59,8 +59,8 @@ impl Disk {
 struct Serving {
     server: Primary,
     inbox: Inbox,
-    /// The journal's end after the oldest record was rewritten. That record is purged once this
-    /// position is confirmed.
+    /// During journal cleaning: the journal's end position just after the oldest record was copied
+    /// there. The original is purged once the mirrors have confirmed this position.
     purging: Option<u64>,
 }
 
@@ -70,8 +70,8 @@ struct Node {
     backup: Disk,
     known: Home,
     serving: Option<Serving>,
-    /// A failover poll in progress: the register as read, the nodes still to ask, and their
-    /// replies.
+    /// A failover in progress, in which this node asks the others for the status of their copies:
+    /// the home's register, the nodes still to ask, and the replies so far.
     poll: Option<(Home, Vec<NodeId>, Vec<CopyStatus>)>,
     /// The number of the replication stream from which this node accepts appends.
     follows: Option<u64>,
@@ -88,7 +88,7 @@ struct Stream {
     number: u64,
     from: usize,
     to: usize,
-    /// Whether the primary's end is still open. Frames in flight arrive even after it closes.
+    /// Whether the primary still has this stream open. Frames in flight arrive even if not.
     is_open: bool,
     sent: Option<u64>,
     frames: VecDeque<Frame>,
@@ -105,7 +105,7 @@ struct World {
     streams: Vec<Stream>,
     wanted: Vec<NodeId>,
     acknowledged: BTreeSet<u64>,
-    /// The one node that has lost records and has not caught up since.
+    /// The node, if any, that has lost journal records and not caught up since. At most one has.
     damaged: Option<usize>,
     numbers: u64,
     is_healed: bool,
@@ -181,7 +181,7 @@ impl World {
         self.numbers
     }
 
-    /// Checks that every in-sync copy, which could take over without a poll, has these messages.
+    /// Checks that every in-sync copy has `messages`, because any of them may become the primary.
     fn check<'a>(&self, mut messages: impl Iterator<Item = &'a u64>) -> Result<(), String> {
         let trusted = self.nodes.iter().filter(|node| self.register.in_sync.contains(&node.copy));
         match messages.find(|message| trusted.clone().any(|node| !node.disk.has(**message))) {
@@ -278,8 +278,8 @@ impl World {
         if next.version != self.register.version + 1 {
             return Ok(());
         }
-        // A damaged node counts as repaired only when its current run is in sync. Leaving the
-        // register is not enough, because a late reply from its previous run may add it back.
+        // A damaged node counts as repaired only when its current run is in sync. Dropping out of
+        // the in-sync set is not enough: a late reply from its previous run may add it back.
         self.damaged.take_if(|at| next.in_sync.contains(&self.nodes[*at].copy));
         self.register = next;
         self.check(self.acknowledged.iter())
@@ -331,14 +331,14 @@ impl World {
             }
             self.nodes[at].poll = Some((home, others, answers));
         } else {
-            // The guarantee assumes that a damaged copy hears from an intact one, so it waits for a
-            // reply.
+            // Failover is only safe if a node with a damaged journal hears from an intact copy, so
+            // such a node waits for at least one reply.
             let waits = answers.is_empty() && self.damaged == Some(at);
             self.proposals.extend(fail_over(&home, &self.copy_status(at), &answers, waits));
         }
     }
 
-    /// Starts journal cleaning by rewriting the oldest record at the end.
+    /// Starts journal cleaning by copying the oldest record to the end of the journal.
     fn clean(&mut self, at: usize) {
         let Node { serving: Some(serving), disk, .. } = &mut self.nodes[at] else { return };
         if let Some(oldest) = disk.messages.front().copied().filter(|_| serving.purging.is_none()) {
@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_omitted_safety_rule_loses_a_message() {
+    fn omitting_any_replication_safety_rule_loses_a_message() {
         for bug in [
             Bug::AcknowledgedEarly,
             Bug::OldServerAnswers,

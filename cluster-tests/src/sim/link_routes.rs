@@ -29,7 +29,7 @@ const BAD_STEPS: usize = 300;
 /// The routes must converge within this time after the network recovers.
 const HEALED: Duration = Duration::from_secs(20);
 
-/// The upstream's route store, which follows the rules W-13 and W-15.
+/// The simulated upstream cluster's store of the routes that it has received (W-13, W-15).
 #[derive(Default)]
 struct Store {
     actors: BTreeMap<String, (u64, BTreeSet<RouteKey>)>,
@@ -90,7 +90,7 @@ struct World {
     connection: Option<UpstreamConnection>,
     to_upstream: VecDeque<replication::Packet>,
     to_actor: VecDeque<ToActor>,
-    /// Pending responses. They travel through another node, so they may be reordered or lost.
+    /// Responses on their way to the actor. They pass another node, so may be reordered or lost.
     answers: Vec<(Bytes, Bytes)>,
     tokens: u64,
     pending: BTreeMap<PublishToken, PacketToken>,

@@ -50,7 +50,7 @@ struct World {
     wires: u64,
     healed: bool,
     next_message: u64,
-    /// Messages that were acknowledged to their publisher as held.
+    /// Messages whose publisher was told that they are held, so they must be delivered.
     held: BTreeSet<u64>,
     answered: BTreeSet<u64>,
     /// The messages in the order in which they were stored, each with the number of sender and

@@ -118,8 +118,8 @@ impl Downstream {
         }
     }
 
-    /// Adds the routes of one subscription, which are its intersections with the link's topics. The
-    /// oldest profile sends only the first.
+    /// Reports the routes of one subscription, which are its intersections with the link's topics.
+    /// The oldest simulated EMQX releases report only the first intersection.
     ///
     /// # Errors
     /// When no PUBACK arrives.

@@ -32,7 +32,7 @@ pub struct Seen {
     pub heartbeats: u32,
     /// Forwarded messages, each with the QoS at which it crossed the link.
     pub messages: Vec<(MessageRecord, u8)>,
-    /// Descriptions of the protocol violations.
+    /// Descriptions of the link protocol violations that the simulated remote has detected.
     pub errors: Vec<String>,
 }
 
@@ -85,6 +85,8 @@ impl Upstream {
         self.address
     }
 
+    /// A copy of everything that the simulated remote has received so far.
+    ///
     /// # Panics
     /// When a thread of the simulator has panicked, which is a bug in the simulator.
     #[must_use]

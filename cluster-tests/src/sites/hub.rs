@@ -18,6 +18,8 @@ pub struct Hub {
 }
 
 impl Hub {
+    /// Starts a hub of `size` nodes that sites reach at `host`.
+    ///
     /// # Errors
     /// When the hub does not start.
     pub fn start(size: usize, host: Ipv4Addr) -> Result<Self> {
@@ -76,6 +78,8 @@ impl Hub {
         Ok(on_node(&self.cluster.nodes[0], &words, 0)?.0)
     }
 
+    /// Lists the sites that have this `status`, from the REST API of the hub's first node.
+    ///
     /// # Errors
     /// When the first node does not answer.
     pub fn sites(&self, status: &str) -> Result<Vec<Value>> {

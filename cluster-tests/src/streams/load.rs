@@ -1,5 +1,5 @@
-//! State that all clients of a load share: the stop flag, the expected totals, and the ports to
-//! reconnect to.
+//! State shared by the publishers and subscribers of a load test: the stop flag, the expected
+//! message totals, and the ports to reconnect to.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -43,8 +43,8 @@ impl Deliveries {
 
     fn is_complete(&self, totals: &BTreeMap<String, u64>) -> bool {
         totals.iter().filter(|(topic, _)| self.wants(topic)).all(|(topic, total)| {
-            // Count distinct numbers: messages that are forwarded after a moved session can arrive
-            // after the last one.
+            // Count distinct numbers instead of waiting for the highest one, because messages can
+            // arrive out of order after the session has moved to another node.
             let numbers = self.by_topic.get(topic).map_or(&[][..], Vec::as_slice);
             numbers.len() as u64 >= *total
                 && numbers.iter().collect::<HashSet<_>>().len() as u64 == *total

@@ -25,13 +25,13 @@ const NGINX_LOCAL_FILES: &str = "access_log off; client_body_temp_path t; proxy_
     fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;";
 const TOPIC: &str = "balanced";
 
-/// Returns the guide's code block in `language`.
+/// Returns the code block in `language` from docs/load-balancers.md.
 fn block(language: &str) -> Result<&'static str> {
     let (_, rest) = GUIDE.split_once(&format!("```{language}\n")).context("no such block")?;
     Ok(rest.split_once("```").context("the block does not end")?.0)
 }
 
-/// Starts nodes with the guide's settings, on free loopback ports.
+/// Starts nodes with the settings from docs/load-balancers.md, on free loopback ports.
 fn cluster(name: &str) -> Result<Cluster> {
     let mut config = block("hocon")?.to_owned();
     for port in [1883, 8083, 18083] {
@@ -150,7 +150,7 @@ fn serves_clients(front: Front) -> Result<()> {
         ensure!(subscriber.payload()? == id.as_bytes(), "the message of {id} did not arrive");
         let rest = Rest::new(front.api, API_KEY, API_SECRET);
         let seen = rest.get(&format!("/clients/{id}"))?.expect(200)?;
-        // On loopback, only the port tells the client from the balancer.
+        // All IP addresses are loopback, so only the port distinguishes client and balancer.
         let own = stream.local_addr()?;
         let is_own = seen["ip_address"] == own.ip().to_string() && seen["port"] == own.port();
         ensure!(is_own, "{id} connected from {own}: {seen}");
@@ -218,7 +218,7 @@ fn a_drain_behind_a_balancer_keeps_all_clients_connected() -> Result<()> {
     let _clients =
         Running::start(Command::new(javascript).args(["-e", &script]).current_dir(scripts()))?;
     all_are_connected(&cluster)?;
-    // The node learns the balancer's health check interval after two checks.
+    // Let the node see two health checks, from which it learns the balancer's check interval.
     std::thread::sleep(3 * CHECK_PERIOD);
 
     let (_, notices) = on_node(&cluster.nodes[1], &["cluster", "drain", "--timeout", "60s"], 0)?;

@@ -15,7 +15,7 @@ fn a_publish_on_any_node_reaches_a_subscriber_on_any_other() -> anyhow::Result<(
         for qos in 0..=2 {
             let mut subscriber = Client::simple(cluster.nodes[to].mqtt_port(), "sub")?;
             subscriber.subscribe("x/#", qos)?;
-            // Subscribe visibility: a publish after the SUBACK finds the subscription.
+            // A message published after the SUBACK must reach the subscriber, without any wait.
             let mut publisher = Client::simple(cluster.nodes[from].mqtt_port(), "pub")?;
             let topic = format!("x/{from}/{to}/{qos}");
             assert_eq!(publisher.publish(&topic, b"m", qos)?, 0, "{topic}");
@@ -30,7 +30,7 @@ fn a_publish_on_any_node_reaches_a_subscriber_on_any_other() -> anyhow::Result<(
 }
 
 #[test]
-fn order_is_kept_from_node_to_node() -> anyhow::Result<()> {
+fn messages_forwarded_between_nodes_keep_their_order() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 2)?;
     let mut subscriber = Client::simple(cluster.nodes[1].mqtt_port(), "sub")?;
     subscriber.subscribe("o", 1)?;
@@ -233,7 +233,7 @@ fn acknowledged_messages_survive_a_crash_of_the_session_node() -> anyhow::Result
 
 // Scenario J6 of docs/dev/chaos.md.
 #[test]
-fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
+fn restart_with_the_same_flags_keeps_the_cluster_intact() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
     for index in 0..3 {
         cluster.nodes[index].kill();

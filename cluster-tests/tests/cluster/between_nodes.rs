@@ -127,8 +127,9 @@ fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent() -> anyhow::Resul
     Ok(())
 }
 
-/// The sender keeps unacknowledged QoS 0 messages for 500 ms, and a release build can restart
-/// faster. Fail points raise both that timeout and the peer's acknowledgement delay to one minute.
+/// A node can resend unacknowledged QoS 0 messages to a peer for 500 ms, and a peer can restart
+/// within that time. To force this case, fail points raise both that time and the peer's
+/// acknowledgement delay to one minute.
 #[test]
 fn qos_0_is_not_duplicated_after_a_quick_restart() -> anyhow::Result<()> {
     let mut options = NodeOptions::without_copies();

@@ -1,4 +1,4 @@
-//! Filters and topics that together are more than one Raft entry can hold.
+//! Long filters and topics whose total size exceeds the limit of one Raft entry.
 
 use std::time::Duration;
 

@@ -41,7 +41,7 @@ fn will_of_a_client_on_a_dead_node_is_published_by_a_peer() -> anyhow::Result<()
     let connect = Connect::new("c").persistent().will("wills/c", b"gone", 1, false);
     let (_client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?;
     cluster.nodes[2].kill();
-    // The dead node cannot report the disconnect, so the session takeover ends the old connection.
+    // The dead node cannot report the disconnect; only this takeover ends the old connection.
     let (_again, present) =
         Client::connect(cluster.nodes[1].mqtt_port(), &Connect::new("c").persistent())?;
     assert!(present);
@@ -97,7 +97,7 @@ fn node_announces_its_routes_again_after_being_unreachable() -> anyhow::Result<(
     wait_for_puback_code(&mut publisher, "t", 0)?;
     expect_sessions(&cluster.nodes[leader], 2)?;
     while subscriber.payload()? != b"x" {}
-    // The connection was registered again under a new epoch. Disconnecting must remove that entry.
+    // The resumed node put the session back in the directory. Disconnecting must remove it.
     subscriber.disconnect()?;
     expect_sessions(&cluster.nodes[leader], 1)
 }
@@ -148,9 +148,10 @@ fn report(text: &str) {
     eprintln!("{text}");
 }
 
-/// The leader expires sessions and publishes due wills by its own clock.
+/// The leader expires sessions and publishes due wills by its own clock, which here is two hours
+/// ahead of the clock of the client's node.
 #[test]
-fn a_member_whose_clock_is_behind_keeps_its_sessions_and_wills() -> anyhow::Result<()> {
+fn node_clock_that_is_behind_does_not_expire_sessions_or_fire_wills_early() -> anyhow::Result<()> {
     let Some(library) = clock::library() else {
         anyhow::ensure!(std::env::var_os("SPANMQ_TEST_TOOLS").is_none(), "libfaketime is missing");
         report("skipped: libfaketime is not installed");
@@ -166,8 +167,8 @@ fn a_member_whose_clock_is_behind_keeps_its_sessions_and_wills() -> anyhow::Resu
     let port = cluster.nodes[1].mqtt_port();
     let mut connect = Connect::new("c").persistent().will("wills/c", b"gone", 1, false);
     if let Some(will) = &mut connect.will {
-        // The delay exceeds the time after which the leader would treat an overdue will as
-        // forgotten by its node, and publish it itself.
+        // Use a will delay of 25 s. That is longer than the leader waits before it publishes a
+        // seemingly overdue will in place of the client's node.
         will.properties.push(Property::Four(0x18, 25));
     }
     let (mut client, _) = Client::connect(port, &connect)?;

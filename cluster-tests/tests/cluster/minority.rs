@@ -45,8 +45,9 @@ fn available_mode_without_a_majority_uses_the_last_known_routes() -> anyhow::Res
     Ok(())
 }
 
-/// Only the first subscriber's route is proposed to Raft. The other subscribers, on another worker
-/// or with a persistent session, must be refused as well.
+/// Three clients subscribe to one filter, but only the first causes a Raft proposal for the route.
+/// When that fails, the others (on another worker, or with a persistent session) must be refused
+/// too.
 #[test]
 fn losing_the_majority_refuses_all_pending_subscribes_to_a_filter() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("refused", 3, &NodeOptions::without_copies())?;

@@ -140,8 +140,8 @@ fn spooled_messages_follow_the_session_although_its_old_node_crashes() -> anyhow
 }
 
 // P1: the session's node accepts messages while it is partitioned. Another node takes the session,
-// which moves back as soon as the partition heals. The messages in its old copy count as
-// undelivered.
+// which moves back as soon as the partition heals. The messages that stayed on the first node must
+// then be delivered.
 #[test]
 fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -177,8 +177,8 @@ fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Resu
     read_all(&mut keeper, 10)
 }
 
-// P5: the session's old node crashes repeatedly before it can report that it has no more messages
-// to forward to the session.
+// P5: a node keeps a moved session's routes until it reports that it has forwarded all of the
+// session's messages. Here it crashes before that report, and must still drop the routes.
 #[test]
 fn node_drops_its_routes_after_a_session_leaves_it_twice() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;

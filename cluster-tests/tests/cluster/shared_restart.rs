@@ -109,8 +109,8 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
     Ok(())
 }
 
-// Found by the chaos suite: a member's unacknowledged messages were being passed to another member
-// when it reconnected, and its session was written to the journal without them.
+// Regression test: a group member reconnected while its unacknowledged messages were on their way
+// to another member. Its session was journaled without them, so a crash lost them.
 #[test]
 fn messages_being_redistributed_survive_a_session_resume_and_a_crash() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;

@@ -15,8 +15,9 @@ fn apply(node: &Node, actions: &str) -> anyhow::Result<()> {
     node.rest().put("/debug/fail-points/raft::apply", &actions)?.expect(204).map(drop)
 }
 
-/// Before the node falls behind, the publisher is connected and its topic already has another
-/// subscriber, so the stale routes would allow an acknowledgement.
+/// The publisher's topic already has another subscriber before its node falls behind. The stale
+/// routes therefore match, and the node could wrongly acknowledge a message that misses the new
+/// subscriber.
 #[test]
 fn lagging_node_does_not_acknowledge_publishes_with_stale_routes() -> anyhow::Result<()> {
     let cluster = Cluster::start("late", 3)?;

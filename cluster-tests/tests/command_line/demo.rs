@@ -85,7 +85,7 @@ fn demo_keys_inject_faults_and_quitting_cleans_up() -> anyhow::Result<()> {
 }
 
 #[test]
-fn demo_reports_a_port_conflict_and_cleans_up_on_sigterm() -> anyhow::Result<()> {
+fn demo_survives_a_port_conflict_on_node_restart_and_exits_cleanly() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
     demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
     let screen = demo.terminal.text();

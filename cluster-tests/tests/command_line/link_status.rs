@@ -22,7 +22,7 @@ fn says(node: &Node, words: &str, parts: &[&str]) -> anyhow::Result<String> {
 #[test]
 fn link_status_reflects_the_live_nodes_when_one_is_down() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::default(), 3, 1, &["t"])?;
-    // Kill the first node by name, because the REST API reports its reason for the whole link.
+    // Kill the node whose name sorts first: the REST API shows its reason as the link's reason.
     a.nodes[0].kill();
     link_becomes(&a, "b", |link| link["status"] == "inconsistent")?;
     let (gone, node) = (&a.nodes[0].options.name, &a.nodes[1]);
@@ -47,7 +47,7 @@ fn link_status_reflects_the_live_nodes_when_one_is_down() -> anyhow::Result<()> 
 }
 
 #[test]
-fn explain_mentions_a_link_that_is_down() -> anyhow::Result<()> {
+fn link_explain_command_reports_that_the_link_is_down() -> anyhow::Result<()> {
     let (a, mut b) = linked(&Setup::default(), 1, 1, &["t/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "reader")?;
     subscriber.subscribe("t/1", 1)?;
@@ -82,7 +82,7 @@ fn connected_link_without_progress_is_shown_as_stalled() -> anyhow::Result<()> {
 }
 
 #[test]
-fn show_prints_the_progress_of_retained_sync() -> anyhow::Result<()> {
+fn link_show_command_prints_the_progress_of_retained_sync() -> anyhow::Result<()> {
     let (hub, site) = (Setup::default().start("hub", 1)?, Setup::default().start("site", 1)?);
     let mut writer = Client::simple(hub.nodes[0].mqtt_port(), "writer")?;
     for topic in ["down/1", "down/2", "down/3"] {

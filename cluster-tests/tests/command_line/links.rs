@@ -249,7 +249,7 @@ pub(crate) fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<
 }
 
 #[test]
-fn add_both_creates_both_links_or_neither_and_watch_reports_them() -> anyhow::Result<()> {
+fn link_add_both_creates_both_links_or_neither_as_seen_by_link_watch() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("e", 1)?, Setup::default().start("w", 1)?);
     let (east, west) = (&east.nodes[0], &west.nodes[0]);
     let dir = tempfile::tempdir()?;
@@ -305,7 +305,7 @@ fn add_both_creates_both_links_or_neither_and_watch_reports_them() -> anyhow::Re
 }
 
 #[test]
-fn tls_and_inbound_flags_apply_and_the_suggested_command_runs() -> anyhow::Result<()> {
+fn link_tls_and_inbound_flags_are_stored_and_the_suggested_fix_works() -> anyhow::Result<()> {
     let cluster = Setup::default().start("flags", 1)?;
     let node = &cluster.nodes[0];
     let link = |words: &[&str], code| on_node(node, &[&["link"], words].concat(), code);

@@ -90,7 +90,7 @@ fn stored(dir: &Path, history: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn check_command_evaluates_a_stored_history() -> anyhow::Result<()> {
+fn check_command_finds_a_lost_message_in_a_stored_history() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let path = dir.path().to_str().unwrap_or_default();
     // An empty history gives the verdict "unknown", not "pass".

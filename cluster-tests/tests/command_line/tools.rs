@@ -115,7 +115,7 @@ fn retained_commands_list_show_and_delete_messages() -> anyhow::Result<()> {
 }
 
 #[test]
-fn users_commands_add_change_password_and_remove() -> anyhow::Result<()> {
+fn users_commands_add_a_user_change_its_password_and_remove_it() -> anyhow::Result<()> {
     let node = NODE.lease();
     let login = |password: &str| {
         let connect = Connect::new("bob-1").login("bob", password);

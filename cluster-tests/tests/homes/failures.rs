@@ -155,7 +155,7 @@ fn start_all(nodes: &mut [Node]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn restored_folder_or_lost_journal_does_not_overwrite_the_mirrors() -> anyhow::Result<()> {
+fn primary_with_an_old_backup_or_no_journal_does_not_overwrite_its_mirrors() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("backup", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;

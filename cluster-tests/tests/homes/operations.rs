@@ -20,7 +20,7 @@ fn copies(home: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[test]
-fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients() -> anyhow::Result<()> {
+fn sessions_are_copied_gradually_to_new_nodes_while_clients_stay_online() -> anyhow::Result<()> {
     let options = with("session { copies = 3, copy_rate = 1MB }");
     let mut cluster = Cluster::start_with("grows", 1, &options)?;
     offline_session(&cluster.nodes[0], "large")?;
@@ -157,7 +157,7 @@ fn cluster_recover_on_one_node_keeps_the_queues_of_all_nodes() -> anyhow::Result
 
 // With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of the last release.
 #[test]
-fn after_a_restart_of_each_node_under_load_old_queues_are_replicated() -> anyhow::Result<()> {
+fn queues_from_before_a_rolling_restart_under_load_are_replicated() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("upgrade", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;

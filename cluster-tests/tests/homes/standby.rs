@@ -1,5 +1,5 @@
-//! Planned moves of a home: the next primary prepares a standby while the current one keeps
-//! serving.
+//! Planned moves of a home: the next primary loads the sessions in advance (a standby), while the
+//! current primary keeps serving.
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect, Packet};
@@ -117,7 +117,7 @@ fn home_move_survives_the_loss_of_any_node_during_preparation() -> anyhow::Resul
 }
 
 #[test]
-fn large_preloaded_mirror_keeps_all_messages_after_compaction() -> anyhow::Result<()> {
+fn failover_after_compaction_of_a_large_journal_keeps_all_queued_messages() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("ahead", 3)?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
     let mut fill = |name: &str| -> anyhow::Result<()> {

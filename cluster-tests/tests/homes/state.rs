@@ -50,8 +50,8 @@ fn puback_does_not_cover_earlier_messages(primary: &Node, other: &Node) -> Check
     publish(other, "gap", 0..2)?;
     let [_, second] = [client.received()?, client.received()?];
     client.ack(PUBACK, second.id)?;
-    // The SUBACK is sent only after all earlier journal writes are replicated, including the
-    // PUBACK.
+    // Subscribe as a barrier: the SUBACK comes only after all earlier journal writes, including the
+    // record of the PUBACK above, are replicated.
     client.subscribe("gap/written", 0)?;
     Ok(Box::new(|node| collect(node, "gap", 0..1)))
 }

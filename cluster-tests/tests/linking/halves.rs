@@ -148,12 +148,12 @@ fn link_deleted_at_emqx_is_detected_without_traffic() -> anyhow::Result<()> {
 }
 
 #[test]
-fn unmatched_messages_at_emqx_trigger_a_diagnostic_handshake() -> anyhow::Result<()> {
+fn link_disabled_at_emqx_is_detected_from_no_subscribers_replies() -> anyhow::Result<()> {
     let (us, remote, mut peer) = with_emqx(&Setup::default())?;
     remote.set_refusal(Some("cluster_link_disabled"));
     let mut publisher = Client::simple(us.nodes[0].mqtt_port(), "pub")?;
     eventually(SETTLE, || {
-        // EMQX's actor still sends heartbeats, so the only symptom is that no subscriber matches.
+        // EMQX still sends heartbeats, so its PUBACKs ("no subscribers") are the only symptom.
         peer.heartbeat()?;
         publisher.publish("want/x", b"to nobody", 1)?;
         let link = us.nodes[0].rest().get("/cluster/links/eu")?.expect(200)?;

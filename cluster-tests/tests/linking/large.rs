@@ -11,7 +11,7 @@ use serde_json::json;
 
 #[test]
 fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once() -> anyhow::Result<()> {
-    // Heartbeats are hours apart, so the route must arrive without a retry on a heartbeat.
+    // Heartbeats are hours apart here, so the route cannot rely on one to trigger a retry.
     let (a, b) = linked(&Setup::short_ttl(Duration::from_secs(36_000)), 3, 3, &["global/#"])?;
     let mut subscriber = Client::simple(b.nodes[2].mqtt_port(), "sub")?;
     subscriber.subscribe("global/#", 1)?;

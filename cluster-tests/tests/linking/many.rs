@@ -18,7 +18,7 @@ const DEAD: usize = 300;
 /// Number of filters per SUBSCRIBE. A node accepts at most 1,000.
 const AT_ONCE: usize = 1_000;
 
-// The target for this route sync is 5 s, with a release build on an idle machine
+// Syncing these routes should take at most 5 s with a release build on an idle machine
 // (docs/benchmarks.md).
 #[test]
 fn syncing_100_000_routes_does_not_interrupt_heartbeats() -> anyhow::Result<()> {

@@ -143,7 +143,7 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
         assert_eq!(message.from.as_str(), "pub");
         assert_eq!(subscriber.payload()?, name.as_bytes());
 
-        // Its hop QoS varies by release; the message keeps its own QoS. Duplicates are dropped.
+        // EMQX releases forward at different QoS. The message must keep its own, and arrive once.
         let topic = format!("{name}/news");
         let news = record(&topic, 7, Qos::ExactlyOnce);
         let unwanted = record("elsewhere", 8, Qos::AtLeastOnce);
@@ -175,7 +175,8 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
     subscriber.expect_silence()
 }
 
-// EMQX limits a batch only by its number of routes, and long filters compress well.
+// EMQX limits a route batch only by its number of routes. Long filters compress well, so one small
+// packet can expand beyond the size limit of a Raft entry.
 #[test]
 fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Result<()> {
     let setup = Setup { config: "links.routes_max = 1500".into(), ..Setup::default() };
@@ -231,7 +232,7 @@ fn backlog_buffered_for_spanmq_can_be_redirected_to_emqx() -> anyhow::Result<()>
     Ok(())
 }
 
-// The offer is a user property in CONNACK, which ordinary clients must not get.
+// The compact format is offered in a CONNACK user property, which ordinary clients must not get.
 #[test]
 fn only_link_forwarders_are_offered_the_compact_message_format() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;

@@ -320,7 +320,7 @@ fn bytes_below(dir: &std::path::Path) -> u64 {
 // A slow node plus the crash of another must not reorder link messages (docs/guarantees.md).
 #[test]
 fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> anyhow::Result<()> {
-    // More than the kernel's socket buffers would still deliver after the sender is killed.
+    // Large enough that the messages do not fit in socket buffers, which would survive the kill.
     const PAYLOAD_BYTES: usize = 900_000;
     let (a, mut b) = linked(&Setup::default().config("session.copies = 1"), 1, 3, &["g/#"])?;
     let (mut keeper, _) =
@@ -347,7 +347,7 @@ fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> any
         anyhow::ensure!(bytes > 9 * PAYLOAD_BYTES as u64, "{bytes} bytes in the spools");
         Ok(())
     })?;
-    // Long enough for an acknowledgement, but too short for the frozen node to count as down.
+    // Give the node time to acknowledge over the link, but not to declare the frozen node down.
     std::thread::sleep(Duration::from_millis(500));
     b.nodes[0].kill();
     b.nodes[1].signal(Signal::SIGCONT)?;

@@ -98,7 +98,7 @@ fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Resul
 // Scenario R9 of docs/dev/chaos.md.
 #[test]
 fn resumed_old_leader_does_not_answer_from_stale_state() -> anyhow::Result<()> {
-    // In the default mode, a node without a lease falls back to its last known routes after 1 s.
+    // Use strict mode, because by default a node without a lease uses stale routes after 1 s.
     let config = Some("cluster.minority = strict\n".to_owned());
     let options = NodeOptions { config, ..NodeOptions::default() };
     let cluster = Cluster::start_with("wakes", 3, &options)?;

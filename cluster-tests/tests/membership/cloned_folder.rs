@@ -32,7 +32,7 @@ fn copied_data_folder_cannot_replace_a_running_node() -> anyhow::Result<()> {
     let mut copy = copy(&cluster.nodes[2], dir.path())?;
     cluster.nodes[2].start()?;
     healthy(&cluster.nodes[2])?;
-    // Make the original the leader, because then no other leader can check whether it is running.
+    // Test the hard case: the original node is the leader that handles its copy's request.
     eventually(SETTLE, || {
         if leader_and_others(&cluster)?.0 == 2 {
             return Ok(());
@@ -55,7 +55,7 @@ fn original_data_folder_rejoins_after_its_copy_has_run() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     cluster.nodes[2].stop()?;
     let mut copy = copy(&cluster.nodes[2], dir.path())?;
-    // The copy runs as if the folder had been moved, and does so twice.
+    // Run the copy twice while the original is stopped, as if the folder had been moved.
     for _ in 0..2 {
         copy.start()?;
         healthy(&cluster.nodes[0])?;

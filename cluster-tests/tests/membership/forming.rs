@@ -79,7 +79,7 @@ fn cluster_init_forms_exactly_one_cluster_from_identical_nodes() -> anyhow::Resu
 }
 
 #[test]
-fn waiting_node_keeps_its_api_port_bound_during_init() -> anyhow::Result<()> {
+fn node_without_a_cluster_keeps_its_api_port_bound_during_cluster_init() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut alone = node(dir.path(), 1, "holds", &[])?;
     alone.spawn()?;

@@ -33,12 +33,12 @@ fn retain_all(node: &Node, version: usize) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every payload is on disk, and no replaced one.
+/// Waits until the disk holds exactly the current retained payloads, and no overwritten ones.
 fn wait_for_disk(node: &Node) -> Result<()> {
     eventually(SETTLE, || {
         let (stored, all) =
             (node.metric("spanmq_retained_disk_bytes")?, node.metric("spanmq_retained_bytes")?);
-        // The total also counts the topic names.
+        // `spanmq_retained_bytes` counts the topic names as well as the payloads.
         let names: usize = (0..TOPICS).map(|topic| format!("state/{topic}").len()).sum();
         ensure!(stored + names as f64 == all, "{stored} of {all} bytes are on disk");
         Ok(())
@@ -70,7 +70,7 @@ fn payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<()> {
     }
     cluster.nodes[away].start()?;
     cluster.nodes[other].kill();
-    // The next run must not depend on this file.
+    // Corrupt the payload database. The node must rebuild it when it starts.
     std::fs::write(cluster.nodes[other].data_dir().join("raft/retained.redb"), "damaged")?;
     cluster.nodes[other].start()?;
     agree(&Vec::from_iter(&cluster.nodes))?;

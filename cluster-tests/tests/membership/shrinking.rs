@@ -8,7 +8,7 @@ use crate::{SETTLE, healthy, leader_and_others, members, name, node, refused, wi
 
 // Scenario J5 of docs/dev/chaos.md.
 #[test]
-fn drain_redirects_clients_and_all_but_the_last_member_can_leave() -> anyhow::Result<()> {
+fn members_can_drain_with_a_redirect_and_leave_until_only_one_remains() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("shrinks", 3)?;
     let (leader, [other, last]) = leader_and_others(&cluster)?;
     let mut client = Client::simple(cluster.nodes[leader].mqtt_port(), "c")?;

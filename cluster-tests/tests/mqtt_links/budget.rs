@@ -148,7 +148,7 @@ fn exhausted_volume_cap_blocks_non_exempt_classes_across_a_restart() -> Result<(
         while !crossed.contains(&b"fire"[..]) {
             crossed.insert(linked.reader.payload()?);
         }
-        // Logins and routes also use up volume, and each node may exceed it by one message.
+        // Logins and routes count towards the cap too, and each node may exceed it by one message.
         ensure!((60..=106).contains(&crossed.len()), "{} have crossed", crossed.len());
         linked.metrics(|it| it["volume"]["used"].as_u64() >= Some(102_400))?;
         linked.reader.expect_silence()?;

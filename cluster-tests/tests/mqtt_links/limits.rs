@@ -18,10 +18,10 @@ fn remote_without_qos_1_or_retain_support_receives_downgraded_messages() -> Resu
     expect_messages(&mut there, &["up/x=1"])?;
     warns(&site, "qos_downgraded")?;
     warns(&site, "retain_unavailable")?;
-    // Wait for the TCP acknowledgement; before it, a new connection would resend the message at QoS
-    // 1.
+    // Wait until the link counts the QoS 0 message as sent, which takes a TCP acknowledgement.
+    // Otherwise the reconnect below would resend it.
     metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 1)?;
-    // An MQTT 3.1.1 broker cannot announce that it lacks retain, so the link must be configured.
+    // A 3.1.1 broker cannot announce that it lacks retain, so set `retain: false` on the link.
     change_link(
         &site,
         HUB,

@@ -55,7 +55,7 @@ fn link_test_leaves_no_session_at_a_remote_with_separate_client_ids() -> Result<
 }
 
 #[test]
-fn retained_sync_stops_on_a_shared_client_id_without_losing_messages() -> Result<()> {
+fn retained_sync_stops_without_loss_if_the_remote_forces_one_client_id() -> Result<()> {
     let Some((broker, mut there)) = remote()? else { return Ok(()) };
     let site = single("site")?;
     let mut here = listener(port(&site), "down/#")?;

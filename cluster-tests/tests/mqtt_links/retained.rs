@@ -82,8 +82,8 @@ fn retained_sync_fetches_more_values_than_the_remote_queue_holds() -> Result<()>
     Ok(())
 }
 
-/// Waits until the cluster reports retained deletions to a syncing link. That starts about a second
-/// after a new cluster forms, when it reaches the feature level of its members.
+/// Waits until the cluster remembers deletions of retained messages, which retained sync needs. A
+/// new cluster enables this feature about a second after it forms.
 fn wait_for_deletion_tracking(cluster: &Cluster) -> Result<()> {
     eventually(SETTLE, || {
         retain(port(cluster), &["probe="])?;
@@ -139,7 +139,7 @@ fn later_retained_write_wins_on_both_sides_of_a_cluster_link() -> Result<()> {
 }
 
 #[test]
-fn retained_sync_with_mosquitto_restores_lost_values_and_last_arrival_wins() -> Result<()> {
+fn retained_sync_restores_local_values_that_mosquitto_lost_or_overwrote() -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (site, line) = (single("site")?, proxy(broker.port)?);
     retain(port(&site), &["ours=1"])?;

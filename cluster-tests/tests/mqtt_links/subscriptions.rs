@@ -38,7 +38,7 @@ fn first_link_of_a_single_node_subscribes_for_existing_subscribers() -> Result<(
 }
 
 #[test]
-fn remote_session_drops_filters_removed_offline_and_ends_with_the_link() -> Result<()> {
+fn session_at_the_remote_follows_offline_topic_changes_and_link_deletion() -> Result<()> {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
     let mut site = site(line.address().port(), json!({ "topics": ["old/#", "/kept/#"] }))?;

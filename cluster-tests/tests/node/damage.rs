@@ -68,7 +68,7 @@ fn damaged_journal_is_reported_and_repair_keeps_intact_records() -> anyhow::Resu
     let mut cluster = stored(50)?;
     let node = &mut cluster.nodes[0];
     assert_eq!(repair(node, &[])?.0, Some(0), "nothing is damaged yet");
-    // Damage the last message (only the clean stop proves it complete), then one in the middle.
+    // Corrupt the last message, which could be mistaken for a torn write, then a middle one.
     for number in [50, 20] {
         let (file, whole) = damage(node, number)?;
         node.spawn()?;
@@ -249,7 +249,7 @@ fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Resul
     let mut stored = 0;
     let refused = until_refused(|| {
         stored += 1;
-        // The waiting entry's outcome is unknown when its PUBACK is due (0x80), so continue.
+        // The write that waits for space gets 0x80 (outcome unknown), which is not the refusal.
         let code = publisher.publish_retained(&format!("kept/{stored}"), &body, 1)?;
         Ok(if matches!(code, 0x10 | 0x80) { 0 } else { code })
     })?;
@@ -372,7 +372,7 @@ fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
     answer.expect(204).map(drop)
 }
 
-// Found by the chaos suite: each retry by the sending node must not add a duplicate.
+// Regression test: a node retries sending to a peer with a full disk, and must not add duplicates.
 #[test]
 fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()> {
     const MESSAGES: u8 = 10;
@@ -414,7 +414,7 @@ fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()>
     Ok(())
 }
 
-// Found by the chaos suite: the node must retry instead of exiting.
+// Regression test: a starting node that loses the leader must retry instead of exiting.
 #[test]
 fn node_starts_although_the_leader_is_lost_during_startup() -> anyhow::Result<()> {
     let lost = ("FAILPOINTS".to_owned(), "node::seed=2*return->off".to_owned());

@@ -101,7 +101,7 @@ fn closed_node(dir: &std::path::Path) -> anyhow::Result<Node> {
 }
 
 #[test]
-fn reload_applies_users_certificates_and_log_level_and_lists_other_changes() -> anyhow::Result<()> {
+fn reload_applies_reloadable_settings_and_logs_those_that_need_a_restart() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let node = closed_node(dir.path())?;
     let login = |user: &str, password: &str| {

@@ -285,7 +285,7 @@ fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyh
 }
 
 #[test]
-fn orphan_refuse_rejects_a_session_until_its_node_restarts() -> anyhow::Result<()> {
+fn with_orphan_refuse_a_client_is_refused_while_its_session_node_is_down() -> anyhow::Result<()> {
     let config = Some("session.orphan = refuse\n".to_owned());
     let mut cluster =
         Cluster::start_with("orphan", 3, &NodeOptions { config, ..NodeOptions::without_copies() })?;

@@ -446,7 +446,7 @@ fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyho
     eventually(WAIT_TIMEOUT, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
 }
 
-// L11: the node differs from a release build only by the fail point.
+// L11: a fail point injects the panic. Otherwise the node behaves like a release build.
 #[test]
 fn panic_in_a_connection_closes_only_that_connection_and_is_counted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panic", 1)?;

@@ -1,4 +1,4 @@
-//! How the two clusters of a plan are linked.
+//! The kinds of link between the two clusters of a chaos run.
 
 use serde::{Deserialize, Serialize};
 

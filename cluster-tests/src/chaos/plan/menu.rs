@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The prefix of the name of [`Fault::Bandwidth`] in a history.
+/// The prefix of the name under which a [`Fault::Bandwidth`] is recorded in a run's history.
 pub const BANDWIDTH: &str = "N6 link limited to";
 
 /// The node that a fault targets. It is resolved when the fault begins, because the leader can
@@ -102,7 +102,7 @@ pub enum Fault {
     KillMajority,
     /// N8: kill -9 of all nodes at once.
     KillAll,
-    /// N9: SIGSTOP, then SIGCONT.
+    /// N9: the target's process is frozen with SIGSTOP, and later resumed with SIGCONT.
     Pause { target: Target },
     /// N9: the target replicates and votes normally, but applies committed entries late.
     Lag { target: Target },
@@ -115,7 +115,7 @@ pub enum Fault {
     /// N13: a stopped follower's Raft log is corrupted. The node must report it and refuse to
     /// start.
     Damage { follower: u8 },
-    /// N14: a fourth member joins, and is removed.
+    /// N14: a fourth node joins the cluster, and is then removed again.
     Guest,
     /// N14: Raft leadership is transferred to another node.
     Transfer,

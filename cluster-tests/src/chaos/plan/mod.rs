@@ -26,7 +26,7 @@ pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};
 pub const LONG_SEEDS: u64 = 10;
 /// Version of `plan.json`.
 pub const VERSION: u32 = 1;
-/// The bandwidth limit that all plans use, which models a slow cellular connection.
+/// The link bandwidth fault that all plans use, which models a slow cellular connection.
 const SLOW_LINE: Fault = Fault::Bandwidth { bytes_per_s: 20_000 };
 
 /// A fault with its start time, relative to the start of the fault phase, and its duration.
@@ -100,7 +100,7 @@ impl Exemption {
 pub struct Plan {
     pub version: u32,
     pub seed: u64,
-    /// `short` or `long`.
+    /// Whether this is a `short` or a `long` plan.
     pub mode: Mode,
     /// Number of nodes in cluster `a`.
     pub nodes: usize,
@@ -108,9 +108,9 @@ pub struct Plan {
     pub remote_nodes: usize,
     #[serde(default)]
     pub link: LinkKind,
-    /// `memory`, `local` or `local+fsync`.
+    /// The nodes' durability setting: `memory`, `local` or `local+fsync`.
     pub durability: String,
-    /// Limit of queued messages per session. It applies once in memory and once more in the store.
+    /// Limit of queued messages per session. Memory and the on-disk store can each hold this many.
     #[serde(default = "queue")]
     pub queue: u32,
     /// Sets `session.copies = 1`: sessions move between nodes, and messages for an unreachable node
@@ -131,8 +131,8 @@ pub struct Plan {
     pub steps: Vec<Step>,
     pub ok_per_phase_min: u64,
     pub lease_ms: u64,
-    /// The machine's slowness factor, which scales the time limits of P12 and P13. Measured when
-    /// the run begins.
+    /// How many times slower this machine is than the reference machine, measured when the run
+    /// begins. It scales the time limits for recovery (P12) and acknowledgements (P13).
     #[serde(default = "one")]
     pub slowness: f64,
     #[serde(default)]
@@ -140,7 +140,7 @@ pub struct Plan {
     /// Faults that were skipped because this machine cannot inject them, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// A deliberate bug in the nodes, which this run must detect.
+    /// A bug that is deliberately enabled in the nodes, and that this run's checks must detect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planted: Option<Planted>,
 }
@@ -288,7 +288,8 @@ impl Plan {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
     }
 
-    /// Adjusts the exemptions for duplicates if sessions are replicated.
+    /// If sessions are replicated, tolerates QoS 1 duplicates caused by a home's move, and no QoS 2
+    /// duplicates.
     pub(crate) fn adjust_exemptions(&mut self) {
         if !self.without_copies {
             // With replicated sessions, a QoS 2 duplicate is never exempt.
@@ -335,7 +336,7 @@ impl Plan {
         if mode == Mode::Long {
             plan.steps.push(Step { at_ms: plan.faults_ms, for_ms: 4_000, fault: last_of(seed) });
             plan.faults_ms += 5_000;
-            // Overlaps the random faults, but is listed last so that they keep their step numbers.
+            // This fault overlaps the random ones. It comes last so that their step numbers stay.
             plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
         }
         plan

@@ -18,7 +18,7 @@ const NAME: u64 = 13;
 const NAME_ROWS: u64 = 5;
 /// Maximum number of marks drawn per kind. More would slow the page down and add no information.
 const DOTS_MAX: usize = 4_000;
-/// The time span that the mark for one Raft sample covers on the timeline.
+/// The width, in microseconds of the timeline, of the mark for one sample of a node's Raft state.
 const SAMPLE_US: u64 = 280_000;
 
 pub(super) fn page(done: &Done, history: &[Event]) -> String {

@@ -15,7 +15,7 @@ use crate::harness::within;
 
 const PRIMARY: usize = 0;
 const MIRRORS: [usize; 2] = [1, 2];
-/// A wait long enough for a forbidden event to occur if the broker has the bug.
+/// How long a scenario waits before it concludes that a forbidden event did not happen.
 const MOMENT: Duration = Duration::from_secs(1);
 
 fn all_in_sync(grid: &Grid) -> anyhow::Result<()> {

@@ -108,8 +108,8 @@ pub(super) fn a_member_is_replaced(grid: &Grid) -> anyhow::Result<()> {
         anyhow::ensure!(code == 0, "#{number} was answered {code:#x}");
         anyhow::Ok(number + 1)
     };
-    // These messages are queued on the disk to be wiped, so the drain must move them with the
-    // session.
+    // These messages are queued on the node whose disk will be wiped, so draining that node must
+    // move them along with the session.
     let queued = (0..20).try_fold(0, |_, number| publish(number))?;
     on_node(&grid.node(old), &["cluster", "drain", "--timeout", "30s"], 0)?;
     let (mut client, present) = Client::connect(grid.mqtt_port(leader), &keeper)?;

@@ -16,7 +16,7 @@ use crate::client::{Client, Connect, Packet, Property};
 use crate::harness::within;
 
 const AHEAD_S: i64 = 7_200;
-/// Long enough to observe a session expiry: the sweep runs every 5 s, with a further 5 s delay.
+/// How long to watch for a session expiry. The expiry sweep runs every 5 s, with a 5 s delay.
 const WATCHED: Duration = Duration::from_secs(12);
 
 /// A session that expires in one hour must survive a wall clock jump of two hours.

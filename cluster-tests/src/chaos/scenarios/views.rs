@@ -65,7 +65,7 @@ pub(super) fn one_client_id_on_both_sides(grid: &Grid) -> anyhow::Result<()> {
         anyhow::ensure!(rows == 1, "{rows} sessions: {clients}");
         Ok(())
     })?;
-    // Wait until the home has moved back to its own node, which makes its clients reconnect.
+    // Wait until the home has moved back to its original node, as that move disconnects clients.
     all_equal(grid)?;
     let (mut new, present) = Client::connect(grid.mqtt_port(other), &twin)?;
     anyhow::ensure!(present, "the session is gone");

@@ -1,4 +1,4 @@
-//! A large message for the link, recorded like any other publish.
+//! Publishes one large message to saturate the link, and records it in the run's history.
 
 use std::time::Duration;
 

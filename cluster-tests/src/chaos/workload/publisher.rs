@@ -42,7 +42,7 @@ struct Open {
     released: bool,
 }
 
-/// How waiting for an acknowledgement ended.
+/// The result of waiting for an acknowledgement: its reason code, or a lost connection.
 enum End {
     Done(u8),
     Lost,

@@ -30,7 +30,7 @@ pub(crate) struct Subscriber {
     pub(super) rests: bool,
     subscribed: bool,
     next_id: u16,
-    /// QoS 2 packet ids between PUBLISH and PUBREL.
+    /// The packet IDs of received QoS 2 messages whose PUBREL has not arrived yet.
     held: HashSet<u16>,
     random: StdRng,
 }

@@ -44,8 +44,8 @@ pub(super) struct Inbox {
 }
 
 struct Unanswered {
-    /// The journal position up to which records must be confirmed before this message is
-    /// acknowledged.
+    /// The journal position that the mirrors must confirm before the primary acknowledges this
+    /// message.
     end: u64,
     publisher: usize,
     stream: u64,

@@ -83,7 +83,8 @@ impl World {
         process.speaks_for = disk.cluster.as_ref().map(|known| known.id);
     }
 
-    /// Writes the first Raft log entries. The node may crash before it records that they exist.
+    /// Writes a new cluster's first Raft log entries. Sometimes crashes the node before it has
+    /// recorded on disk that the log exists.
     pub(super) fn initialize(&mut self, place: usize) {
         let node = &mut self.nodes[place];
         let (member, info) = (node.disk.node_id, node.info());

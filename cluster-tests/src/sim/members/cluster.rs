@@ -74,7 +74,7 @@ impl World {
         };
         let Some(group) = self.groups.get(&cluster) else { return false };
         let is_first = group.members.get(&member).is_some_and(|info| info.addr == address(FIRST));
-        // The operator does not remove the first node while it is running again with a second
+        // The operator does not remove the `--init` node while it is serving an accidental second
         // cluster.
         if is_first && self.serves_second() {
             return false;

@@ -8,7 +8,7 @@ use spanmq_membership::Stage;
 use super::group::ClusterId;
 use super::{World, empty_disk};
 
-/// Duration of a fault-free period. It is longer than every wait of a node.
+/// Duration of a fault-free period. It is longer than every timeout of a simulated node.
 const QUIET_MS: u64 = 30_000;
 const BEAT_MS: u64 = 150;
 /// Number of rounds in which the operator cleans up and restarts stopped nodes.

@@ -107,8 +107,8 @@ impl World {
             (Err(_), _) => self.end(place),
         }
     }
-    /// Models `announce`: a node that was removed before it received the log asks to join again, as
-    /// after a restart.
+    /// Makes an admitted node ask to join again if it still has no Raft log, because it may have
+    /// been removed meanwhile. Models the broker's `announce`.
     pub(super) fn await_log(&mut self, place: usize) {
         let now = self.now();
         let node = &mut self.nodes[place];

@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Whether the first node serves a second cluster.
+    /// Whether the `--init` node is serving a second cluster that it bootstrapped by accident.
     pub(super) fn serves_second(&self) -> bool {
         let first = &self.nodes[FIRST];
         let cluster = first.disk.cluster.as_ref();

@@ -25,7 +25,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /cluster/{node}/invite", "", "{}", 0),
     ("GET /nodes", "", "", 0),
     ("GET /nodes/{name}", "", "", 0),
-    // These nodes are already members. The tests of `cluster init` cover nodes without a cluster.
+    // The nodes already have a cluster here. Other tests call this endpoint on nodes without one.
     ("POST /cluster/init", "", "{}", 0),
     ("POST /cluster/join", "", r#"{"seeds":["127.0.0.1:1"]}"#, 409),
     // Nodes started with `--dev` join without a token. Other tests cover `cluster token`.
@@ -371,7 +371,7 @@ fn every_endpoint_responds_on_each_node_during_peer_failures() -> anyhow::Result
     kept.check_without_majority()?;
     let (shown, warned) = on_node(&cluster.nodes[0], &["link", "ls"], 0)?;
     anyhow::ensure!(shown.contains("kept") && warned.contains("reach a majority"), "{warned}");
-    // After longer than an election takes, `/readyz` fails so that load balancers avoid this node.
+    // Once no election has succeeded in time, `/readyz` fails, so load balancers avoid this node.
     eventually(SETTLE, || kept.rest.get("/readyz")?.expect_text(503, "new clients are refused"))?;
     kept.rest.get("/livez")?.expect_text(200, "ok")?;
 

@@ -227,7 +227,7 @@ fn mosquitto_rr_receives_the_response_to_its_request() -> anyhow::Result<()> {
 }
 
 #[test]
-fn mosquitto_pub_with_unneeded_credentials_delivers_its_properties() -> anyhow::Result<()> {
+fn properties_published_by_mosquitto_pub_reach_the_subscriber() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
     }

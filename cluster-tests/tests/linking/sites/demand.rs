@@ -31,9 +31,9 @@ fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
 }
 
 #[test]
-fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Result<()> {
+fn on_demand_site_sends_only_topics_subscribed_at_the_hub_even_after_an_outage() -> Result<()> {
     let (hub, mut site, line) = linked(3, 1, "--on-demand --prefix p/a/ --topic data/#")?;
-    // The site's own subscription at the hub does not count as demand.
+    // The site's own subscription at the hub must not make the site send these topics.
     let _device = subscriber(&site, "data/#")?;
     eventually(WAIT_TIMEOUT, || {
         hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#")
@@ -59,7 +59,7 @@ fn on_demand_site_follows_hub_subscriptions_and_keeps_them_in_an_outage() -> Res
 }
 
 #[test]
-fn hub_clients_and_hub_links_count_as_demand_but_the_site_itself_does_not() -> Result<()> {
+fn on_demand_site_sends_for_hub_clients_and_links_but_not_for_itself() -> Result<()> {
     let (hub, site, _line) = linked(1, 1, "--on-demand --topic data/#")?;
     let _device = subscriber(&site, "data/1")?;
     eventually(WAIT_TIMEOUT, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;

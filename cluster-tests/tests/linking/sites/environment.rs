@@ -34,7 +34,7 @@ fn site_keeps_its_newest_token_when_restarted_with_an_older_or_empty_one() -> Re
 }
 
 #[test]
-fn site_nodes_share_a_token_file_and_start_while_the_hub_is_down() -> Result<()> {
+fn site_started_from_a_token_file_while_the_hub_is_down_connects_later() -> Result<()> {
     let (mut hub, file) = (hub(1)?, tempfile::NamedTempFile::new()?);
     std::fs::write(&file, hub.invite("a --topic t")? + "\r\n")?;
     hub.cluster.nodes[0].kill();

@@ -74,7 +74,7 @@ fn only_one_racing_site_claims_a_token_and_keeps_it_until_revoked() -> Result<()
 }
 
 #[test]
-fn site_is_confined_to_its_topics_and_ids_and_its_secret_never_leaks() -> Result<()> {
+fn site_login_is_limited_to_its_topics_and_client_ids_and_is_never_shown() -> Result<()> {
     // The ACL of these nodes allows everything, so only the invitation restricts the site.
     let (hub, site) = (hub(1)?, site()?);
     let token = hub.invite("a --prefix a/ --from-site up/# --to-site down/#")?;

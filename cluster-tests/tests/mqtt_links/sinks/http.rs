@@ -64,7 +64,7 @@ fn client_events_and_messages_are_posted_in_order_with_emqx_fields() -> Result<(
 }
 
 #[test]
-fn raw_body_request_is_signed_and_reads_header_secrets_from_files() -> Result<()> {
+fn http_request_uses_the_configured_templates_signature_and_secret_files() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let token = dir.path().join("token");
     std::fs::write(&token, "Bearer old\n")?;

@@ -64,7 +64,7 @@ fn http_authorizer_applies_in_source_order_also_to_a_relayed_client() -> Result<
         let id = ann.send_publish(topic, b"", 1, false, &[Property::Two(0x23, 1)])?;
         assert_eq!(ann.finish_publish(id, 1)?, 0x87);
     }
-    // A subscription that the service allowed survives a reload, although the last file denies it.
+    // A subscription allowed over HTTP survives a reload, although a later ACL file denies it.
     reload(&cluster.nodes[0])?;
     watch.publish("ok/in", b"still", 1)?;
     assert_eq!([ann.payload()?, watch.payload()?], [b"still"; 2]);

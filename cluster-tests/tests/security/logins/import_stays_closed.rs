@@ -103,7 +103,7 @@ fn inline_emqx_rules_and_keys_are_imported_as_files_without_printing_keys() -> R
 }
 
 #[test]
-fn import_reports_duplicate_users_and_literal_placeholders_and_continues() -> Result<()> {
+fn import_succeeds_with_warnings_for_duplicate_users_and_literal_placeholders() -> Result<()> {
     let users = ["ann".to_owned(), "bob".to_owned()];
     let acl = "user ann\ntopic ann/#\ntopic own/%u\n";
     let Some((etc, _)) = super::mosquitto::configure(&users, acl)? else { return Ok(()) };

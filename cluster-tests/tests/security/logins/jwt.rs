@@ -44,7 +44,7 @@ fn signed_by(id: u8, claims: &Value) -> Connect {
 }
 
 #[test]
-fn jwks_keys_rotate_and_survive_an_outage_and_bad_tokens_log_their_cause() -> Result<()> {
+fn jwt_login_accepts_only_valid_tokens_across_jwks_rotation_and_outage() -> Result<()> {
     let current = Arc::new(Mutex::new(1_u8));
     let served = current.clone();
     let server = Server::start(move |_, out| {

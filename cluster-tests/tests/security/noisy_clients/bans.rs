@@ -86,7 +86,7 @@ fn ban_api_matches_emqx_and_bans_survive_a_crash_until_they_expire() -> Result<(
 }
 
 #[test]
-fn ban_file_is_loaded_once_and_bans_are_checked_before_passwords() -> Result<()> {
+fn bootstrap_file_bans_apply_before_the_password_check_until_removed() -> Result<()> {
     let bans: String = (0..10_000).map(|number| format!("clientid,c{number}\n")).collect();
     let setup = Setup::default()
         .file("bans.csv", &format!("as,who\n{bans}"))
