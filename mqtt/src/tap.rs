@@ -46,7 +46,7 @@ pub enum Tapped<'a> {
 /// ends.
 pub type Sink = Box<dyn FnMut(Tapped<'_>) + Send>;
 
-/// The subscription ends when this is dropped.
+/// A handle to an in-process subscription, which ends when the handle is dropped.
 #[derive(Debug)]
 pub struct Tap {
     _open: oneshot::Sender<()>,

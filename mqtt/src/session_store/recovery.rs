@@ -23,7 +23,7 @@ const OPS_MAX: usize = 32;
 #[derive(Default, Clone)]
 pub(super) struct FoundSession {
     pub(super) ops: Vec<JournalOp>,
-    /// The next free inbox sequence number; finished entries count too.
+    /// The next free inbox sequence number, above those of both queued and acknowledged messages.
     pub(super) next: u64,
     /// Number of ops that were left after the last compaction.
     kept: usize,
@@ -35,7 +35,7 @@ impl FoundSession {
         self.next = self.next.max(last.map_or(0, |last| last + 1));
         self.ops.extend(ops);
         if self.ops.len() > OPS_MAX.max(2 * self.kept) {
-            // No `Took` ops are needed: the index tracks the received messages of open QoS 2 flows.
+            // Pass no received QoS 2 message IDs to `reduce`: the journal index tracks those.
             if self.ops.iter().any(|op| matches!(op, JournalOp::Meta(_))) {
                 self.ops = reduce(std::mem::take(&mut self.ops), Default::default());
             }
@@ -59,7 +59,7 @@ pub(super) enum Changed {
     Whole,
 }
 
-/// The part of the index that other threads read too.
+/// The part of the journal index that other threads also read.
 #[derive(Default)]
 pub(super) struct SharedIndex {
     pub(super) received: Mutex<Received>,
@@ -171,7 +171,7 @@ impl Recovery {
     }
 
     fn reset(&mut self, client_id: &Arc<str>, sequence: u64) {
-        // Hold the old references until recovery ends: later ops may need the same bodies.
+        // Keep the session's old message bodies until recovery ends: later ops may need them.
         let before = self.index.reset(client_id, sequence);
         self.index.remember(before);
         self.remove(client_id);

@@ -70,7 +70,7 @@ impl Finished {
     }
 }
 
-/// The last op of each filter, unless that ends the subscription.
+/// The last `Subscribed` op of each topic filter, omitting filters that were later unsubscribed.
 fn subscriptions(ops: &[JournalOp]) -> Vec<JournalOp> {
     let mut seen = hashbrown::HashSet::new();
     let last = ops.iter().rev().filter(|op| match op {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn released_qos_2_delivery_keeps_only_its_packet_id() {
+    fn compaction_keeps_only_the_packet_id_of_a_released_qos_2_delivery() {
         let flight = JournalOp::InFlight { seq: 1, packet_id: 7 };
         let released = JournalOp::Released { seq: 1, packet_id: 7 };
         let ops = vec![meta(), enqueued(1), flight, released.clone()];

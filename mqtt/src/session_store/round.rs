@@ -30,7 +30,8 @@ pub(super) enum IndexUpdate<'a> {
     Reset {
         client_id: &'a Arc<str>,
     },
-    /// Ends the ops that follow a `Reset`, so that the session's old references can be released.
+    /// Ends the ops that follow a `Reset`. Message bodies that only the session's replaced ops
+    /// referenced can then be released.
     Settle,
     /// The record holds the latest QoS 2 deliveries.
     Received,

@@ -133,8 +133,8 @@ impl Worker {
             offline_since_ms: None,
         };
         let mut session = Session::new(client.client_id.clone(), meta, limits);
-        // Only the directory's subscriptions remain. They are journaled when the connection
-        // attaches.
+        // The session state is lost, so restore the subscriptions from the directory. They are
+        // journaled when the connection attaches.
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions.iter().filter_map(from_stored) {
             if let Err(error) = session.subscribe(filter, options, &mut ignored) {

@@ -51,7 +51,7 @@ impl Barrier {
         if self.open.fetch_sub(1, Ordering::AcqRel) == 1
             && let Some(done) = self.done.lock().take()
         {
-            // The claiming connection may have ended, in which case the session does not move.
+            // Ignore a send error: the connection that waited to take over the session has ended.
             let _ = done.send(());
         }
     }

@@ -86,7 +86,7 @@ impl Clients {
         part: &str,
         limit: usize,
     ) -> Vec<(Arc<str>, Place)> {
-        // IDs are spread by hash, so a shard rarely holds more than this many entries of the page.
+        // Per-shard quota: IDs are spread by hash, so a shard rarely holds more of one page.
         let share = limit / SHARDS * 2 + 8;
         let mut found: Vec<(Arc<str>, Place)> = Vec::new();
         // A shard that filled its quota may hold more, so the page is complete only up to this ID.

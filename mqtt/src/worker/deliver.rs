@@ -150,7 +150,7 @@ impl Worker {
         }
         let once = plain && qos == QoS::ExactlyOnce;
         let client_id = slot.session.client_id();
-        // A delivery without a ticket is a retained message, which every new subscription gets.
+        // Retained replays have no ticket and skip this check: each new subscription gets them.
         let is_journaled = || ticket.is_some() && self.shared.has_received(message.id, client_id);
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())

@@ -165,7 +165,9 @@ pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch)
     let _ = propose_one(shared, command).await;
 }
 
-/// Implements `BrokerHandle::confirm_presence`. The caller must hold the lock on the client ID.
+/// Registers a live connection in the session directory, or closes it if its session is now on
+/// another node. Implements `BrokerHandle::confirm_presence`. The caller must hold the lock on the
+/// client ID.
 pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: Epoch) {
     let Some(place) = shared.clients.place(&client_id) else { return };
     let mailbox = &shared.workers[usize::from(place.worker)];
@@ -186,6 +188,6 @@ pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: E
     let renew = move |worker: &mut crate::worker::Worker| {
         worker.renew(&client_id, epoch, claimed.epoch, known);
     };
-    // Fails only if the worker has stopped.
+    // Ignore the result: the request fails only if the worker has stopped.
     let _ = ask(mailbox, renew).await;
 }

@@ -39,7 +39,7 @@ impl Worker {
         };
         self.send_to_links(CONNECTED, &client, || fields(expiry_s));
         if self.shared.config.client_events.connected {
-            // In milliseconds, as EMQX 5 publishes it.
+            // The event has the session expiry interval in milliseconds, as in EMQX 5.
             self.publish_event("connected", &client, || fields(expiry_s * 1_000));
         }
     }

@@ -19,7 +19,7 @@ use crate::ports::{Action, Authorize, Ruling};
 
 /// Interval between scans for PINGREQs behind a packet that waits for authorization.
 const SEARCH_PAUSE: Duration = Duration::from_millis(250);
-/// Maximum input that is read ahead to find such PINGREQs.
+/// Maximum bytes read ahead to find PINGREQs behind a packet that waits for authorization.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 
 impl Slot {
@@ -65,7 +65,7 @@ impl Worker {
     fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, mut unread: &[u8]) -> Option<()> {
         let conn = self.conn(key, number)?;
         if conn.inflow.is_some() {
-            // On a compressed link the buffer may not start at a packet boundary, so skip the scan.
+            // A compressed link's buffer may start mid-packet, so do not scan it for PINGREQs.
             unread = &[];
         }
         let (lookups, mut pings) = (conn.lookups.as_mut()?, 0);
@@ -166,7 +166,7 @@ pub(crate) async fn look_up(
 /// Answers PINGREQs during a lookup. Returns only when the connection ends.
 async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
     loop {
-        // Keep the deadline across lookups, as many short ones delay a ping like one long one.
+        // Keep the PINGREQ scan deadline across lookups, or many short ones would delay pings.
         let now = Instant::now();
         let at = *cell
             .borrow_mut()

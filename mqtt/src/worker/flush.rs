@@ -49,8 +49,8 @@ impl Worker {
         self.route_leftovers();
         self.send_control();
         if !self.store.has_records() {
-            // Send these early, so that other workers can start while this one writes to its
-            // sockets.
+            // Send deliveries to other workers early, so that they can start while this worker
+            // writes to its sockets.
             self.outbox.send_deliveries(&self.shared);
             self.outbox.send_answers(&self.shared);
         }
@@ -182,8 +182,8 @@ impl Worker {
         outcomes: Option<&crate::ports::Outcomes>,
     ) {
         if outcomes.is_none() && self.shared.is_stopping() {
-            // During shutdown, another worker may stop just before this one. Leave these
-            // unanswered.
+            // During shutdown, the destination may stop just before this worker. Leave its messages
+            // unanswered instead of refusing them.
             return;
         }
         for (index, ticket) in tickets.iter().enumerate() {

@@ -82,7 +82,7 @@ impl Worker {
     ) {
         let Arrival { forward, batch, index, .. } = arrival;
         let all = index..index + forward.messages();
-        // QoS 0 has no tickets, as in `deliver_from_peer`.
+        // QoS 0 messages get no tickets, so that the peer never resends them.
         let (awaited, others) = if first.qos.is_acknowledged() { (all, 0..0) } else { (0..0, all) };
         let owners = awaited.map(|index| Owner::of_peer(batch, index));
         if worker == self.id {

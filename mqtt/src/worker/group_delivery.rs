@@ -212,8 +212,8 @@ impl Worker {
         true
     }
 
-    /// Gives up on a message because all members on this node are full. The drop is counted here
-    /// unless the publisher's node can still try members on other nodes, in which case it counts.
+    /// Gives up on a message because all group members on this node are full. Counts the drop,
+    /// unless the publisher's node can still try other nodes; that node then counts any drop.
     fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
         let (targets, me) = (&mut self.scratch.targets, self.shared.ports.identity.node);
         self.routes.targets(&message.topic, targets);
@@ -228,8 +228,8 @@ impl Worker {
         self.shared.metrics.count_drop(DropReason::QueueFull);
     }
 
-    /// Delivers waiting messages to members that have queue space. Returns whether any were
-    /// waiting.
+    /// Delivers the messages in the shared-group backlog to members that have queue space. Returns
+    /// whether the backlog had any.
     pub(super) fn serve_waiting(&mut self) -> bool {
         if self.groups.backlog.is_empty() {
             return false;

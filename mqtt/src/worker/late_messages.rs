@@ -204,8 +204,8 @@ impl<T> LateMessages<T> {
         }
     }
 
-    /// Returns the nodes that may still hold messages, and a mark that covers the sessions tracked
-    /// so far.
+    /// Returns the nodes that may still hold messages for moved sessions, and a sequence number
+    /// (the mark) that separates the sessions tracked so far from those that move later.
     pub(crate) fn pending_sources(&self) -> (HashSet<NodeId>, u64) {
         let inner = self.inner.lock();
         let nodes = inner.left.iter().flat_map(|(_, left)| left.pending_sources.iter().copied());

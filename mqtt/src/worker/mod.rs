@@ -210,7 +210,7 @@ impl Worker {
         self.flusher.arm();
     }
 
-    /// Passes the ops that a session has left in `scratch` to the journal.
+    /// Passes the journal ops that a session has collected in the `scratch` buffer to the store.
     fn journal(&mut self, key: SlotKey) {
         if !self.scratch.ops.is_empty() {
             self.store.journal(&mut self.slots, key, &mut self.scratch.ops);
@@ -329,7 +329,7 @@ pub(crate) async fn ask<R: Send + 'static>(
 ) -> Option<R> {
     let (reply, answer) = oneshot::channel();
     mailbox.send(Mail::Task(Box::new(move |worker| {
-        // The caller may have stopped waiting.
+        // Ignore a send error: the caller may have stopped waiting for the result.
         let _ = reply.send(question(worker));
     })));
     answer.await.ok()

@@ -187,7 +187,7 @@ impl Outbox {
         std::mem::take(&mut self.dirty)
     }
 
-    /// Reuses the emptied list from [`Self::take_dirty`], unless a new one has been started.
+    /// Reuses the allocation from [`Self::take_dirty`], unless sessions have become dirty since.
     pub(super) fn recycle_dirty(&mut self, emptied: Vec<SlotKey>) {
         if self.dirty.is_empty() {
             self.dirty = emptied;
@@ -336,7 +336,7 @@ async fn answer_claims(
         Err(error) => (Vec::new().into_iter(), error),
     };
     for reply in waiting {
-        // The connection may have ended meanwhile.
+        // Ignore a send error: the connection that waited for this reply may have ended.
         let _ = reply.send(replies.next().ok_or_else(|| error.clone()));
     }
 }

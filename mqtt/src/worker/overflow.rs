@@ -20,7 +20,8 @@ pub(super) struct Full {
     sessions: Vec<SlotKey>,
     /// Whether the last report contained any full queue.
     reported: bool,
-    /// Connected sessions whose queue was at least half full when a message from this link arrived.
+    /// Connected sessions whose queue was at least half full when a link's message arrived, each
+    /// with the name of that link.
     behind: HashMap<SlotKey, Arc<str>>,
 }
 

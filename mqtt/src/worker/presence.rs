@@ -1,4 +1,4 @@
-//! Registers live connections in the session directory again after it has marked them as ended.
+//! Registers live connections again after the session directory has marked them as ended.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ impl Worker {
             self.store_subscriptions(key, wants);
         }
         if epoch != crate::ports::UNCLAIMED {
-            // The cluster has published a `disconnected` event for it, so publish `connected`.
+            // The cluster has reported this live client as `disconnected`, so correct that.
             self.announce_connected(key, false);
         }
     }

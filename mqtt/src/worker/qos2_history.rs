@@ -23,11 +23,13 @@ const REPEATS_MAX: usize = 4_096;
 pub(crate) struct Qos2History {
     /// Hashes client IDs, of which only the hash is stored. The chance of a collision is 1 in 2⁶⁴.
     names: RandomState,
-    /// A log without an index, because every delivery appends to it and only a duplicate searches it.
+    /// Recent QoS 2 deliveries, as message ID and client ID hash. There is no index, because every
+    /// delivery appends and only a duplicate searches.
     deliveries: VecDeque<(MessageId, u64)>,
     /// Sequence number of the first entry in `deliveries`.
     first: u64,
-    /// For each session that moved here from another node, the first sequence number that applies.
+    /// For each session that moved here from another node, the sequence number in `deliveries`
+    /// before which its entries are ignored.
     begins: HashMap<u64, u64>,
     /// Cache of the last duplicate looked up and the sessions that received it, because the lookup
     /// is repeated for every matching session.

@@ -29,7 +29,7 @@ impl Relayed {
         self.0.retain(|leave| !leave.is_closed());
         let keep = self.0.len().saturating_sub(count);
         for leave in self.0.drain(keep..) {
-            // The connection may have just ended.
+            // Ignore a send error: the relayed connection may have just ended.
             let _ = leave.send(close);
         }
     }

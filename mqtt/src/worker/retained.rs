@@ -57,7 +57,7 @@ impl Worker {
         reply: Result<&Reply, Option<&ProposeError>>,
     ) {
         let outcome = match reply {
-            // Success is neutral: the other destinations determine whether there were subscribers.
+            // A successful write maps to `NoSubscribers`, so other destinations decide the outcome.
             Ok(Reply::Retained(RetainedReply::Done { .. }))
             // The write is committed; lagging nodes will apply it later.
             | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,

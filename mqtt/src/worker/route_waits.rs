@@ -43,7 +43,7 @@ impl<S> RouteWaits<S> {
     pub(super) fn advance(&mut self, batch: u64, outcome: RouteOutcome) {
         self.visible = self.visible.max(batch);
         for (of, reply) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
-            // The receiver may have been dropped.
+            // Ignore a send error: the task that waited for the routes may have ended.
             let _ = reply.send(of < batch || outcome == RouteOutcome::Visible);
         }
     }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failure_applies_only_to_its_own_batch() {
+    fn failed_route_batch_does_not_fail_waiters_of_other_batches() {
         let (mut waits, failed) = (RouteWaits::new(), RouteOutcome::Failed);
         (1..=3).for_each(|batch| waits.hold_suback(batch, batch));
         let mut waiters = [1, 2, 3].map(|batch| waits.when_visible(batch));

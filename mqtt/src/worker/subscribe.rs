@@ -219,13 +219,13 @@ impl Worker {
         let action = Action::Subscribe { qos: options.qos };
         // A shared subscription is authorized by its inner filter (A5).
         let rules = &*self.shared.ports.authorize;
-        // Refuse a member that may not receive all topics: the group would lose its share.
+        // A group member must be allowed all matching topics, or messages sent to it would be lost.
         let may_join = matches!(filter, Subscription::Plain(_))
             || rules.may_receive(&slot.client, options.qos, filter.filter());
         let allowed = match requester {
             Requester::Client(_) => slot.authorize(rules, action, filter.filter()),
-            // Operators skip the external service, but not ACL denials, which a reload would
-            // enforce.
+            // An operator's subscription skips the external service. ACL denials still apply,
+            // because the next rule reload would remove the subscription anyway.
             Requester::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
                 Err(ReasonCode::NOT_AUTHORIZED)
             }

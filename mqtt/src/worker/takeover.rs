@@ -79,7 +79,7 @@ impl Worker {
         }
         let mut slot = Slot::new(session, client.clone());
         slot.residence = Residence::Expected(Buffer::default());
-        // Links learn persistent subscriptions from the directory, so a move must not affect them.
+        // Mark the placeholder persistent: links get those subscriptions from the directory.
         slot.transient = false;
         self.adopt(slot)
     }

@@ -80,7 +80,8 @@ impl Worker {
         }
     }
 
-    /// Called when all destinations have accepted or refused the will.
+    /// Handles a will's outcome once all destinations have answered. If the outcome is final,
+    /// records the will as published in the directory.
     pub(super) fn on_will_published(&mut self, index: u32, outcome: Outcome) {
         let Some(will) = self.wills.get_mut(index as usize) else { return };
         will.is_published = true;

@@ -88,7 +88,7 @@ fn no_message_is_delivered_after_unsuback() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 0).unwrap();
-    // The second time, no subscription exists.
+    // The second UNSUBSCRIBE finds no subscription, so its reason code is 0x11.
     for code in [0, 0x11] {
         client.send(&unsubscribe(V5, 9, &[b"t"])).unwrap();
         let unsuback = client.read().unwrap();
@@ -203,8 +203,8 @@ fn unacknowledged_shared_message_is_redelivered_to_another_member() {
     assert_eq!(other.read_publish().unwrap().payload, b"work");
 }
 
-// The clients are on different workers. The pings prove only that the tick which read the SUBSCRIBE
-// has ended, without waiting for the SUBACK.
+// Subscriber and publisher are on different workers. Instead of waiting for the SUBACK, the
+// subscriber pings twice, which proves only that the tick that read its SUBSCRIBE has ended.
 #[test]
 fn subscription_is_visible_to_all_workers_after_one_tick() {
     let broker = TestBroker::start();

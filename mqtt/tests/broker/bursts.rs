@@ -52,7 +52,7 @@ fn numbers(messages: &[Arc<Message>]) -> Vec<u16> {
 }
 
 #[test]
-fn batch_spanning_several_bursts_reaches_each_peer_in_order_with_equal_ids() {
+fn long_series_reaches_every_peer_in_order_with_the_same_message_ids() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
     let mut client = client::v5(broker.address(), "c");
@@ -113,7 +113,7 @@ fn topic_alias_remapped_within_a_batch_resolves_to_the_new_topic() {
 }
 
 #[test]
-fn denied_topic_is_refused_after_an_allowed_prefix_in_one_batch() {
+fn denied_topic_is_refused_even_if_it_extends_the_preceding_allowed_topic() {
     let broker = broker(|_| {});
     let mut client = client::v5(broker.address(), "c");
     let topics = ["sec", "sec", "secret", "secret", "sec"];

@@ -167,7 +167,7 @@ fn message_reloaded_right_after_spilling_is_not_lost() {
     let mut publisher = client::v5(broker.address(), "pub");
     let (mut next, mut sent) = (0u32, 0u32);
     for _ in 0..400 {
-        // One write, so that the broker takes them in one tick.
+        // Send all publishes in one write, so that the broker handles them in one tick.
         let mut burst = Vec::new();
         for _ in 0..8 {
             let id = u16::try_from(sent % 60_000 + 1).unwrap();

@@ -91,7 +91,7 @@ fn full_offline_shared_group_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "member", "$share/g/#");
     let mut publisher = client::v3(broker.address(), "publisher");
-    // So many that a delay of one second per message would exceed the test's timeout.
+    // Send enough messages that a delay of one second each would exceed the test's timeout.
     for id in 1..=200 {
         publisher.publish_raw(2, "t", id, b"x").unwrap();
     }

@@ -129,7 +129,7 @@ fn restart_during_hand_over_forwards_the_whole_queue_again() {
     assert_eq!(following(&broker), [1, 2, 3]);
 }
 
-// The cluster port limits frames to 16 MiB.
+// The queue must be split, because the cluster port limits frames to 16 MiB.
 #[test]
 fn long_queue_of_a_moved_session_is_forwarded_in_several_batches() {
     let broker = TestBroker::with(|config| config.limits.inbox_bytes_max = 1 << 30);

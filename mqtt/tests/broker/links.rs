@@ -20,7 +20,7 @@ fn link_client(broker: &TestBroker) -> Client {
     client
 }
 
-// Covers the link protocol rules W-1 and W-24.
+// Link protocol rules W-1 and W-24: control publishes are not routed, and get PUBACK code 0x10.
 #[test]
 fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
     let broker = TestBroker::start();
@@ -60,7 +60,7 @@ fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
     assert_eq!(ack, Ack { id: 1, code: 0, properties: vec![codes] });
 }
 
-// Covers the link protocol rule W-25.
+// Link protocol rule W-25: a protocol error closes the connection without a PUBACK.
 #[test]
 fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
@@ -71,7 +71,7 @@ fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     assert!(matches!(packet, Packet::Disconnect { code: 0x83, .. }), "{packet:?}");
 }
 
-// Covers the access rules A4 and A-6.
+// Access rules A4 and A-6: `$SYS` and `$LINK` topics are closed to ordinary clients.
 #[test]
 fn ordinary_clients_are_denied_reserved_dollar_topics() {
     let broker = TestBroker::start();
@@ -126,7 +126,7 @@ fn answer<T: Send + 'static>(send: impl FnOnce(Done<T>)) -> T {
     answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap()
 }
 
-// Covers the link protocol rule W-24.
+// Link protocol rule W-24: the outcome of a link's message says whether it had a subscriber.
 #[test]
 fn messages_from_a_link_are_delivered_and_their_outcomes_reported() {
     let broker = TestBroker::start();
@@ -173,7 +173,8 @@ fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     (code, forwards.iter().map(|(node, forward)| (*node, forward.elsewhere)).collect())
 }
 
-// Covers the guarantee for shared groups (docs/guarantees.md).
+// docs/guarantees.md: a shared-group message that no reachable member accepts is kept for a member
+// on an unreachable node.
 #[test]
 fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     let broker = TestBroker::start();
@@ -207,9 +208,9 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     }
 }
 
-// docs/guarantees.md: the publisher's node then picks another member of the group.
+// On `NoSubscribers`, the publisher's node picks another member of the group (docs/guarantees.md).
 #[test]
-fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
+fn backlogged_shared_message_gets_no_subscribers_when_the_last_member_leaves() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 1;
         config.limits.in_flight_max = 1;
@@ -231,7 +232,7 @@ fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
 }
 
-// Covers the link protocol rule W-10.
+// A peer's message that cannot be decoded is refused with 0x99, and the others are delivered.
 #[test]
 fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
     let broker = TestBroker::start();
@@ -286,7 +287,7 @@ fn local_interest_stream_reports_this_nodes_subscriptions() {
     eventually("the route's removal", || broker.node.route_nodes("a/#").is_empty());
 }
 
-// Covers the guarantees for a node without quorum (docs/guarantees.md).
+// docs/guarantees.md: a node without quorum refuses connects and subscriptions, but routes QoS 0.
 #[test]
 fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     let broker = TestBroker::start();

@@ -138,7 +138,8 @@ fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
     }
 }
 
-// The dead node's lease may last for seconds more, but that node applies no further changes.
+// The dead node's lease may last for seconds more, but the node will never apply the session's new
+// routes, so the resume must not wait for it.
 #[test]
 fn resuming_a_session_does_not_wait_for_its_dead_node() {
     let broker = TestBroker::start();

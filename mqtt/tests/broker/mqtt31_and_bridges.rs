@@ -113,7 +113,7 @@ fn bridge_subscriptions_imply_no_local_and_retain_as_published() {
     }
 }
 
-// Otherwise the bridged broker would keep the deleted retained message forever.
+// If it missed the deletion, the bridged broker would keep the retained message forever.
 #[test]
 fn offline_bridge_receives_a_retained_deletion_on_reconnect() {
     let broker = TestBroker::start();

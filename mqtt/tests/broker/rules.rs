@@ -258,7 +258,7 @@ fn full_session_queue_drops_newest_or_oldest_as_configured() {
     }
 }
 
-/// Link clients are exempt from these restrictions, because the link protocol needs QoS 1.
+/// Link clients are exempt from the configured maximum QoS, because the link protocol needs QoS 1.
 #[test]
 fn link_clients_are_exempt_from_the_maximum_qos() {
     let broker = broker(|rules| rules.qos_max = QoS::AtMostOnce);

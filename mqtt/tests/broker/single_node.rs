@@ -43,7 +43,7 @@ fn single_node_allows_takeover_only_by_the_same_user() {
 }
 
 #[test]
-fn late_end_of_an_old_session_does_not_close_the_new_connection() {
+fn stale_session_ended_event_does_not_close_the_clients_new_connection() {
     let broker = alone();
     let mut first = client::dial(broker.address(), V5);
     first.handshake(&client::clean("c").will("w", b"gone", 0, false)).unwrap();
@@ -56,7 +56,7 @@ fn late_end_of_an_old_session_does_not_close_the_new_connection() {
 }
 
 #[test]
-fn late_registered_connection_stays_in_the_directory_until_it_closes() {
+fn connection_registered_after_connect_leaves_the_directory_on_close() {
     let broker = alone();
     let client = client::v5(broker.address(), "c");
     let here = block_on(broker.handle.connected());

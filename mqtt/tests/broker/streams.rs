@@ -135,7 +135,8 @@ fn burst_to_a_shared_group_across_workers_is_acked_and_spread_evenly() {
     }
 }
 
-// If the first PUBACK waited for the second, the group's message would time out and be dropped.
+// Two publishes arrive in one read, and the second waits for a full shared group. If the first
+// PUBACK waited too, the test would drain the group only after that message had been dropped.
 #[test]
 fn message_blocked_by_a_full_group_does_not_delay_the_previous_puback() {
     let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 1);
@@ -143,7 +144,7 @@ fn message_blocked_by_a_full_group_does_not_delay_the_previous_puback() {
     let one_in_flight = client::clean("member").property(Property::Two(0x21, 1));
     assert_eq!(member.handshake(&one_in_flight).unwrap().code, 0);
     member.try_subscribe("$share/g/t", 1).unwrap();
-    // This connection lands on the other worker.
+    // The publisher lands on a different worker than the group member.
     let mut publisher = client::v3(broker.address(), "publisher");
     for id in 1..=2 {
         publisher.send(&numbered(id, 1)).unwrap();
@@ -161,7 +162,7 @@ fn message_blocked_by_a_full_group_does_not_delay_the_previous_puback() {
 }
 
 #[test]
-fn bulk_subscribe_delivers_the_few_matching_retained_messages() {
+fn subscribing_to_hundreds_of_filters_delivers_all_matching_retained_messages() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     for topic in ["r/0", "r/299", "r/599"] {

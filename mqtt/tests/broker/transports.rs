@@ -123,7 +123,7 @@ fn a_tls_session_is_resumed_after_hundreds_of_other_clients() {
 }
 
 #[test]
-fn large_and_small_packets_arrive_whole_and_in_order() {
+fn large_and_small_packets_arrive_whole_and_in_order_over_tcp() {
     let broker =
         TestBroker::with(|config| config.listeners = vec![listener("tcp", Transport::Tcp)]);
     let [mut from, mut to] = ["from", "to"].map(|id| {

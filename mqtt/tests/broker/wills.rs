@@ -101,7 +101,7 @@ fn clean_start_ends_the_old_session_and_publishes_its_delayed_will() {
     }
 }
 
-// Covers the access rule A6.
+// Access rule A6: a will is authorized at CONNECT.
 #[test]
 fn connect_with_an_unauthorized_will_topic_is_refused() {
     let broker = TestBroker::start();
@@ -112,7 +112,7 @@ fn connect_with_an_unauthorized_will_topic_is_refused() {
     }
 }
 
-// Covers the access rule A6.
+// Access rule A6: only the identity that created a session can take it over.
 #[test]
 fn a_session_is_taken_over_by_its_own_principal_only() {
     let broker = TestBroker::start();

@@ -117,7 +117,8 @@ impl Access {
         self.passwords.hash(work)
     }
 
-    /// Decides by the rules of the cluster and of files; services are not asked.
+    /// Authorizes an action by the cluster's rules and the rule files, without asking HTTP
+    /// services.
     pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
         self.rules.in_force.load().acl.check(client, action, topic)
     }
@@ -250,7 +251,7 @@ impl Authenticate for AccessPort {
         if !self.access.bans.detects_flapping() || is_link_id(client_id) {
             return self.log_in(credentials);
         }
-        // Only successful logins count. Otherwise anybody could get any client ID banned.
+        // Count only successful logins as flapping, or anybody could get any client ID banned.
         let (port, client_id, login) = (self.clone(), client_id.clone(), self.log_in(credentials));
         Box::pin(async move {
             let answer = login.await;

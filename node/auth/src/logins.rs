@@ -121,7 +121,7 @@ impl Logins {
         if let (Some(name), None) = (&credentials.cert_cn, &credentials.password)
             && (credentials.username_is_proved || !self.names_need_proof)
         {
-            // A certificate proves only its own name, and rules match on the username.
+            // Refuse a username that the certificate does not prove, as rules match on usernames.
             let other = credentials.username.as_ref().is_some_and(|username| username != name);
             return Claim::Decided(match other && !credentials.username_is_proved {
                 true => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
@@ -158,7 +158,7 @@ impl Logins {
         }
     }
 
-    /// Whether a user of a file is a superuser; `None` if no file has that user.
+    /// Whether the user is a superuser according to the user files; `None` if no file lists it.
     pub(crate) fn is_superuser(&self, user_id: &str) -> Option<bool> {
         self.files.iter().find_map(|users| Some(users.store.get(user_id)?.is_superuser))
     }

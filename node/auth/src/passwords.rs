@@ -161,7 +161,7 @@ impl Passwords {
                 .spawn(move || inner.serve());
             match started {
                 Ok(_) => pool.threads += 1,
-                // The running threads will do the job. If there are none, the next request retries.
+                // Existing threads will run the job. If there are none, the next job starts one.
                 Err(error) => tracing::error!(%error, "cannot start a thread for password checks"),
             }
         }

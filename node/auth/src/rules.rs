@@ -35,7 +35,8 @@ pub(crate) struct Rules {
     pub(crate) in_force: ArcSwap<InForce>,
     /// Incremented after each change of the rules.
     revision: AtomicU64,
-    /// These two are read for each packet or delivery, so they are kept outside `in_force`.
+    /// This flag and the next are read for each packet or delivery, so they are kept outside
+    /// `in_force` for cheap access.
     has_services: AtomicBool,
     checks_on_delivery: AtomicBool,
     pub(crate) stats: Arc<Stats>,
@@ -63,7 +64,7 @@ pub(crate) struct InForce {
     /// The sources in order, up to and including the last HTTP service. Empty if there is no
     /// service.
     pub(crate) until_last_service: Vec<Source>,
-    /// All rules of the cluster and of files, with `no_match`.
+    /// The cluster's rules and the rule files combined, with `no_match` as the fallback.
     pub(crate) acl: Acl,
     pub(crate) cache: ConnectionCache,
     includes_mountpoint: bool,
@@ -280,7 +281,7 @@ mod tests {
         }
     }
 
-    // A-6, D-5
+    // Rules A-6 and D-5: `--dev` opens the `$LINK` topics only to links from this machine.
     #[test]
     fn dev_rules_allow_link_topics_only_for_local_link_clients() {
         let acl = Acl::parse("--dev", DEV_RULES).unwrap().with_no_match(Permission::Allow);

@@ -35,7 +35,7 @@ const UNANSWERED_MAX: u32 = 3;
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
-    // The blocking threads resolve host names.
+    // The runtime's blocking threads are needed for DNS lookups.
     builder.worker_threads(1).max_blocking_threads(16).thread_name("auth-http").enable_all().build()
 });
 
@@ -123,7 +123,7 @@ pub(crate) struct Service {
 type Parse<T> = fn(&Response) -> Result<T, BadResponse>;
 
 impl Service {
-    /// Sends the request for `values`, or answers it from the cache.
+    /// Sends the HTTP request that the template renders from `values`, or answers from the cache.
     pub(crate) async fn call<T: Send + 'static>(
         self: &Arc<Self>,
         values: &Values<'_>,

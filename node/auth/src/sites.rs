@@ -55,7 +55,7 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
     let Ok(_turn) = PENDING_LOGINS.try_acquire() else {
         return Some(Authenticated::Denied(ReasonCode::SERVER_BUSY));
     };
-    // Another member may have issued the invitation a moment ago.
+    // Catch up with the leader: another member may have just issued the invitation.
     raft.read_barrier().await.ok()?;
     if let LoginDecision::Bind(site) = decide()? {
         // Compare-and-set: if two sites use the same token, only the first write succeeds.

@@ -31,7 +31,7 @@ struct Jwks {
     endpoint: String,
     service: Arc<Service>,
     interval: Duration,
-    /// The last fetch; locked during a fetch.
+    /// The most recent JWKS fetch. The lock is held while a fetch is in progress.
     last: Arc<Mutex<Option<Fetch>>>,
 }
 

@@ -143,7 +143,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn the_command_tree_is_consistent() {
+    fn command_definitions_pass_claps_consistency_checks() {
         Cli::command().debug_assert();
     }
 

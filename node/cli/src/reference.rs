@@ -34,7 +34,7 @@ const VARIABLES: &str = "
 |---|---|---|
 ";
 
-/// Rows for the variables that clap does not read.
+/// Rows of the command reference for the environment variables that clap does not read.
 const OTHER_VARIABLES: [[&str; 3]; 5] = [
     [link_token::VARIABLE, "`start`, `link accept`", "A site's [invitation](sites.md#accepting)"],
     ["SPANMQ_A__B", "`start`", "Sets the [configuration key](configuration.md) `a.b`"],
@@ -96,7 +96,7 @@ fn option_row(arg: &Arg) -> String {
     format!("| {short}`--{} {value}` | {variable} | {meaning} |\n", arg.get_long().unwrap())
 }
 
-/// Rows for the variables of options that are not global.
+/// Rows of the command reference for the environment variables of non-global options.
 fn variable_rows(commands: &[&Command]) -> String {
     let mut variables: BTreeMap<&str, (Vec<String>, String)> = BTreeMap::new();
     for command in commands {

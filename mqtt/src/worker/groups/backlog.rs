@@ -16,7 +16,8 @@ use crate::worker::full_queues::FullQueues;
 /// How long a message waits for a member with queue space. After that it goes to another node, is
 /// dropped, or is refused with 0x97 (see `ticket::despite_full_queues`).
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A stuck group is reset after this long without a drop, so that its messages may wait again.
+/// A group whose members were all full stops counting as stuck after this long without a drop. Its
+/// messages may then wait in the backlog again.
 const STUCK_RESET: Duration = Duration::from_secs(10);
 /// Maximum number of waiting messages across all groups of a worker.
 const WAITING_MAX: usize = 100_000;
@@ -30,7 +31,7 @@ pub(crate) struct Backlog {
     stuck: HashMap<Arc<SharedFilter>, (Instant, Option<Instant>)>,
 }
 
-/// A message in the backlog. It holds its ticket.
+/// A message that waits for a group member with queue space. Its ticket stays open meanwhile.
 pub(crate) struct Waiting {
     pub(crate) message: Arc<Message>,
     pub(crate) ticket: u32,
@@ -47,7 +48,7 @@ impl Backlog {
         self.groups.contains_key(filter)
     }
 
-    /// The groups that have a queue.
+    /// The shared groups that have a queue of waiting messages.
     pub(crate) fn filters(&self) -> Vec<Arc<SharedFilter>> {
         self.groups.keys().cloned().collect()
     }
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn message_keeps_its_position_until_its_wait_ends() {
+    fn message_put_back_stays_first_in_the_backlog_until_it_times_out() {
         let ((message, filter), mut backlog, now) = (sample(), Backlog::default(), Instant::now());
         (1..=2).for_each(|ticket| assert!(backlog.push(&message, &filter, Some(ticket), now)));
         let first = backlog.pop(&filter).unwrap();

@@ -138,7 +138,7 @@ impl Chooser {
         u16::try_from(chosen).ok().map(Chosen::Worker)
     }
 
-    /// Chooses among the workers of this node.
+    /// Chooses the worker of this node that receives a message for the shared group.
     pub(crate) fn choose_worker(
         &mut self,
         view: &ViewReader,

@@ -29,7 +29,7 @@ pub(crate) struct Dispatch {
 }
 
 impl Dispatch {
-    /// The nodes in `tried` are excluded.
+    /// Creates the dispatch of a shared-group message. The nodes in `tried` will not be chosen.
     pub(crate) fn new(
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
@@ -51,7 +51,8 @@ impl Dispatch {
     }
 }
 
-/// A message to send. Its outcome goes to [`Dispatches::on_outcome`], with `index`.
+/// One attempt to send a shared-group message to a chosen node or worker. Its outcome goes to
+/// [`Dispatches::on_outcome`], with `index`.
 pub(crate) struct Attempt {
     pub(crate) index: u32,
     pub(crate) to: Chosen,
@@ -83,7 +84,7 @@ impl Dispatches {
         Self { node, open: slab::Slab::new() }
     }
 
-    /// Holds the ticket of the dispatch, and returns the first attempt.
+    /// Starts a dispatch, keeps its ticket open until it ends, and returns the first send attempt.
     pub(crate) fn begin(
         &mut self,
         dispatch: Dispatch,
@@ -150,7 +151,8 @@ mod tests {
     use super::*;
     use crate::worker::groups::sample;
 
-    /// Tries node 2, then node 3, with these outcomes. Returns what follows.
+    /// Dispatches to node 2, then node 3, which answer with these outcomes. Returns the next
+    /// action.
     fn after(first: Outcome, second: Outcome) -> Option<Next> {
         let ((message, filter), mut dispatches) = (sample(), Dispatches::new(1));
         let dispatch = Dispatch::new(&message, &filter, 0, 7, Vec::new());
@@ -171,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn drop_is_counted_here_if_several_nodes_are_full() {
+    fn dispatching_worker_counts_the_drop_if_several_nodes_are_full() {
         let full = Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
         assert!(matches!(after(full, full), Some(Next::End { ticket: 7, dropped: Some(_), .. })));
     }
 
     #[test]
-    fn busy_takes_priority_over_a_full_queue() {
+    fn dispatch_reports_busy_if_one_node_is_busy_and_another_is_full() {
         let busy = Outcome::Refused(BUSY);
         let next = after(busy, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         assert!(matches!(next, Some(Next::End { outcome, dropped: None, .. }) if outcome == busy));

@@ -41,8 +41,8 @@ impl Leftovers {
         self.in_flight -= 1;
     }
 
-    /// Queues a message; `None` stands for one that could not be loaded. The error is the drop to
-    /// count.
+    /// Queues an ended session's message for rerouting; `None` stands for one that could not be
+    /// loaded. If it is dropped instead, the error is the reason to record in the metrics.
     pub(crate) fn push(
         &mut self,
         filter: Arc<SharedFilter>,
@@ -57,7 +57,7 @@ impl Leftovers {
         Ok(())
     }
 
-    /// The number of messages that may be routed now.
+    /// The number of messages that may be rerouted now without exceeding the in-flight limit.
     pub(crate) fn room(&self) -> usize {
         WINDOW.saturating_sub(self.in_flight)
     }
@@ -70,7 +70,8 @@ impl Leftovers {
         Some((filter, message))
     }
 
-    /// Returns the drop to count, if the message was not accepted.
+    /// Records the outcome of a rerouted message. Returns a drop reason if the caller must count it
+    /// as dropped.
     pub(crate) fn on_outcome(&mut self, outcome: Outcome) -> Option<DropReason> {
         self.in_flight -= 1;
         if self.waiting.is_empty() {
@@ -89,7 +90,7 @@ mod tests {
     use crate::worker::groups::sample;
 
     #[test]
-    fn routed_message_occupies_the_window_until_its_outcome() {
+    fn rerouted_message_counts_as_in_flight_until_its_outcome_arrives() {
         let ((message, filter), mut leftovers) = (sample(), Leftovers::default());
         leftovers.push(filter, Some(message)).unwrap();
         leftovers.pop().unwrap();

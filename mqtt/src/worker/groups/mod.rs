@@ -23,15 +23,15 @@ pub(super) use dispatches::{Attempt, Dispatch, Next};
 
 /// The stages that a message for a shared group can pass through, in order.
 pub(super) struct Groups {
-    /// Picks a node, and on this node a worker.
+    /// Picks the node, and on this node the worker, that receives a shared-group message.
     pub(super) chooser: Chooser,
     /// Tries other nodes if the chosen one does not accept the message.
     pub(super) dispatches: Dispatches,
-    /// Lets it wait while all members on this node are full.
+    /// Holds messages while all members of their group on this node are full.
     pub(super) backlog: Backlog,
-    /// Passes it on if its member disconnects without acknowledging it.
+    /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,
-    /// Routes it again if its member's session ends.
+    /// Reroutes the undelivered messages of a group member whose session has ended.
     pub(super) leftovers: Leftovers,
 }
 

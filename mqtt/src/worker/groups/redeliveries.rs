@@ -59,7 +59,7 @@ mod tests {
     use crate::worker::groups::sample;
 
     #[test]
-    fn each_message_is_returned_once_by_end_or_cancel() {
+    fn ending_or_cancelling_a_redelivery_returns_its_message_exactly_once() {
         let ((message, filter), mut redeliveries) = (sample(), Redeliveries::default());
         let back = Redispatch { qos: message.qos, filter, message, op: None };
         let key = SlotKey { index: 0, generation: 0 };

@@ -77,12 +77,12 @@ pub(crate) async fn take_from_node(
     let subscriptions = frozen.as_ref().map_or_else(known, subscriptions_of);
     if frozen.is_some() {
         fence_all(shared, me).await;
-        // Fails only if the worker has stopped.
+        // Ignore the result: the barrier fails only if the worker has stopped.
         let _ = Barrier::raise(&shared.workers, here).await;
     }
     let (buffer, batch, visible) = {
         let mut worker = worker.borrow_mut();
-        // Messages that the session received here earlier may have remained in another copy of it.
+        // Reset QoS 2 deduplication: the arriving session may lack messages it once received here.
         worker.qos2_history.forget(client_id);
         let (buffer, batch) = worker.expect_session(client, subscriptions.clone());
         (buffer, batch, worker.route_waits.when_visible(batch))
@@ -140,7 +140,7 @@ enum Install {
     Done,
     /// A newer claim has superseded this one.
     Stale,
-    /// There was no reply, so the command may or may not be committed.
+    /// Raft did not reply, so the install command may or may not be committed.
     Unknown,
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn forget(
     }
     if has_moved && !(pending_sources.is_empty() && backlog.is_empty()) {
         keep_for(shared, client_id, subscriptions, pending_sources, backlog);
-        // A delivery from another worker may arrive after the removal, so forward those too.
+        // Also forward deliveries from other workers that arrive after the session is removed.
         shared.late_messages.leaving(client_id, true);
         let _ = Barrier::raise(&shared.workers, place.worker).await;
     }
@@ -55,7 +55,7 @@ pub(crate) async fn forget(
         complete(shared, &mut unread.export).await;
         unread.keep(shared, queued(&unread.export, 0));
         let name = client_id.clone();
-        // Fails only if the worker has stopped.
+        // Ignore the result: the request fails only if the worker has stopped.
         let _ = ask(mailbox, move |worker| worker.store.forget_now(&name)).await;
     }
     shared.late_messages.leaving(client_id, false);

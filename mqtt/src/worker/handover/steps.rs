@@ -164,7 +164,7 @@ impl Worker {
         Some(ForwardingState {
             subscriptions: subscriptions.map(|(of, options)| (of.clone(), *options)).collect(),
             pending_sources: sent_copy.map_or_else(Vec::new, |copy| copy.pending_sources.clone()),
-            // An earlier run may have handed out a copy, and its contents are no longer known.
+            // After a restart it is unknown which messages the new owner got, so forward all.
             whole: slot.recovered && sent_copy.is_none(),
         })
     }

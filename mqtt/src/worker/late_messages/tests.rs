@@ -66,7 +66,7 @@ fn message_from_a_pending_source_is_acknowledged_after_forwarding() {
 }
 
 #[test]
-fn forwarding_ends_after_a_later_fence_from_every_source() {
+fn forwarding_ends_once_every_source_node_has_fenced_after_the_move() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     left.keep(&"c".into(), wants(&["a"]), [2, 3], []);
     let (nodes, upto) = left.pending_sources();

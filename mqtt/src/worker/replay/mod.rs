@@ -49,7 +49,7 @@ impl Replayer {
         self.recent.expire(now);
     }
 
-    /// The argument for the methods of a session's [`Replays`].
+    /// Bundles the time, session and retained-message state that a session's [`Replays`] read.
     pub(super) fn context<'a>(&'a self, now: Instant, session: &'a Session) -> Context<'a> {
         Context { now, session, recent: &self.recent, source: &*self.source }
     }

@@ -32,7 +32,8 @@ impl Version {
 /// When a subscription was made.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Since {
-    /// Number of live retained messages that the worker had delivered at that time.
+    /// Number of live retained messages that the worker had delivered when the subscription was
+    /// made.
     count: u64,
     ms: u64,
 }
@@ -128,12 +129,14 @@ impl RecentValues {
 pub(super) struct Ahead {
     publisher: Arc<str>,
     version: Version,
-    /// QoS 1/2 messages published from this time on must be delivered even if they are older.
+    /// Live QoS 1/2 messages published from this time on must be delivered, even if they are older
+    /// than the stored value that was already sent.
     owed_from_ms: u64,
 }
 
 impl Ahead {
-    /// `is_only` is true if no other or earlier subscription of the session matches the topic.
+    /// Records that the stored value `sent` went to a subscriber. `is_only` is true if no other or
+    /// earlier subscription of the session matches the topic.
     pub(super) fn new(sent: &Message, since: Since, is_only: bool) -> Self {
         let owed_from_ms = if is_only { since.ms + 1 } else { 0 };
         Self { publisher: sent.from.clone(), version: Version::of(sent), owed_from_ms }
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn value_stored_before_live_delivery_waits_or_supersedes_older_ones() {
+    fn recent_stored_value_is_sent_at_once_only_if_it_predates_the_subscribe() {
         let ([before, stored, after], now) = (values([4_990, 4_995, 5_010]), Instant::now());
         let recent = RecentValues::default();
         let since = recent.since(5_000);

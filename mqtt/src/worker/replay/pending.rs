@@ -1,4 +1,4 @@
-//! One session's pending replays, and the decision of what it gets next.
+//! One session's pending replays, and the choice of the next retained message to send to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ const PORTION: usize = 256;
 const LOCK_WAIT: Duration = Duration::from_millis(5);
 /// Maximum number of a session's replays or subscriptions that a live message is compared with.
 const COMPARED_MAX: usize = 64;
-/// Maximum number of topics per session that are tracked as replayed early, and as sent ahead of
-/// their live messages.
+/// Limit on each of two per-session sets of topics: those replayed early because a live message
+/// arrived, and those whose replayed value may be newer than live messages still in transit.
 const REMEMBERED_MAX: usize = 100_000;
 /// Maximum number of times that a replay restarts because the session's queue overflowed during it.
 const RESTARTS_MAX: u8 = 2;
@@ -46,7 +46,7 @@ impl Context<'_> {
     }
 }
 
-/// What the worker must do for one stored value.
+/// What the worker must do after a replay has processed one stored retained message.
 #[derive(Default)]
 pub(crate) struct Actions {
     /// Set a timer that calls [`Replays::on_timer`] as soon as possible.
@@ -60,7 +60,7 @@ pub(crate) enum Next {
     Continue(Actions),
     /// Run this on a thread that may block, and pass the result to [`Replays::on_read`].
     Read(DiskRead),
-    /// Continue in the next tick.
+    /// Pause the replay, and continue it in the next tick.
     Yield,
 }
 
@@ -131,12 +131,12 @@ impl Replay {
 /// How a session's replays get payloads that are on disk.
 #[derive(Default, PartialEq)]
 enum DiskReads {
-    /// They are read on another thread.
+    /// Payloads are read from disk on another thread.
     #[default]
     Background,
-    /// Such a read is under way, and the replays wait for it.
+    /// A background disk read is in progress, and the replays wait for it.
     Pending,
-    /// The worker reads them itself, within its time budget: the replays are about to end.
+    /// The worker reads payloads itself, within its time budget, as the client is disconnecting.
     Blocking,
 }
 
@@ -203,7 +203,7 @@ impl Replays {
         self.has_lost |= !self.queue.is_empty();
     }
 
-    /// Makes [`Self::step`] read payloads itself, because the replays are about to end.
+    /// Makes [`Self::step`] read payloads from disk on this thread, as the client is disconnecting.
     pub(crate) fn read_inline(&mut self) {
         self.disk_reads = DiskReads::Blocking;
     }
@@ -273,7 +273,8 @@ impl Replays {
         self.has_timer
     }
 
-    /// Takes one value, reads one page, or ends a replay. Slow work is not started after `until`.
+    /// Advances the replays by one step: processes one retained message, reads one page of them, or
+    /// ends a replay. Slow work is not started after `until`.
     pub(crate) fn step(&mut self, context: &Context<'_>, until: Instant) -> Next {
         let Some(replay) = self.queue.front_mut() else { return Next::Yield };
         if replay.waiting.first_key_value().is_some_and(|(_, next)| next.message.is_on_disk()) {

@@ -34,7 +34,7 @@ pub(crate) struct StoreGate {
     worker: u16,
     handle: Option<StoreHandle>,
     flusher: Rc<Flusher>,
-    /// Number of the batch that this tick will send. The store confirms batches in order.
+    /// Number of the store batch that this tick will send. The store confirms batches in order.
     batch: u64,
     /// Number of the last batch for which the store has reported a result.
     answered: u64,
@@ -43,16 +43,16 @@ pub(crate) struct StoreGate {
     awaited: bool,
     /// The tickets that wait for `records`.
     tickets: Vec<u32>,
-    // Each entry of these lists waits for the batch with the given number.
+    // Each entry of the lists below is held until the store confirms the batch with its number.
     held_tickets: VecDeque<(u64, Vec<u32>)>,
     held_outputs: VecDeque<(u64, SlotKey)>,
-    /// Bounded by the publishers' Receive Maximum.
+    /// QoS 2 publishes for peers that wait for the journal. Bounded by Receive Maximum.
     held_peers: VecDeque<(u64, Vec<PeerBatch>)>,
     waiters: Vec<(u64, oneshot::Sender<bool>)>,
     unsaved: Unsaved,
 }
 
-/// Something that no longer waits for the store.
+/// Work that was held back for a journal write and may now proceed.
 pub(super) enum Released {
     /// Tickets to release with the outcome from [`StoreGate::confirm`].
     Tickets(Vec<u32>),
@@ -113,7 +113,7 @@ impl StoreGate {
             return false;
         };
         slot.journaled = true;
-        // After a failover, the new primary knows only the subscriptions that were replicated.
+        // Delay SUBACK and UNSUBACK until the change is replicated, or a failover could lose it.
         let subscribes = |op: &JournalOp| {
             matches!(op, JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_))
                 && self.is_replicated()
@@ -301,21 +301,21 @@ impl StoreGate {
         let Stored { batch, unwritten } = stored;
         self.answered = batch;
         let written = unwritten.is_none();
-        // Do this before answering, because a refused sender may retry immediately.
+        // End the rewrite before releasing tickets: a refused sender may retry immediately.
         self.unsaved.end_rewrite(batch, slots);
         match unwritten {
             Some(unwritten) => self.note_unwritten(unwritten, slots, clients),
             None => self.rewrite(REWRITES_MAX, slots),
         }
         for (_, waiter) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
-            // The receiver may have been dropped.
+            // Ignore a send error: the task that waited for this write may have ended.
             let _ = waiter.send(written);
         }
         if written { Outcome::Held } else { Outcome::Refused(BUSY) }
     }
 
-    /// The next thing that waited for a confirmed batch. Tickets come first, so that their
-    /// acknowledgements are written together with the held output.
+    /// Takes the next tickets, output or peer publishes whose store batch is confirmed. Tickets
+    /// come first, so that their acknowledgements are written together with the held output.
     pub(super) fn next_released(&mut self) -> Option<Released> {
         let batch = self.answered;
         (pop_confirmed(&mut self.held_tickets, batch).map(Released::Tickets))
@@ -359,7 +359,7 @@ fn pop_confirmed<T>(held: &mut VecDeque<(u64, T)>, batch: u64) -> Option<T> {
 mod tests {
     use super::*;
 
-    /// A gate whose store never runs, after it has sent batch 1.
+    /// Creates a `StoreGate` that has sent batch 1 to a store that never runs.
     fn gate() -> StoreGate {
         let mut gate = StoreGate::new(0, Some(StoreHandle::new(Arc::default())), Rc::default());
         gate.forget_now(&"c".into());
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_write_refuses_only_up_to_its_batch() {
+    fn failed_journal_write_does_not_refuse_messages_of_later_batches() {
         let mut gate = gate();
         gate.forget_now(&"d".into());
         assert_eq!(confirm(&mut gate, 1, Some(Vec::new())), Outcome::Refused(BUSY));

@@ -23,7 +23,8 @@ impl Unsaved {
         self.waiting.is_empty() && self.rewriting.is_none()
     }
 
-    /// Adds a session. `refused` are the messages of the failed write.
+    /// Marks a session as unsaved after a failed journal write. `refused` are that write's
+    /// messages.
     pub(super) fn add(&mut self, key: SlotKey, slot: &mut Slot, refused: Vec<MessageId>) {
         slot.session.expect_again(refused);
         if !std::mem::replace(&mut slot.unsaved, true) {

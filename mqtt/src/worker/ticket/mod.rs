@@ -49,7 +49,8 @@ impl Owner {
 pub(crate) enum Matched {
     /// No subscriber matches.
     Nobody,
-    /// Passed to a destination that reports its own outcome to the ticket, and may refuse.
+    /// The message went to a destination that reports its own outcome to the ticket, and may
+    /// refuse.
     Asked,
     /// At least one subscriber matches.
     Taken,

@@ -34,7 +34,8 @@ pub struct OneNode {
     pub alone: std::sync::atomic::AtomicBool,
     /// If set, the next retained lookup fails once, as if the state were being updated.
     pub changing: std::sync::atomic::AtomicBool,
-    /// A step whose next call blocks until the sender of this channel is dropped, and then fails.
+    /// An injected failure: the next route update that reaches this step blocks until the channel's
+    /// sender is dropped, and then fails.
     stalling: Mutex<Option<(Step, oneshot::Receiver<()>)>>,
 }
 

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use super::exchange::{Stream, exchange};
 
-/// Firewalls drop idle connections silently, so older ones are not reused.
+/// Maximum idle time of a reusable connection, because firewalls drop idle ones silently.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Pool {
@@ -31,7 +31,7 @@ impl Pool {
         let sending = async {
             if let Some(stream) = self.reuse() {
                 match self.send_on(stream, request).await {
-                    // The server may close an idle connection just as it is reused.
+                    // The server closed the idle connection meanwhile, so retry on a new one.
                     Err(error) if is_closed(&error) => {}
                     result => return result,
                 }

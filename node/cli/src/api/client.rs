@@ -247,7 +247,7 @@ fn refusal(status: u16, body: &Value) -> Failure {
     Failure { is_transient: status == 503, status, ..failure }
 }
 
-/// The transport properties of an API URL.
+/// Whether an API URL uses TLS, and whether it points to this machine.
 #[derive(Debug, PartialEq, Eq)]
 struct Endpoint {
     encrypted: bool,

@@ -32,7 +32,7 @@ struct Stored {
     context: BTreeMap<String, StoredContext>,
 }
 
-/// Does not derive `Debug`, because it holds secrets as plain strings.
+/// One context as saved in the file. Does not derive `Debug`, because it holds plain-text secrets.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct StoredContext {

@@ -218,7 +218,7 @@ fn restore_description(client: &Client, document: &Value, present: &Value) -> Re
     client.put("/cluster", &json!({ "description": wanted })).map(drop)
 }
 
-/// The action for each link and record of the backup, in file order.
+/// What a restore would do with each link and record of the backup, in file order.
 fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
     let links = items(&wanted["links"]).iter().map(|link| {
         let found =
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plan_distinguishes_new_replaced_and_unchanged_items() {
+    fn restore_plan_distinguishes_new_replaced_and_unchanged_items() {
         let link = |name: &str, pool: u8| json!({ "name": name, "pool_size": pool });
         let key = |text: &str| json!({ "kind": "api_key", "name": "k", "secret_record": text });
         let wanted = json!({ "links": [link("a", 1), link("b", 1)], "records": [key("x")] });

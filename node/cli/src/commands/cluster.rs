@@ -107,7 +107,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
 fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let mut cluster = client.get("/cluster")?;
     cluster["nodes"] = client.get("/nodes")?;
-    // Nodes of version 0.1.0 lack this endpoint.
+    // Ignore errors: nodes of version 0.1.0 have no `/cluster/homes` endpoint.
     cluster["homes"] =
         client.get("/cluster/homes").map(|mut all| all["homes"].take()).unwrap_or_default();
     Ok(cluster)

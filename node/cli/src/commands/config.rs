@@ -42,7 +42,7 @@ impl Source {
     fn inputs(&self) -> Inputs {
         let mut env = environment();
         if self.no_env {
-            // Keep other variables, which the file may reference, as in `${HOME}`.
+            // Remove only SPANMQ_ and EMQX_ variables: the file may use others, like `${HOME}`.
             env.retain(|(name, _)| !name.starts_with("SPANMQ_") && !name.starts_with("EMQX_"));
         }
         Inputs { file: self.file.clone(), env, ..Inputs::default() }

@@ -38,7 +38,7 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
         .source(concat!("SpanMQ ", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();
     man.render(&mut page)?;
-    // clap_mangen would reflow the examples as prose.
+    // Render the examples verbatim here, because clap_mangen would reflow them as prose.
     let mut examples = Roff::new();
     examples.control("SH", ["EXAMPLES"]).control("nf", []);
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();

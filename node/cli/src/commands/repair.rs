@@ -125,8 +125,8 @@ fn logs_below(dir: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
                 logs_below(&path, found)?;
             }
         } else {
-            // A cleanly closed log has a marker file, which reveals the loss even if all segments
-            // are missing.
+            // Also accept the marker file of a cleanly closed log, so that a log that has lost all
+            // its segments is still found and reported.
             has_segments |= name.ends_with(".seg") || name == spanmq_segment::CLOSED;
         }
     }

@@ -25,7 +25,7 @@ fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
 /// A backup that is being written. The file gets its final name only when it is complete.
 pub(crate) struct Writer<'a> {
     path: &'a Path,
-    /// None for standard output. Temporary files are made with mode 0600.
+    /// The temporary file (mode 0600) being written, or `None` when writing to standard output.
     file: Option<BufWriter<NamedTempFile>>,
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_versions_and_other_files_are_refused() {
+    fn unsupported_backup_versions_and_non_backup_files_are_refused() {
         assert!(checked(&json!({ "version": 1, "links": [], "records": [] })).is_ok());
         assert!(checked(&json!({ "version": 2 })).unwrap_err().to_string().contains("version 2"));
         assert!(checked(&json!([])).is_err());

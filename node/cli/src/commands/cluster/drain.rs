@@ -135,7 +135,7 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
         return Ok(Exit::Ok);
     }
     let mut body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
-    // Send the field only if it is set, because older nodes reject it.
+    // Send `wait_health_check` only if it is set, because older nodes reject the field.
     if let Some(wait) = args.wait_health_check {
         body["wait_health_check"] = wait.as_secs().into();
     }
@@ -165,7 +165,7 @@ pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, F
     let left = ensure_copies_elsewhere(&node, &state)
         .and_then(|()| client.delete(&format!("/cluster/{}/force_leave", segment(&node))));
     if let Err(failure) = left {
-        // The node is still a member, so cancel the drain.
+        // Leaving failed and the node is still a member, so cancel the drain.
         client.delete(&path(&node))?;
         return Err(failure);
     }

@@ -53,7 +53,7 @@ impl Draft {
         );
     }
 
-    /// The value at a path; list elements count from 1.
+    /// The draft's configuration value at a key path. List indexes in the path start at 1.
     pub(super) fn at(&mut self, path: &[String]) -> Option<&mut Value> {
         path.iter().try_fold(&mut self.config, |value, key| match value {
             Value::Array(items) => items.get_mut(key.parse::<usize>().ok()?.checked_sub(1)?),

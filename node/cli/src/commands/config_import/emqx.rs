@@ -119,7 +119,7 @@ fn read_layers(
                 "cluster.hocon",
                 "not found, so settings made in the dashboard are missing; pass --export",
             );
-            // The missing file may define authenticators, so do not allow anonymous clients.
+            // The missing `cluster.hocon` may define authenticators, so refuse anonymous clients.
             draft.set("allow_anonymous", false);
         }
     }

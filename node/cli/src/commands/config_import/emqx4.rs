@@ -139,7 +139,7 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
         ["4.3", "4.4"].iter().any(|known| version.starts_with(known)),
         "expected an export of EMQX 4.3 or 4.4"
     );
-    // A table may be missing from the export.
+    // Treat a user or ACL table that is missing from the export as empty.
     let [users, rules] = ["auth_mnesia", "acl_mnesia"]
         .map(|table| export[table].as_array().map_or(&[][..], Vec::as_slice));
     let users = users.iter().map(user).collect::<Option<Vec<_>>>();

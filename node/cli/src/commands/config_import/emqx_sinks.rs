@@ -126,7 +126,7 @@ fn selected(sql: &str) -> Option<Vec<String>> {
     words.eq_ignore_ascii_case("select*from").then(|| (1..).zip(pairs).map(filter).collect())?
 }
 
-/// Leaves out each filter that another one covers.
+/// Removes each topic filter that another filter in the list already covers.
 fn widest(filters: &[String]) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for filter in filters {
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_select_all_from_filters_is_converted() {
+    fn rule_sql_is_converted_only_if_it_is_a_plain_select_star() {
         let sql = "-- made in the dashboard\nselect\n  *\nFROM\n  \"a, b/#\" ,\"$events/client/connected\"\n";
         assert_eq!(selected(sql), Some(vec!["a, b/#".to_owned(), CLIENT_CONNECTED.to_owned()]));
         for other in [
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_several_rules_are_merged() {
+    fn duplicate_and_covered_topic_filters_are_removed() {
         assert_eq!(widest(&["t/1", "u", "t/#", "u", "t/+"].map(String::from)), ["u", "t/#"]);
     }
 }

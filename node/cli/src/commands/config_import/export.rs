@@ -65,7 +65,7 @@ impl Export {
         })
     }
 
-    /// The users, as a JSON user file.
+    /// Converts the exported users to a JSON user file.
     pub(super) fn users(&self, draft: &mut Draft, algorithm: &Value) -> anyhow::Result<Value> {
         let mut users = Vec::new();
         for (number, row) in (1..).zip(self.rows(USERS)?) {
@@ -95,7 +95,8 @@ impl Export {
         Ok(users.into())
     }
 
-    /// The rules in the order in which they apply: by client ID, by username, for all.
+    /// Converts the exported access rules to a rule file, in the order in which they apply: rules
+    /// by client ID, by username, then for all clients.
     pub(super) fn rules(&self) -> anyhow::Result<String> {
         let mut groups = [const { String::new() }; 3];
         for (number, row) in (1..).zip(self.rows(RULES)?) {

@@ -46,7 +46,7 @@ impl Listener {
 
     /// Whether the listener has an access restriction that SpanMQ has no equivalent for.
     fn is_guarded(&self) -> bool {
-        // Behind a proxy, mosquitto reads the certificate from the PROXY header.
+        // Requiring a certificate without TLS means mosquitto takes it from a PROXY header.
         let asks_proxy =
             is_on(&self.options, "require_certificate") && !self.options.contains_key("certfile");
         asks_proxy

@@ -133,8 +133,8 @@ impl Draft {
                 }
                 Problem::BadValue { key, expected, .. } => {
                     let advice = format!("left out, because the value is not {expected}");
-                    // The other known `mqtt` settings are limits and timeouts, which have safe
-                    // defaults.
+                    // Drop an invalid `mqtt` setting without disabling listeners: except for
+                    // `peer_cert_as_username`, these are limits with safe defaults.
                     if key.segments()[0] == "mqtt"
                         && key != KeyPath::of("mqtt.peer_cert_as_username")
                     {

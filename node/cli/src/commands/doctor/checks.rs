@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn measurements_are_rated_by_their_thresholds() {
+    fn doctor_rates_measurements_ok_warn_or_fail_by_threshold() {
         assert_eq!(judge_descriptors(1_024).verdict, CheckResult::Fail);
         assert_eq!(judge_descriptors(4_096).verdict, CheckResult::Warn);
         assert_eq!(judge_descriptors(1 << 20).verdict, CheckResult::Ok);

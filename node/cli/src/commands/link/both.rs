@@ -132,8 +132,8 @@ fn set_remote(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns if the link's server is just one of several members. Any other address may be a load
-/// balancer.
+/// Warns if the link connects to only one of the remote's several members. An address that is not a
+/// member's causes no warning, because it may be a load balancer.
 fn offer_all_addresses(from: &Side, to: &Side) {
     let members = members(from, to);
     if members.len() > 1 && members.iter().any(|member| from.link["server"] == *member) {

@@ -22,7 +22,7 @@ const OPTIONAL: [&str; 13] = [
     "transit",
     "compression",
 ];
-/// A counter that the node maintains. It is ignored in comparisons.
+/// The link field that the node increments itself, and that comparisons therefore ignore.
 const COUNTER: &str = "ps_actor_incarnation";
 
 /// A link from the file, as raw JSON and as parsed configuration.

@@ -91,8 +91,8 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let client = Client::for_links(&Target::of(remote)?, remote)?;
     let made = client.post("/cluster/links", &link.into());
     let has_default_name = match &made {
-        // The client ID defaults to this cluster's name. An MQTT link does not need distinct
-        // cluster names.
+        // Detect the default cluster name through the client ID, which defaults to it. Skip MQTT
+        // links, which do not need distinct cluster names.
         Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
         Err(failure) => {
             add.name.as_deref() == Some(ClusterName::DEFAULT)
@@ -105,7 +105,8 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     Ok(shown(&made?, remote))
 }
 
-/// The EMQX-style API path of a link. Unlike the short path, it cannot clash with another endpoint.
+/// The EMQX-style API path of a link. Unlike `/cluster/links/NAME`, it cannot clash with another
+/// endpoint.
 fn link_path(name: &str) -> String {
     format!("/cluster/links/link/{}", segment(name))
 }

@@ -125,7 +125,7 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
     });
-    // Send the field only if it is set, because hubs of older releases reject it.
+    // Send `on_demand` only if it is set, because hubs of older releases reject the field.
     if let Some(on_demand) = args.on_demand {
         body["on_demand"] = json!(on_demand);
     }
