@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn rejected_handshake_alarms_immediately_and_disconnect_after_30_s() {
+    fn alarm_is_raised_at_once_if_rejected_and_after_30_s_if_disconnected() {
         let status = Status::new();
         let shown = &mut ReplicationCounters::default();
         let zero = ReplicationCounters::default();

@@ -18,7 +18,7 @@ use crate::registry::LinkState;
 /// Key prefix of the replicated settings that store volume usage; `LINK/NODE_ID` follows it.
 const COUNTS: &str = "links.volume/";
 const VOLUME_PERIOD: Duration = Duration::from_millis(250);
-/// How often the volume usage is stored when it grows only slowly.
+/// Interval for storing a link's volume usage in the replicated state while traffic is light.
 const STORE_PERIOD: Duration = Duration::from_secs(60);
 /// Age (two months) at which usage records are deleted, such as those of deleted links and nodes.
 const COUNT_AGE_MAX_S: u64 = 62 * 86_400;

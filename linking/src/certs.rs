@@ -56,7 +56,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn pem_text_becomes_a_private_file_and_its_path() {
+    fn inline_pem_is_written_to_an_owner_only_file_and_replaced_by_its_path() {
         let dir = tempfile::tempdir().unwrap();
         let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         let body = serde_json::json!({

@@ -15,7 +15,7 @@ use spanmq_topic::{Subscription, TopicFilter, union};
 use crate::context::LinkContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Maximum interval between two items of the `follow` stream.
+/// Maximum time that the `follow` stream stays silent while the replicated state is unchanged.
 const IDLE: Duration = Duration::from_millis(250);
 /// The pause after a state scan is this multiple of the scan's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
@@ -35,7 +35,7 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
     }
     let mut demand = TransitDemand::new(local_cluster, &link.name);
     for other in state.links().list().filter(|other| link.transit && other.enable) {
-        // The registry may lag behind this state.
+        // Use the registry's parsed configuration only if it is as new as the replicated one.
         let known = context.common.registry.get(&other.name).map(|it| it.entry.read().clone());
         let config =
             known.filter(|it| it.revision == other.revision).map(|it| it.config).or_else(|| {
@@ -76,7 +76,7 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
             .for_each(|it| want(it.filter()));
     }
     let wanted: Vec<_> = wanted.into_iter().collect();
-    // Keep narrow filters, since the remote may refuse a wide one, unless there are too many.
+    // Merge overlapping filters only if there are many: the remote may refuse the wider one.
     if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
 }
 

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_failure_is_suppressed_and_a_new_result_is_recorded() {
+    fn reconnect_attempt_is_recorded_only_if_its_result_differs_from_the_last() {
         let refused = Some(ReasonWord::ConnectionRefused);
         let mut steps = vec![("connecting", None), ("online", None), ("disconnected", refused)];
         for _ in 0..1_000 {

@@ -123,7 +123,7 @@ impl ForwardActor {
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Instant::now();
         let mut events = std::collections::VecDeque::from([event]);
-        // A fetch yields its event immediately; looping instead of recursing keeps the stack flat.
+        // A fetch command produces another event; queue it instead of recursing.
         while let Some(event) = events.pop_front() {
             let departing = self.machine.departing() as u64;
             let commands = self.machine.handle(now, event);
@@ -132,7 +132,7 @@ impl ForwardActor {
             }
             self.settle(&commands);
             for command in commands {
-                // Write the previous fetch first, so that the next one sees the true capacity.
+                // Flush already fetched messages, so that the next fetch sees the real free space.
                 if matches!(command, Command::Fetch { .. }) {
                     self.flush();
                 }
@@ -188,8 +188,9 @@ impl ForwardActor {
         None
     }
 
-    /// Fetches only while the connection has capacity; in the buffer, messages are bounded, counted
-    /// and can expire. `now` must be the state machine's time, or expired ones would seem valid.
+    /// Fetches messages only while the connection has capacity, since the buffer's limits and
+    /// expiry no longer apply to fetched ones. `now` must be the state machine's time, for correct
+    /// expiry.
     fn fetch(&mut self, count: usize, now: Instant, ctx: &mut Context<Self>) -> Option<Event> {
         let ForwarderParts { context, buffer, generation, .. } = &self.parts;
         let room = match &self.wire.connection {
@@ -240,7 +241,7 @@ impl ForwardActor {
         }
         self.untracked += usize::from(qos == Qos::AtMostOnce);
         if qos != Qos::AtMostOnce {
-            // The map is empty except after a reconnect, so usually skip the lookup.
+            // `sent_before` is empty except after a reconnect, so usually skip the hash lookup.
             let before = match self.sent_before.is_empty() {
                 true => None,
                 false => self.sent_before.remove(&item.seq),
@@ -422,7 +423,7 @@ impl Connected for ForwardActor {
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
         self.count_departed(ctx);
         let now = Instant::now();
-        // With classes or a cap, a PINGRESP frees send capacity.
+        // With classes or a cap, a PINGRESP proves that earlier bytes were read, so send more.
         let has_room = self.parts.context.link.has_budget()
             && packets.iter().any(|it| matches!(it, Packet::Pong));
         let (mut acks, mut latencies) = (Vec::new(), Vec::new());

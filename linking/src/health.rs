@@ -37,7 +37,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Refreshes the warnings about a backlog, and about a single address for a multi-node remote.
+/// Updates the link's warnings: a backlog, or only one address configured for a multi-node remote.
 fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
     let backlog = backlog(state, paused, config.mqtt.is_some());

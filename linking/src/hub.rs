@@ -27,7 +27,7 @@ use crate::nodes;
 use crate::ports::InterestEvent;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The pause after a pass is this multiple of the pass's duration, which bounds its CPU use.
+/// The pause between demand updates is this multiple of an update's duration, to bound CPU use.
 const PAUSE_FACTOR: u32 = 10;
 /// Interval for resending the demand to a site, since a full session queue may have dropped it.
 const REPEAT_PERIOD: Duration = Duration::from_secs(600);
@@ -196,8 +196,8 @@ fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>
             demand.add(subscription.filter(), site_of(client_id));
         }
     }
-    // Routes do not name their subscribers. Skip a single-node route whose filter was added above,
-    // since it may be only a site's own subscription.
+    // A site's own subscription must not count as demand for it, but routes do not name their
+    // subscribers. So skip a single-node route whose filter a session above has already added.
     for (filter, route) in state.routes().iter() {
         if !demand.contains(filter) || route.nodes().len() > 1 || !route.groups().is_empty() {
             demand.add(filter, None);

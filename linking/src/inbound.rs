@@ -58,7 +58,7 @@ pub struct ControlPublish {
 pub enum ControlReply {
     /// PUBACK or PUBREC with this code.
     Ack(ReasonCode),
-    /// PUBACK for a bundle whose messages have different results, listed in the user property
+    /// PUBACK for a multi-message PUBLISH whose results differ, listed in the user property
     /// [`CODES`].
     ///
     /// [`CODES`]: spanmq_link_protocol::message::CODES
@@ -147,7 +147,7 @@ impl Caller {
     pub(crate) fn messages(&mut self, publishes: Vec<ControlPublish>, answer: OnReplies) {
         let mut verdicts = Vec::with_capacity(publishes.len());
         let mut deliveries: Vec<Deliveries> = Vec::new();
-        // The number of messages in each PUBLISH. Stays empty until the first bundle is seen.
+        // The number of messages in each PUBLISH. Stays empty until a PUBLISH has several.
         let mut bundles: Vec<usize> = Vec::new();
         for ControlPublish { cluster, payload, .. } in publishes {
             let Some(messages) = unbundle(&payload) else {
@@ -209,8 +209,8 @@ impl Caller {
                     deliveries.push(self.admit(cluster.clone(), link));
                     deliveries.len() - 1
                 }
-                // The link is not running on this node yet. Disconnect, as a refusal would be
-                // final.
+                // The link has not started on this node yet. Disconnect, so that the remote resends
+                // the message; it would not after a negative acknowledgement.
                 None if self.shared.ports.leader.has_link(cluster) => {
                     return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
                 }

@@ -80,7 +80,7 @@ impl Incarnations {
 mod tests {
     use super::*;
 
-    // W-11
+    // Covers requirement W-11: incarnation numbers never decrease.
     #[tokio::test]
     async fn incarnation_increases_even_if_the_clock_goes_backwards() {
         let dir = tempfile::tempdir().unwrap();

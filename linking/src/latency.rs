@@ -19,7 +19,7 @@ pub(crate) struct RecentLatency {
 pub struct RecentView {
     /// p50, p95, p99 in microseconds; zeros without messages.
     pub quantiles_us: [u64; 3],
-    /// Messages that were measured.
+    /// The number of messages whose latency was measured in the period.
     pub count: u64,
 }
 

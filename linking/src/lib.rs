@@ -227,8 +227,9 @@ impl Linking {
         }
     }
 
-    /// Reports that an actor of `remote` has completed a handshake with this cluster. If the remote
-    /// has been refusing ours, it retries now, since most links are created on one side first.
+    /// Reports that `remote` has completed a handshake with this cluster. If it has been refusing
+    /// our handshake, our link retries immediately, since the remote has probably just created its
+    /// link.
     pub fn remote_spoke(&self, remote: Arc<str>) {
         self.reconciler.do_send(Heard(remote));
     }
@@ -466,7 +467,7 @@ impl Linking {
         let _ = self.reconciler.send(StopAll).await;
         let links = self.registry.all();
         let storing = links.iter().map(|state| cap::store_count(&self.common, state));
-        // Without a quorum, up to a thousandth of the volume goes uncounted, as after a crash.
+        // If this fails, recent usage (at most 0.1 % of the volume cap) is lost, as in a crash.
         let _ = tokio::time::timeout(STORE_LIMIT, futures_util::future::join_all(storing)).await;
     }
 }

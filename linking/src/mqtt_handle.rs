@@ -3,7 +3,7 @@
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 use spanmq_link_protocol::mqtt::{Offer, Receipt};
 
-/// Offers a node's next messages to the actor. The result is `None` unless this node is the runner.
+/// Passes a node's outbound messages to the link's actor. Yields `None` if another node runs it.
 #[derive(Message)]
 #[rtype(result = "Option<Receipt>")]
 pub(crate) struct Exchange(pub(crate) Offer);
@@ -28,7 +28,8 @@ impl MqttHandle {
         Self { exchange: actor.clone().recipient(), confirm: actor.clone().recipient() }
     }
 
-    /// Sends an [`Exchange`]. Returns `None` if the actor has stopped or is not the runner.
+    /// Sends an [`Exchange`]. Returns `None` if the actor has stopped or another node runs the
+    /// link.
     pub(crate) async fn exchange(&self, offer: Offer) -> Option<Receipt> {
         self.exchange.send(Exchange(offer)).await.ok().flatten()
     }

@@ -15,7 +15,7 @@ use crate::context::Common;
 #[repr(u8)]
 pub(crate) enum Kind {
     Phase = 1,
-    /// Used by version 0.2.0, which offers one batch at a time and waits for all its results.
+    /// A batch of outbound messages from a version 0.2.0 node, which waits for all its results.
     Batch = 2,
     Offer = 3,
     Confirm = 4,

@@ -155,7 +155,7 @@ impl dyn Cluster {
     }
 }
 
-/// Everything linking needs, in one place.
+/// The interfaces through which linking uses the rest of the node.
 #[derive(Clone)]
 pub struct Ports {
     /// Subscriptions of this node.

@@ -245,7 +245,7 @@ impl Reconciler {
                 continue;
             };
             let (now, wanted) = (running.pool.len(), pool_size(&state, &running.config));
-            // Require growth by over 50 %, since each restart duplicates the in-flight messages.
+            // Skip growth of 50 % or less: restarting the pool resends in-flight messages.
             if now > 0 && now * 3 / 2 < wanted as usize {
                 tracing::info!(link = %name, connections = wanted, "increasing the number of connections of a link");
                 self.restart_pool(&state, &name);

@@ -74,7 +74,7 @@ impl Actor for SinkActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.show_no_replication();
-        // Report it again: after a change of `protocol`, the old actors may overwrite the status.
+        // Repeat the status update: after a change of `protocol`, old actors may overwrite it.
         ctx.run_later(CHECK_PERIOD_MIN, |actor, _| actor.show_no_replication());
         let sender = Sender::new(self.parts.context.login(), &self.sink);
         let connection = Connection {

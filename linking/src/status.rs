@@ -28,7 +28,7 @@ use crate::timed_state::{TimedState, follow};
 struct Inner {
     replication: BTreeMap<String, (TimedState<Phase>, ReplicationCounters)>,
     connections: BTreeMap<u32, (TimedState<ConnectionState>, ForwardCounters, usize)>,
-    /// Totals of all connections since start or reset, including those of earlier pools.
+    /// Forwarding counters since start or reset, summed over current and former connections.
     forwarded: ForwardCounters,
     failed_reasons: BTreeMap<&'static str, u64>,
     /// Accumulated counters of closed buffers.
@@ -59,11 +59,11 @@ pub struct StatusView {
     pub replication: BTreeMap<String, (TimedState<Phase>, ReplicationCounters)>,
     /// State, counters and in-flight messages of each pool connection, numbered from 1.
     pub connections: BTreeMap<u32, (TimedState<ConnectionState>, ForwardCounters, usize)>,
-    /// Totals of all connections since start or reset, including those of earlier pools.
+    /// Forwarding counters since start or reset, summed over current and former connections.
     pub forwarded: ForwardCounters,
     /// Counts of the remote's acknowledgements by reason code, since start or reset.
     pub answers: AckCounts,
-    /// Failures by reason word.
+    /// The number of messages that failed to be forwarded, by reason code.
     pub failed_reasons: BTreeMap<&'static str, u64>,
     /// A fault that the health check has found although the remote accepts the link.
     pub fault: Option<TimedState<Phase>>,
@@ -82,9 +82,9 @@ pub struct StatusView {
 /// Message latency from append to acknowledgement, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LatencyView {
-    /// p50, p95, p99.
+    /// The 50th, 95th and 99th latency percentiles, in microseconds.
     pub quantiles_us: [u64; 3],
-    /// Messages that were measured.
+    /// The number of messages whose latency was measured.
     pub count: u64,
     /// Cumulative histogram buckets: (upper bound, number of messages within that bound).
     pub buckets: [(u64, u64); LATENCY_BOUNDS_US.len()],
@@ -121,7 +121,7 @@ pub struct Status {
     inner: Mutex<Inner>,
     /// The number of messages queued for the link.
     pub matched: AtomicU64,
-    /// Inbound counters.
+    /// Counters of the messages received over the link.
     pub inbound: InboundCounters,
     /// State about the remote server that the link's connections share.
     server: Mutex<Arc<Server>>,

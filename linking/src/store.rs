@@ -22,10 +22,10 @@ use crate::registry::{LinkState, Registry, Wake, Waker};
 
 /// Maximum batches queued for the store thread. A batch is the output of one worker tick.
 const BATCHES_WAITING_MAX: usize = 1_024;
-/// Maximum delay between two wake-ups of the connections. Under heavy load, the delay batches many
-/// messages into one socket write, which the remote reads in one tick.
+/// Maximum delay before connections are woken to send newly buffered messages. Under heavy load, it
+/// batches many messages into one socket write, which the remote reads in one tick.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// Wake-up delay added per message of the previous round, so that light traffic is hardly delayed.
+/// Delay of the connections' next wake-up per recently appended message; short in light traffic.
 const GATHER_EACH: Duration = Duration::from_micros(100);
 
 /// A message to append to the buffers of one or more links.

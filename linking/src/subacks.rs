@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Minimum and maximum delay between confirmation polls. It doubles while nothing is confirmed.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
-/// The delay is also at least this multiple of the poll's duration, which bounds its CPU use.
+/// The pause between confirmation polls is at least this multiple of a poll's duration.
 const PAUSE_FACTOR: u32 = 2;
 
 /// The subscriptions on this node whose SUBACK waits for confirmation by one link.
@@ -31,8 +31,8 @@ pub(crate) struct Waiting {
 #[derive(Debug)]
 struct Waiter {
     subscription: LocalSubscription,
-    /// The SUBACK is sent when all clones of this sender are dropped. If it is sent earlier, after
-    /// the timeout, the channel closes.
+    /// Holds back the SUBACK, which is sent once all clones of this sender are dropped. A closed
+    /// channel means that the wait has timed out and the SUBACK was sent anyway.
     suback: mpsc::Sender<()>,
 }
 

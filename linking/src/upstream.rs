@@ -203,8 +203,8 @@ impl Connection {
                         self.log_disconnect(&cause);
                         return ControlReply::Disconnect(code);
                     }
-                    // The actor has expired and lost its routes. Disconnect, so that it resends
-                    // them.
+                    // The remote actor has expired and its routes were deleted. Disconnect, so that
+                    // it sends all its routes again.
                     Command::Heartbeat { actor, incarnation }
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {

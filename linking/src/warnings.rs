@@ -20,7 +20,7 @@ pub(crate) struct Warnings {
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
     /// The progress of retained sync, while this node runs it for the cluster.
     pub(crate) retained_sync: Option<SyncReport>,
-    /// Why the last full comparison may have missed values.
+    /// Why the last full comparison of retained messages with the remote may have missed some.
     pub(crate) of_retained_sync: Option<Reason>,
     /// The warnings from the last health check.
     pub(crate) of_checkup: Vec<Reason>,

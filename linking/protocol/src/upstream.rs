@@ -67,9 +67,9 @@ pub enum InitOutcome {
     Accepted {
         need_bootstrap: bool,
     },
-    /// A newer incarnation is stored.
+    /// The replicated state already has a newer incarnation of this remote actor.
     Stale,
-    /// The link was deleted or disabled meanwhile.
+    /// The link was deleted or disabled before the handshake's Raft entry was applied.
     UnknownCluster,
     LinkDisabled,
     /// The remote has reached its limit on the number of actors (K6).
@@ -103,7 +103,7 @@ pub enum Command {
     Heartbeat { actor: ActorKey, incarnation: u64 },
     /// Publish the handshake response through the broker, with QoS 1 (W-2).
     Answer { topic: String, correlation_data: Bytes, payload: Bytes },
-    /// Acknowledge the packet: PUBACK or PUBREC, nothing for QoS 0.
+    /// Acknowledge the remote's PUBLISH: PUBACK or PUBREC, nothing for QoS 0.
     Ack { token: PublishToken, code: ReasonCode },
     /// Send DISCONNECT with this code; all further packets of the connection are ignored.
     Disconnect { code: ReasonCode, cause: String },

@@ -112,7 +112,7 @@ fn payloads_from_emqx_6_2_1_and_5_8_8_round_trip() {
     }
 }
 
-/// Whether a captured client id is one that our functions build for the captured nodes.
+/// Whether a client ID captured from EMQX equals one that SpanMQ generates for the same node name.
 fn is_ours(client_id: &str) -> bool {
     let nodes = ["a1@127.0.0.1", "b1@127.0.0.1"].map(ids::NodeHash::of);
     ["link.a", "link.b"].iter().zip(&nodes).any(|(base, node)| {
@@ -155,7 +155,7 @@ fn recorded_emqx_handshake_responses_decode() {
 }
 
 #[test]
-fn a_mixed_batch_keeps_order_deletes_and_ids() {
+fn batch_of_route_adds_and_deletes_decodes_in_order_with_route_ids() {
     let payload = vector("route_batch_mixed");
     let ControlOp::Route(batch) = ControlOp::decode(payload, LIMITS).unwrap().message else {
         panic!("not a batch")
@@ -208,7 +208,7 @@ fn link_topic_intersections_match_recorded_emqx_results() {
         let texts = |value: &Value| -> Vec<String> {
             value.as_array().unwrap().iter().map(|t| t.as_str().unwrap().to_owned()).collect()
         };
-        // Some recorded lists have redundant filters, which we refuse; their union is equivalent.
+        // A link refuses redundant filters, so reduce the recorded list to an equivalent one.
         let given: Vec<_> = texts(&case["link_topics"])
             .into_iter()
             .map(|topic| spanmq_topic::TopicFilter::new(topic).unwrap())

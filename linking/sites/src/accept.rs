@@ -14,7 +14,7 @@ pub struct Acceptance {
     pub link: LinkConfig,
     /// Revision of the stored link that this one replaces; the link keeps its buffer.
     pub replaces: Option<Revision>,
-    /// False if the stored link already has this invitation or a later one.
+    /// Whether the link must be stored. False if it already uses this invitation or a newer one.
     pub is_change: bool,
     /// The stored link was created from a newer invitation than this one.
     pub is_superseded: bool,
@@ -50,7 +50,7 @@ impl Invitation {
             return Err(NotAcceptable::Own);
         }
         let Some((stored, revision)) = self.link_to_hub(state, &site) else {
-            // A link cannot have its own cluster's name, and hub and site may both use the default.
+            // If hub and site share a cluster name, add a suffix: a link must be named differently.
             let suffix = if self.hub == site.name { "-hub" } else { "" };
             let name = name.map_or_else(|| format!("{}{suffix}", self.hub), str::to_owned);
             if state.links().list().any(|link| *link.name == name) {

@@ -59,7 +59,7 @@ impl LoginDecision {
     /// Decides on a site's login. Without the right secret, the result does not reveal whether the
     /// site exists.
     pub fn of(hub: &Identity, site: Option<Site>, password: &Password<'_>, now_ms: u64) -> Self {
-        // The hub ID only selects the refusal reason, because it changes on a restore or recovery.
+        // The hub ID changes on a restore, so a mismatch only affects the refusal reason.
         let Some(site) = site.filter(|site| site.secret_digest == digest(password.secret)) else {
             let is_ours = password.hub_id == hub.hub_id();
             return Self::Refuse(if is_ours { Refusal::Revoked } else { Refusal::OtherCluster });

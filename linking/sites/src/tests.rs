@@ -73,7 +73,7 @@ fn wrapped_token_parses_but_a_missing_character_is_detected() {
 }
 
 #[test]
-fn neither_the_record_nor_debug_output_has_the_secret() {
+fn invitation_secret_is_absent_from_the_site_record_and_debug_output() {
     let invitation = invitation(0);
     let shown = format!("{invitation:?} {:?}", Site::new(&invitation, 1, None));
     assert!(!shown.contains(invitation.secret.reveal()));

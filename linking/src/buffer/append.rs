@@ -168,7 +168,7 @@ impl LinkBuffer {
             let Inserted { connection, replaced } = log.insert(entry, cache_max);
             self.drain.added(priority, size.saturating_sub(replaced.map_or(0, |old| old.1)));
             class.counted.dropped_replaced += u64::from(replaced.is_some());
-            // The replaced message was already in flight, so the new value was queued at the end.
+            // Remember a replaced in-flight message: if it is acknowledged, it counts as sent.
             if let Some((sequence, _)) = replaced.filter(|_| connection.is_some()) {
                 self.dropped_in_flight.insert(sequence, Dropped::Replaced);
             }

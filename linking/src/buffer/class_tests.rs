@@ -168,7 +168,7 @@ fn replacing_a_queued_value_keeps_its_queue_position() {
 }
 
 #[test]
-fn in_flight_value_is_not_counted_as_replaced_and_newest_follows() {
+fn value_superseded_in_flight_but_acknowledged_is_not_counted_as_dropped() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);
     let first = fetch(&mut rig.buffer, 0, 10);

@@ -28,9 +28,9 @@ impl BufferProgress {
     /// Progress of a log on a lost node: all copied batches have to be recovered.
     pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0) };
 
-    /// Returns two record numbers for the batches written during `run` (one opening of the log).
-    /// Batches that end at or before the first can be released. Batches that end after the second
-    /// are missing from the buffer.
+    /// Returns two thresholds for the replicated batches written during `run` (one opening of the
+    /// log). A batch that ends at or before the first record number is no longer needed. A batch
+    /// that ends after the second is missing from the buffer and must be recovered.
     #[must_use]
     pub fn of(self, run: u64) -> (u64, Option<u64>) {
         match self.inherited {

@@ -48,7 +48,7 @@ struct Fetch {
 impl LinkBuffer {
     /// Returns the next unfetched messages for `connection`, or an empty list if `generation` is
     /// outdated. `None` means that messages are queued but throttled, so the caller should retry
-    /// soon. Messages blocked by the volume cap do not cause `None`.
+    /// soon. If only the volume cap blocks them, the result is an empty list.
     pub(crate) fn fetch(
         &mut self,
         generation: u64,

@@ -36,8 +36,8 @@ impl Latest {
         }
     }
 
-    /// Keeps the copies of all records from `oldest` onwards until `pending` is dropped, because
-    /// the values that replace those records are not replicated until then.
+    /// Keeps other nodes' copies of the records from `oldest` onwards until `pending` is dropped,
+    /// which signals that the newer values replacing those records have been replicated.
     pub(super) fn copying(&mut self, pending: &Arc<()>, oldest: u64) {
         self.oldest_needed_copy();
         self.copying.push_back((Arc::downgrade(pending), oldest));

@@ -14,19 +14,19 @@ use super::latest::Latest;
 use super::log_name::{self, LogName};
 use super::record::Buffered;
 
-/// Number of settled on-disk messages after which a progress mark is written. At most this many are
+/// Number of settled on-disk messages after which the send position is saved. At most this many are
 /// resent after a kill -9, which the remote's deduplication window covers (W-44).
 const SETTLED_PER_MARK: u32 = 64;
-/// Minimum interval between progress marks written because the log became empty. Without it, a link
-/// that keeps up would cause an extra write every few messages.
+/// Minimum interval between saves of the send position when the log becomes empty. Without it, a
+/// link that keeps up would cause an extra disk write every few messages.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
-/// Sequence numbers carry their log's ID in the bits from this position upwards.
+/// Bit position of the log's ID within a message's sequence number; the lower bits are a counter.
 const ID_SHIFT: u32 = 48;
 /// With `latest`, compaction starts when the files exceed twice the live data plus this many bytes.
 const SLACK_BYTES: u64 = 3 << 20;
 /// On-disk overhead per record, rounded up.
 const RECORD_BYTES: usize = 32;
-/// Size at which a replicated batch is cut. The record that reaches it is still included.
+/// Target size of a batch of records for replication. The last record may exceed it.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// A batch of log records, for replication to other nodes.
@@ -287,8 +287,8 @@ impl Log {
         entry.size
     }
 
-    /// Writes a progress mark if enough messages were settled since the last one, or if no on-disk
-    /// message is left and `MARK_PAUSE` has passed.
+    /// Saves the send position to disk if enough messages were settled since the last save, or if
+    /// no on-disk message is left and `MARK_PAUSE` has passed.
     pub(super) fn mark(&mut self) {
         let is_due =
             || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
@@ -298,7 +298,7 @@ impl Log {
         }
     }
 
-    /// Writes a progress mark, and deletes the files that contain only settled records.
+    /// Saves the send position to disk, and deletes the files that contain only settled records.
     pub(super) fn checkpoint(&mut self) {
         if self.settled_since_mark > 0 {
             (self.settled_since_mark, self.marked_at) = (0, Instant::now());

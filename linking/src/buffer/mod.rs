@@ -63,8 +63,8 @@ pub(crate) struct LinkBuffer {
     generation: u64,
     last_log_id: u16,
     finished: VecDeque<LogName>,
-    /// Messages dropped while they were in flight. If one is acknowledged after all, it counts as
-    /// sent instead of dropped.
+    /// Messages evicted or replaced while in flight. If the remote still acknowledges one, it
+    /// counts as sent instead of dropped.
     dropped_in_flight: HashMap<u64, Dropped>,
     /// Fetch counter for the round robin among classes of equal priority.
     turn: u64,
@@ -269,8 +269,8 @@ impl LinkBuffer {
         }
     }
 
-    /// Periodic maintenance, called every second and at shutdown: drops expired messages, writes
-    /// progress marks, and deletes finished logs.
+    /// Periodic maintenance, called every second and at shutdown: drops expired messages, saves
+    /// each log's send position, and deletes finished logs.
     pub(crate) fn maintain(&mut self) {
         self.drain.sample(Instant::now());
         if self.classes.len() > 1 {
@@ -288,7 +288,7 @@ impl LinkBuffer {
         self.classes.extract_if(1.., is_gone).for_each(|class| self.counted.add(&class.counted));
     }
 
-    /// Closes the logs at node shutdown, so that the next start treats missing data as corruption.
+    /// Marks the logs as cleanly closed, so that the next start reports a truncated one as corrupt.
     pub(crate) fn finish(&mut self) {
         self.maintain();
         self.logs_mut().for_each(Log::close);

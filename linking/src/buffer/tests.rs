@@ -60,7 +60,7 @@ fn unsettled_messages_survive_a_restart_in_order() {
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
     let items = fetch(&mut buffer, 0, 10);
-    // "a" is redelivered because no progress mark was written. Nothing is lost or reordered.
+    // "a" is redelivered because the send position was not saved. Nothing is lost or reordered.
     assert_eq!(texts(&items), ["a", "b", "c"]);
     items.iter().for_each(|item| buffer.settle(&[(item.seq, false)]));
     buffer.maintain();

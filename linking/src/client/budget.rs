@@ -13,7 +13,7 @@ use super::stream::Stream;
 pub(super) struct Budget {
     pub(super) queue: ShortQueue,
     classes: Classes,
-    /// The class being written, and the stream's written byte count when that class started.
+    /// The traffic class now being sent, and the connection's byte count when its turn began.
     writing: Option<(ClassTag, u64)>,
     /// Uncompressed bytes written for the current class.
     uncompressed: u64,

@@ -182,7 +182,7 @@ impl Connection {
             let unread_room = budget.borrow_mut().queue.room(now, written);
             let rate_left = self.server.meter.rate_left(now);
             if rate_left == 0 {
-                // Waiting out the rate cap after a large message must not count as a stall.
+                // Record progress, so that a pause forced by the rate cap is not seen as a stall.
                 self.server.line.lock().moved(now);
             }
             (allowed, is_full) = (unread_room.min(rate_left), is_full || unread_room == 0);
@@ -190,9 +190,9 @@ impl Connection {
         self.server.line.lock().room(written - acknowledged, is_full).min(allowed)
     }
 
-    /// Maximum bytes that one node may have queued for this connection outside its buffer. The
-    /// limit is low with classes or a cap, because messages queued there can no longer be replaced,
-    /// or overtaken within their class.
+    /// Maximum bytes that one node may have taken from its link buffer but not yet sent on this
+    /// connection. The limit is low with classes or a cap, because such messages can no longer be
+    /// replaced by newer values, or overtaken within their class.
     pub(crate) fn unsent_bytes_max(&self) -> usize {
         let Some(portion) = self.with_budget(|budget| budget.queue.portion()) else {
             return UNSENT_BYTES_MAX;

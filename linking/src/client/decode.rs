@@ -74,7 +74,7 @@ pub(crate) enum Packet {
     PubAck {
         id: NonZeroU16,
         code: ReasonCode,
-        /// Per-message reason codes for a bundle, present only if they differ.
+        /// One reason code per message of a multi-message PUBLISH; present only if they differ.
         codes: Option<String>,
     },
     /// SUBACK or UNSUBACK.

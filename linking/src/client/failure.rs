@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(tls(&unknown, true).word, ReasonWord::TlsUntrusted);
     }
 
-    // W-4
+    // Covers requirement W-4 of the link protocol.
     #[test]
     fn session_takeover_is_reported_as_a_client_id_conflict() {
         assert_eq!(disconnected(0x8e.into(), None).word, ReasonWord::ClientIdConflict);

@@ -18,7 +18,7 @@ pub(crate) struct Meter {
     pub(super) received_uncompressed: AtomicU64,
     /// For each traffic class: bytes sent on the network, and bytes before compression.
     classes: Mutex<HashMap<Arc<str>, [u64; 2]>>,
-    /// Total for the cap, never reset. Includes bytes that the socket has not accepted yet.
+    /// Bytes written, counted against the cap and never reset. Includes output not yet sent.
     pub(super) written: AtomicU64,
     pub(super) read: AtomicU64,
     pub(crate) throttle: Mutex<Throttle>,

@@ -105,8 +105,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Tries the MQTT variants, always starting with the best, since the remote may have been
-    /// upgraded.
+    /// Tries each MQTT protocol variant until one connects. Always starts with the most capable,
+    /// since the remote may have been upgraded.
     async fn negotiate(&self, permit: &mut Option<Permit<'_>>) -> Result<Opened, Failed> {
         let mut last = Steps::new().failed(ReasonWord::NotMqtt.into());
         let mut unanswered = Vec::new();

@@ -41,7 +41,7 @@ fn expand(path: &str) -> String {
 mod tests {
     use super::*;
 
-    // C-9
+    // Covers requirement C-9: environment variables in the path of a secret file.
     #[test]
     fn path_expands_set_env_variables_and_keeps_unset_ones() {
         let home = std::env::var("PATH").unwrap();

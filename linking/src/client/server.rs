@@ -23,7 +23,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Returns a fresh state that keeps only the byte meter.
+    /// Returns a new state that keeps the link's byte counters but forgets all about the server.
     pub(crate) fn renewed(&self) -> Self {
         Self { meter: self.meter.clone(), ..Self::default() }
     }

@@ -205,7 +205,7 @@ impl Stream {
         layers.failure.clone().filter(|_| into.len() == before).map_or(Ok(()), Err)
     }
 
-    /// Adds to the uncompressed-bytes-received metric, for readers that do not decompress.
+    /// Counts bytes read from an uncompressed connection in the received-uncompressed metric.
     pub(crate) fn count_as_uncompressed(&self, bytes: usize) {
         self.0.counted.received_uncompressed.fetch_add(bytes as u64, Ordering::Relaxed);
     }

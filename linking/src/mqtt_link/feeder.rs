@@ -25,9 +25,10 @@ use crate::registry::{Wake, Waker};
 
 /// Maximum number of messages in one offer (a batch sent to the runner).
 const OFFER_MESSAGES_MAX: usize = 4_096;
-/// Byte limit of a stream's first offer: for an ordinary link, and for one with classes or a cap.
+/// Size limit of the first batch sent to the node with the connection: [default, with classes or a
+/// cap].
 const FIRST_BYTES: [usize; 2] = [64 * 1024, 1024];
-/// How long the runner's reported remaining volume is used, since this node's own count lags.
+/// How long the remaining volume reported by the connection's node overrides our lagging count.
 const VOLUME_LAG: Duration = Duration::from_secs(1);
 /// Initial delay between polls for results. It doubles up to [`TICK`] while there is no progress.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -48,9 +49,9 @@ struct Feeder {
     generation: u64,
     stream: u64,
     next: u64,
-    /// The limits that the runner has set for the next offer, and when they were received.
+    /// Limits for the next batch, as set by the node with the connection, and when they arrived.
     room: (FetchLimits, Instant),
-    /// Messages awaiting a result, keyed by their number in the stream, with the time of the offer.
+    /// Messages passed to the connection's node that await a result, by number, with the send time.
     offered: BTreeMap<u64, (Item, Instant)>,
 }
 
@@ -88,7 +89,7 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         let has_moved = has_offered || !receipt.results.is_empty();
         pause = if has_moved { PAUSE_MIN } else { TICK.min(pause * 2) };
         let (is_open, unsent) = (receipt.is_open, receipt.unsent);
-        // The receipt can show the end of an outage before this node's link status does.
+        // The connection's node may report the end of an outage before our link status shows it.
         if !std::mem::replace(&mut was_open, is_open) && is_open {
             feeder.buffer.lock().resumed();
         }

@@ -136,7 +136,7 @@ impl MqttLink {
             let send_capacity = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
             let has_sent =
                 self.step(Event::Line { send_capacity, departed: connection.departed() }, ctx);
-            // With classes or a cap, capacity is granted in small portions, so repeat after a send.
+            // With classes or a cap, each step may send only a little, so loop while it sends.
             if !(has_sent && self.context.link.has_budget()) {
                 break;
             }
@@ -149,7 +149,7 @@ impl MqttLink {
         let Some(run) = &mut self.run else { return false };
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
-        // The hub replies to a report on a subscribed topic, so wait until the link has subscribed.
+        // The hub's reply to a backlog report needs our subscription, so report only once online.
         if phase.0 == Phase::Online && std::mem::take(&mut run.is_report_due) {
             let reports = site::reports(self.context.clone());
             run.reporting = Some(Task::of(reports, ctx, |(topic, report), link, _| {

@@ -62,7 +62,7 @@ impl Reader {
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
         let wait = self.inbound.intake.borrow_mut().delivered(Instant::now(), count);
         if let Some(until) = wait {
-            // The deadline keeps the link at its minimum rate even if subscribers still lag.
+            // Wait for slow subscribers, but only as long as the link's minimum rate allows.
             let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
         }
         Ok(others)

@@ -29,7 +29,7 @@ async fn store(context: &LinkContext, filters: &Filters) -> bool {
     context.common.ports.learnt.propose(vec![Command::Cluster(put)]).await.is_ok()
 }
 
-/// Stores the filters, retrying until that succeeds or this node stops being the runner.
+/// Stores the subscribed filters in Raft, retrying for as long as this node runs the link.
 pub(super) async fn write(context: Arc<LinkContext>, filters: Filters) -> Filters {
     while !store(&context, &filters).await {
         tokio::time::sleep(RETRY_PAUSE).await;

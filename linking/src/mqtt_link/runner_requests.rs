@@ -27,7 +27,7 @@ const PHASE_PERIOD: Duration = Duration::from_millis(250);
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for requests that carry messages, which may be large.
 const OFFER_LIMIT: Duration = Duration::from_secs(600);
-/// Maximum message size, so that a message and the rest of its offer fit in a cluster port frame.
+/// Maximum message size, so that the batch that contains it fits in one frame between nodes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
 /// The link state that the runner reports: its phase, and the word and detail of the reason.
@@ -60,7 +60,7 @@ pub(crate) async fn answer(
     })
 }
 
-/// A receipt that marks messages as unsent because they did not reach a runner.
+/// Returns a result that marks messages as unsent, for when the connection's node is unreachable.
 fn unsent(first: u64, count: usize) -> Receipt {
     let results = (first..).take(count).map(|number| (number, SendResult::Unsent)).collect();
     Receipt { results, ..Receipt::default() }
@@ -112,7 +112,7 @@ async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResu
     results
 }
 
-/// Sends the next messages of this node's stream to the runner, and returns its receipt.
+/// Sends this node's next messages to the node with the connection, and returns its response.
 pub(super) async fn offer(
     context: &LinkContext,
     stream: u64,
@@ -141,7 +141,7 @@ pub(super) async fn offer(
     }
 }
 
-/// Sends messages in the batch format that a version 0.2.0 runner understands.
+/// Sends messages to a connection's node that runs version 0.2.0, in that version's batch format.
 async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
     let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
     let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));

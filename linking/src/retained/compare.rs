@@ -28,15 +28,16 @@ pub(super) struct Comparison {
     repairs: Repairs,
     is_by_name: bool,
     /// Whether the remote may have lost its retained messages. If so, local values are also sent
-    /// for topics that the link may not read there.
+    /// for topics that cannot be compared because the remote denies the subscription.
     is_remote_new: bool,
-    /// The size and topic of the smallest value received. The topic is requested again after a
-    /// group of names, so that its arrival marks the end of their values.
+    /// Size and topic of the smallest retained message received. It is requested again after each
+    /// batch of exact-topic subscriptions, so that its arrival marks the end of the batch's
+    /// results.
     sentinel: Option<(usize, String)>,
     /// Whether wildcard subscriptions have returned any retained message.
     answers_wildcards: bool,
-    /// A topic that the remote had all along but returned only by exact name, which shows that its
-    /// wildcard results were incomplete.
+    /// A topic whose retained message the remote returned for an exact subscription but not for a
+    /// wildcard one, which proves that its wildcard results are incomplete.
     left_out: Option<String>,
     is_prompt: bool,
     /// Remaining bytes of this cluster's retained storage limit. Receiving more fails the
@@ -104,7 +105,7 @@ impl Comparison {
     pub(super) async fn run(&mut self) -> Result<Option<Reason>, Interrupted> {
         self.report(SyncState::Comparing);
         self.repairs.begin();
-        // Give recent writes time to reach the other side.
+        // Let recent retained writes cross the link first, or they would look like differences.
         tokio::time::sleep(super::PERIOD).await;
         let context = self.context.clone();
         let result = match Reader::open(&context).await {
@@ -216,7 +217,7 @@ impl Comparison {
         self.repairs.missing(&names).await
     }
 
-    /// Reads the next group of topics by exact name. Returns false if none were left.
+    /// Subscribes to the next batch of topics without wildcards. Returns false if none were left.
     async fn read_names(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
         let sentinel = self.sentinel.clone().filter(|_| !reader.is_prompt && self.plan.at_once > 1);
         let sentinel = sentinel.map(|(_, topic)| topic);
@@ -299,7 +300,7 @@ impl Sink for Comparison {
             if self.sentinel.as_ref().is_none_or(|(bytes, _)| value.payload.len() < *bytes) {
                 self.sentinel = Some((value.payload.len(), value.topic.to_string()));
             }
-            // Ignore locally written values, which may have reached the remote only just now.
+            // Only a value that came from the remote proves that the wildcard results omitted it.
             let is_evidence = self.is_by_name && self.is_full() && !self.is_prompt;
             if is_evidence
                 && self.left_out.is_none()

@@ -87,7 +87,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             Ok(false) => continue,
             Err(reason) => Err(Interrupted { reason, has_adapted: false }),
         };
-        // Measure the interval from the end, since a slow comparison may take longer than it.
+        // Count the resync interval from the end of a comparison, which may outlast the interval.
         compared_at = if is_full { Instant::now() } else { compared_at };
         if let Err(Interrupted { reason, has_adapted }) = compared {
             context.warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
@@ -145,7 +145,7 @@ impl Sync {
             self.show(shortcoming);
         }
         let repaired = comparison.into_repaired();
-        // A repair can overtake a live message, so compare the repaired topics once more.
+        // A repair can overtake a newer live message, so compare the repaired topics once more.
         if !repaired.is_empty() && !std::mem::replace(&mut self.is_check, true) {
             let (link, topics) = (&self.context.link.name, repaired.len());
             tracing::info!(link, topics, "cluster_link_retained_synced");
@@ -238,8 +238,8 @@ pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
 pub(crate) fn received(context: &LinkContext, record: &MessageRecord) {
     if record.retain && context.link.syncs_retained {
         crossed(context, &record.topic, Direction::In);
-        // Recheck the topic: a hub forwards another site's delayed write even if it has a newer
-        // value.
+        // A delayed write may be stale, since a hub forwards it even if it has a newer value.
+        // Schedule the topic for comparison.
         if Trail::of(record).and_then(|trail| trail.written_ms).is_some_and(is_late) {
             context.state.doubts.lock().suspect_topic(record.topic.clone());
         }

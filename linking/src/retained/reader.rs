@@ -19,9 +19,9 @@ use crate::context::LinkContext;
 
 /// The retained messages count as complete when none has arrived for this long plus a round trip.
 pub(super) const QUIET: Duration = Duration::from_millis(300);
-/// Replaces `QUIET` for a remote that may rate-limit them. EMQX's limiter pauses for up to 10 s.
+/// Replaces `QUIET` if the remote may rate-limit retained messages. EMQX pauses for up to 10 s.
 pub(super) const PACED_QUIET: Duration = Duration::from_secs(12);
-/// Delay before an unanswered barrier is resent. It doubles after each resend.
+/// Delay before an unanswered barrier UNSUBSCRIBE is resent. It doubles after each resend.
 const BARRIER_PAUSE: Duration = Duration::from_secs(2);
 /// Timeout for a SUBACK or UNSUBACK while the connection makes no progress.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ pub(super) struct Reader<'c> {
     pub(super) refused: Vec<(String, ReasonCode)>,
     /// Packet IDs of the unacknowledged UNSUBSCRIBEs, in send order.
     barriers: Vec<NonZeroU16>,
-    /// Whether the remote has dropped packets: it acknowledged a barrier but not an earlier one.
+    /// Whether the remote has dropped packets: it answered an UNSUBSCRIBE but not an earlier one.
     pub(super) has_dropped: bool,
     /// Topics whose retained values were requested and have not arrived yet.
     pub(super) expected: BTreeSet<String>,
@@ -133,7 +133,7 @@ impl<'c> Reader<'c> {
         self.barrier(sink).await
     }
 
-    /// Sends a barrier, and reads until each earlier request is acknowledged or known to be lost.
+    /// Sends a no-op UNSUBSCRIBE, and reads until all earlier requests are answered or known lost.
     async fn barrier(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
         self.unsubscribe(&[BARRIER.to_owned()]);
         let (asked_at, mut pause) = (self.asked_at, BARRIER_PAUSE);

@@ -27,7 +27,7 @@ struct Ours {
 /// A local topic name, with the remote's value for it (if any) and that value's write time.
 type Theirs = (Arc<str>, Option<(MessageRecord, Option<u64>)>);
 
-/// The repairs of one comparison.
+/// Resolves the differences between local and remote retained messages that one comparison finds.
 pub(super) struct Repairs {
     context: Arc<LinkContext>,
     /// A snapshot of the local retained messages, taken before reading the remote's.
@@ -70,7 +70,7 @@ impl Repairs {
         let LinkContext { link, common, .. } = &*self.context;
         let entered = values.into_iter().filter_map(|mut record| {
             let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
-            // Clear the trail, so that loop detection does not drop a value that originated here.
+            // Clear the hop list, or loop detection would drop a value that originated here.
             Trail::default().put_on(&mut record);
             let topic = match crossing::enter(link, &mut record, &common.registry.signature) {
                 Ok(()) => record.topic.clone(),

@@ -43,8 +43,8 @@ impl KafkaSender {
         Self { login, options, session: None }
     }
 
-    /// Maximum bytes per batch. A larger one could be split into two for one partition, and the
-    /// second part would overtake a failed first part.
+    /// Maximum bytes per batch. The producer could split a larger batch into two requests for one
+    /// partition, and the second would then overtake a failed first one.
     pub(super) fn bytes_max(&self) -> usize {
         self.options.max_record_bytes.as_bytes() as usize
     }

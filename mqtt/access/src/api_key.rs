@@ -46,7 +46,7 @@ pub struct ApiSecretHash {
 }
 
 impl ApiSecretHash {
-    /// `salt` must be random.
+    /// Hashes an API secret with `salt`, which must be random.
     pub fn new(secret: &Secret, salt: [u8; 16]) -> Self {
         let salt = hex(&salt);
         let hash = Self::digest(&salt, secret.expose());
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn last_duplicate_wins_and_keys_are_limited_to_100_a4() {
+    fn key_file_keeps_the_last_duplicate_and_rejects_over_100_keys_a4() {
         let keys = parse("k:old\nk:new:viewer").unwrap();
         assert_eq!(keys.len(), 1);
         assert!(keys[0].secret.verify("new"));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn record_round_trips_and_debug_hides_the_hash_a9() {
+    fn key_hash_is_kept_in_the_stored_record_but_hidden_in_debug_output_a9() {
         let key = parse("k:s:viewer:audit").unwrap().remove(0);
         let record = key.to_record();
         assert!(record.starts_with(r#"{"v":"1","key":"k""#), "{record}");

@@ -48,8 +48,8 @@ const SCHEDULE: [Class; 8] = [
     Class::Suspects,
 ];
 
-/// The positions of disconnected clients are remembered for between this many and twice as many
-/// clients.
+/// Minimum number of disconnected clients whose queue position is remembered. Up to twice as many
+/// are kept.
 const ABSENT_HALF: usize = 50_000;
 
 /// Maximum characters kept of a username, which is untrusted input.
@@ -165,7 +165,7 @@ impl<J> CheckQueue<J> {
             let mut classes = [wanted].into_iter().chain(CLASSES);
             let class = classes.find(|class| !self.classes[*class as usize].is_empty())?;
             let (place, (who, job)) = self.classes[class as usize].pop_first()?;
-            // The client may have become a suspect, through wrong passwords, since it was queued.
+            // Demote a client that has sent wrong passwords since this request was queued.
             if class == Class::Clients && self.is_suspect(now, &who) {
                 self.classes[Class::Suspects as usize].insert(place, (who, job));
                 continue;
@@ -175,8 +175,8 @@ impl<J> CheckQueue<J> {
         }
     }
 
-    /// Records whether a client's password was correct, which decides whether it counts as a
-    /// suspect.
+    /// Records whether a client's password was correct. Clients with recent wrong passwords get a
+    /// lower priority.
     pub fn checked(&mut self, now: Instant, who: &LoginIdentity, right: bool) {
         match right {
             true => self.throttle.succeeded(&who.name, who.address),

@@ -29,13 +29,13 @@ pub struct Flapping {
 }
 
 impl Flapping {
-    /// `count_max` connects within `window_ms` lead to a ban.
+    /// Creates a detector that reports a client after `count_max` connects within `window_ms`.
     #[must_use]
     pub fn new(window_ms: u64, count_max: u32) -> Self {
         Self { window_ms, count_max, counts: HashMap::new(), sweep_at_ms: 0 }
     }
 
-    /// Counts a connect.
+    /// Counts a client's connect, and returns whether the client is now flapping.
     pub fn connected(&mut self, now_ms: u64, client_id: &str) -> Flap {
         if now_ms >= self.sweep_at_ms {
             self.counts.retain(|_, (end_ms, _)| now_ms < *end_ms);

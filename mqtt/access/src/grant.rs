@@ -29,7 +29,7 @@ struct Source {
 }
 
 impl Grant {
-    /// Attributes whose values are not strings are skipped.
+    /// Builds a grant from a login's ACL, attributes and expiry. Non-string attributes are skipped.
     ///
     /// # Errors
     /// [`BadClientAcl`].

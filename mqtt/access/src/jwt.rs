@@ -15,8 +15,8 @@ use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 
 pub use key::{BadKey, KeySet};
 
-/// Threshold after the year 33,000. An `exp` at or above it was written in milliseconds instead of
-/// seconds, and is rescaled so that the token still expires.
+/// An `exp` claim beyond this time (after the year 33,000) is taken to be in milliseconds instead
+/// of seconds, and is rescaled so that the token still expires.
 const MILLISECONDS_FROM_MS: u64 = 1_000_000_000_000_000;
 
 /// Why a token is refused. Messages never quote the token.

@@ -10,7 +10,7 @@ use crate::lru::Recent;
 use crate::secret::same_bytes;
 use crate::users::PasswordHash;
 
-/// The cache keeps between this many and twice as many users, at about 60 bytes each.
+/// Minimum number of users cached. Up to twice as many are kept, at about 60 bytes each.
 const HALF: usize = 100_000;
 
 /// A cache of successfully verified passwords.
@@ -20,7 +20,7 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// `key` must be random and kept secret.
+    /// Creates an empty cache. `key` is its HMAC key, and must be random and kept secret.
     pub fn new(key: [u8; 32]) -> Self {
         Self { key, passwords: Recent::new(HALF) }
     }

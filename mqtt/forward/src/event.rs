@@ -37,13 +37,13 @@ pub enum Event<T> {
         item: Item,
         /// Identifies the waiting publisher; `None` for QoS 0.
         token: Option<T>,
-        /// Whether another node could take the message. If so, and the peer is unreachable and has
-        /// not been sent it, the message is refused with [`crate::UNREACHABLE`] instead of being
-        /// kept.
+        /// Whether a shared group member on another node could take the message. If so, and it is
+        /// still unsent when the peer is unreachable, it is refused with [`crate::UNREACHABLE`]
+        /// instead of being spooled.
         elsewhere: bool,
-        /// Whether the message came over a link, whose remote can wait longer. If this node dies,
-        /// the remote continues through another node, and would overtake messages that exist only
-        /// in this node's spool.
+        /// Whether the message came over a link. If so, spooling does not acknowledge it at once:
+        /// should this node die, the remote's later messages would go through another node and
+        /// overtake those that exist only in this node's spool.
         from_link: bool,
     },
     /// The connection to the peer is up. All unanswered items must be sent again.

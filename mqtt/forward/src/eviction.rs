@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_handles_an_empty_queue_and_an_invalid_index() {
+    fn empty_queue_or_unknown_message_kind_does_not_panic_the_eviction_choice() {
         assert_eq!(choose_evictions(&[], &Interest::default()), Choice::default());
         let choice = choose_evictions(&[Held { sequence: 7, size: 0, kind: 9 }], &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![7], vec![]));

@@ -52,7 +52,7 @@ impl Default for Limits {
     }
 }
 
-/// Numbers for status and metrics.
+/// The size and the drop, refusal and resend counters of a peer's outbound queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Number of queued and in-flight messages.
@@ -98,7 +98,7 @@ pub struct Sender<T> {
     queue: Queue<Unanswered<T>>,
     /// No publisher waits for an entry below this sequence number, so scans can start here.
     first_awaited: u64,
-    /// Entries added between the last two ticks. Older ones no longer share their batch's buffer.
+    /// Entries added between the last two ticks, whose messages still share their batch's buffer.
     sharing: Range<u64>,
     /// Lower bound on the sequence numbers of queued bursts; `None` if there are no bursts.
     first_burst: Option<u64>,
@@ -237,7 +237,7 @@ impl<T: Token> Sender<T> {
                 self.up = false;
                 self.down_since = Some(now);
                 if self.replicated {
-                    // The home's next primary cannot detect duplicates of QoS 0 already sent.
+                    // Do not resend QoS 0: after a failover, the new primary cannot deduplicate it.
                     self.drop_sent_qos_0();
                 }
             }

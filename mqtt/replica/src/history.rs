@@ -29,8 +29,8 @@ pub struct Position {
 /// What a mirror must do with its journal before it follows a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Reject the primary: the mirror knows a later epoch, or already has more records from this
-    /// primary than the handshake names.
+    /// Reject the primary's handshake as stale: the mirror knows a later epoch, or already has more
+    /// records from this primary than the handshake reports.
     Refuse,
     /// Remove all records from this number on.
     Truncate(u64),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn unreached_epochs_are_ignored_and_no_epoch_begins_twice() {
+    fn epoch_counts_only_once_its_first_record_is_reached_and_cannot_restart() {
         let known = history(&[(1, 0), (2, 8)]);
         assert_eq!([7, 8].map(|next| known.position(next).epoch), [1, 2]);
         assert_eq!(known.begin(3, 7), Some(history(&[(1, 0), (3, 7)])));

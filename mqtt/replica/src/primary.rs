@@ -22,12 +22,12 @@ struct Mirror {
     run: u64,
     /// The mirror has acknowledged all records before this number.
     acked: u64,
-    /// The end of the journal at `marked_at`, used to measure lag. Renewed when the mirror reaches
-    /// it.
+    /// The end of the primary's journal at `marked_at`. The mirror's lag is the time that it takes
+    /// to acknowledge this record number; then a new mark is set.
     mark: u64,
     marked_at: Instant,
-    /// Confirmations already wait for this mirror although it is not in sync yet. Under steady load
-    /// it would otherwise never quite catch up.
+    /// Whether confirmations already wait for this mirror although it is not in sync yet. That
+    /// throttles writes; under steady load the mirror would otherwise never catch up.
     joining: bool,
     slow_at: Option<Instant>,
 }
@@ -42,7 +42,8 @@ pub struct Primary {
     proposed: Option<Home>,
     deposed: bool,
     began_at: Instant,
-    /// An earlier primary may have confirmed any record before this number.
+    /// The end of the journal when this epoch began. A former primary may have confirmed up to
+    /// here.
     inherited: u64,
     end: u64,
     confirmed: u64,

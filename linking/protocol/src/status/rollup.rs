@@ -8,7 +8,7 @@ use crate::retained::SyncReport;
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-/// The set of status values that an API response uses.
+/// Selects the vocabulary for a link's status in a REST response: EMQX's or the user guide's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     /// EMQX's values, which depend only on the forwarding pool.
@@ -50,7 +50,7 @@ impl PoolState {
     }
 }
 
-/// A reason as it appears in an API response.
+/// The reason for a link's failure or warning, as it appears in a REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonReport {
     /// The machine-readable reason code.
@@ -113,7 +113,7 @@ pub struct NodeLinkState {
     pub report: Option<NodeReport>,
 }
 
-/// One row of `node_status`.
+/// A link's status on one node: an element of `node_status` in the REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub node: String,
@@ -125,7 +125,7 @@ pub struct NodeStatus {
     pub since: Option<String>,
 }
 
-/// The status part of a link object.
+/// The cluster-wide status fields of a link in a REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     pub status: String,
@@ -220,8 +220,8 @@ fn row(state: NodeLinkState, dialect: Dialect) -> NodeStatus {
     }
 }
 
-/// The value that all nodes share, or `inconsistent`. A node that did not respond always makes the
-/// result `inconsistent`, even if no node responded.
+/// Returns the status value that all nodes report, or `inconsistent` if they differ. A node that
+/// did not respond always makes the result `inconsistent`, even if no node responded.
 fn common(rows: &[NodeStatus], word: impl Fn(&NodeStatus) -> &String) -> String {
     match rows.first() {
         None => "disconnected".to_owned(),

@@ -26,7 +26,7 @@ fn online() -> Option<NodeReport> {
 }
 
 #[test]
-fn a_pool_is_connected_when_every_connection_is() {
+fn pool_state_is_connected_only_if_all_its_connections_are_up() {
     assert_eq!(PoolState::of([C::Connected, C::Connected]), PoolState::Connected);
     assert_eq!(PoolState::of([C::Connected, C::Connecting]), PoolState::Connecting);
     assert_eq!(PoolState::of([C::Connecting, C::Connected]), PoolState::Connecting);

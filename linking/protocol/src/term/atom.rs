@@ -41,7 +41,7 @@ pub enum Atom {
 }
 
 impl Atom {
-    /// The text on the wire.
+    /// The atom's name as it is sent to the remote.
     pub fn as_str(self) -> &'static str {
         self.into()
     }

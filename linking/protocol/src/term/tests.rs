@@ -71,7 +71,7 @@ fn huge_declared_element_count_is_refused_before_allocating() {
 }
 
 #[test]
-fn nesting_stops_at_the_limit() {
+fn term_nested_beyond_the_depth_limit_is_refused() {
     let nested = |levels: usize| {
         let mut bytes = vec![131];
         bytes.extend([104, 1].repeat(levels));

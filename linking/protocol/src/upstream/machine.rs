@@ -45,7 +45,7 @@ struct Session {
 struct PendingRequest {
     actor: ActorKey,
     reply_to: ReplyTo,
-    /// Incarnation of this handshake.
+    /// The incarnation that the remote actor announced in this handshake.
     incarnation: u64,
 }
 
@@ -298,7 +298,7 @@ impl UpstreamConnection {
         if session.incarnation != incarnation {
             return Err("an operation whose incarnation differs from the handshake's");
         }
-        // Disconnect; the response to the remote's next handshake gives it the exact reason.
+        // If the link is gone or disabled, disconnect; the remote's next handshake learns why.
         if !publish.link.as_ref().is_some_and(|link| link.enabled) {
             return Err("the link was disabled or deleted");
         }

@@ -154,7 +154,7 @@ fn handshake_rejected_by_the_replicated_state_is_refused() {
 }
 
 #[test]
-fn an_older_incarnation_is_a_protocol_error() {
+fn handshake_or_route_batch_from_a_stale_incarnation_is_a_protocol_error() {
     let mut connection = connection();
     feed(&mut connection, publish(init("cl.a")));
     let stale = Event::InitDone { token: TOKEN, outcome: InitOutcome::Stale };
@@ -175,7 +175,7 @@ fn handshake_without_quorum_disconnects_without_an_ack() {
 }
 
 #[test]
-fn a_batch_is_acknowledged_when_it_is_applied() {
+fn route_batch_is_acknowledged_only_after_raft_applies_it() {
     let mut connection = accepted();
     let commands = feed(&mut connection, publish(batch("n1@x", 1000, &["t/1"])));
     let ops = vec![RouteOp::add("t/1", "t/1")];
@@ -215,7 +215,7 @@ fn route_limit_returns_quota_exceeded_and_keeps_the_connection() {
 }
 
 #[test]
-fn heartbeats_count_after_the_handshake_and_are_ignored_before() {
+fn heartbeat_is_recorded_only_after_the_handshake() {
     let mut fresh = connection();
     let commands = feed(&mut fresh, publish(heartbeat("n1@x", 1000)));
     assert_eq!(commands, [ack(ReasonCode::NO_MATCHING_SUBSCRIBERS)]);

@@ -1,4 +1,4 @@
-//! Reading the recorded data, and comparing terms without regard to the order of map keys.
+//! Test helpers that load recorded EMQX payloads and compare Erlang terms, ignoring map key order.
 
 use bytes::Bytes;
 use serde_json::Value;

@@ -37,7 +37,7 @@ fn matches_client(who: &str, client: &ClientInfo) -> bool {
 }
 
 #[test]
-fn emqx_guide_rule_allows_all_link_topics_a6() {
+fn example_rule_from_emqx_docs_lets_a_link_client_use_all_link_topics_a6() {
     let text = r#"{allow, {clientid, {re, "^clink-us-east"}}, all, ["$LINK/#"]}."#;
     let link = ClientInfo { client_id: "clink-us-east-n1".into(), ..client() };
     assert!(allows(

@@ -60,7 +60,7 @@ fn operator_and_client_checks_alternate() {
 #[test]
 fn client_with_wrong_passwords_is_delayed_but_not_starved() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
-    // The guesser is queued before its wrong passwords are recorded.
+    // The password-guessing client joins the queue before its failures are recorded.
     wait(&mut queue, now, Requester::Client, "guesser");
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     for _ in 0..8 {
@@ -71,7 +71,7 @@ fn client_with_wrong_passwords_is_delayed_but_not_starved() {
 }
 
 #[test]
-fn full_queue_evicts_suspects_then_the_newest_request() {
+fn full_queue_evicts_password_guessers_first_and_then_the_newest_request() {
     let (mut queue, now) = (CheckQueue::new(2), Instant::now());
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     wait(&mut queue, now, Requester::Client, "guesser");
@@ -202,7 +202,7 @@ impl Storm {
 #[test]
 fn ten_thousand_clients_with_8_s_timeout_log_in_within_5_minutes() {
     let (took, checks) = Storm::run(10_000, 0, 10_000);
-    // 250 s of hashing, plus a pause of all clients after every 8 s.
+    // Hashing takes 250 s; the rest is idle time while timed-out clients wait to retry.
     assert!(took < 290 * SECOND, "{took:?}");
     assert_eq!(checks, 10_000, "no password is checked twice");
 }

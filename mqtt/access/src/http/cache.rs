@@ -31,7 +31,7 @@ pub struct ResponseCache {
 }
 
 impl ResponseCache {
-    /// `salt` must be random.
+    /// Creates an empty cache. `salt` is used to hash the requests, and must be random.
     pub fn new(limits: CacheLimits, salt: [u8; 32]) -> Self {
         Self { limits, salt, responses: HashMap::new(), oldest_first: VecDeque::new(), bytes: 0 }
     }

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 
-/// Maximum size of URL and headers. Servers drop the connection above it, which would look like an
-/// outage.
+/// Maximum size of URL and headers. Servers drop the connection on a larger request, which would
+/// look like an outage of the auth service.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const JSON: &str = "application/json";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
@@ -107,7 +107,7 @@ impl RequestTemplate {
     /// [`Unsendable`].
     pub fn render(&self, values: &Values<'_>) -> Result<Request, Unsendable> {
         let mut target = utf8(self.target.render_escaped(values, |value| escape(value).into()))?;
-        // Proxies decode slashes before they resolve dot segments.
+        // Treat `%2F` as a slash when checking for `.` and `..` segments, as some proxies do.
         let path = target.split('?').next().unwrap_or_default().replace("%2F", "/");
         if path.split('/').any(|segment| matches!(segment, "." | "..")) {
             return Err(Unsendable::DotSegment);

@@ -80,14 +80,14 @@ fn only_an_allow_result_or_status_204_grants_access() {
 }
 
 #[test]
-fn superuser_flag_is_lenient_and_millisecond_expiry_is_rejected() {
+fn response_may_give_superuser_as_string_or_number_but_not_expiry_in_ms() {
     assert!(!accepted(json!({ "is_superuser": "false" })).unwrap().is_superuser);
     assert!(accepted(json!({ "is_superuser": 1 })).unwrap().is_superuser);
     assert_eq!(accepted(json!({ "expire_at": 1_800_000_000_000_u64 })), Err(BadResponse::Expiry));
 }
 
 #[test]
-fn unmatched_topic_falls_through_rule_list_but_not_legacy_acl() {
+fn unmatched_topic_is_undecided_by_a_rule_list_but_denied_by_a_legacy_acl() {
     let client = ClientInfo {
         client_id: "c".into(),
         username: None,

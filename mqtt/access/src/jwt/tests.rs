@@ -51,7 +51,7 @@ fn unsigned_tokens_and_critical_extensions_are_refused() {
 }
 
 #[test]
-fn expected_claim_matches_number_or_list_but_must_be_present() {
+fn token_is_accepted_only_if_its_claim_equals_or_lists_the_expected_value() {
     for audience in [json!("7"), json!(7), json!(["a", "7"])] {
         assert!(check(json!({ "aud": audience }), 0).is_ok());
     }

@@ -229,7 +229,7 @@ fn adopt_argon2id(hash: &str) -> Result<Form, BadHash> {
     if parsed.algorithm.as_str() != "argon2id" || parsed.salt.is_none() || parsed.hash.is_none() {
         return Err(WRONG);
     }
-    // Limit the cost, because the hash is verified on every connection attempt.
+    // Reject expensive argon2 parameters, because every connection attempt verifies the hash.
     if params.m_cost() > 256 * 1024 || params.t_cost() > 16 || params.p_cost() > 16 {
         return Err(BadHash::TooCostly { limit: "argon2id with at most m=262144, t=16, p=16" });
     }

@@ -78,7 +78,7 @@ impl<T: Token> Sender<T> {
     /// Requests a spool write of the QoS 1 and 2 entries up to sequence number `last`.
     pub(super) fn spool_through(&mut self, last: u64, out: &mut Vec<Command<T>>) {
         self.split_bursts();
-        // Entries up to the last one requested are already handled, so scan only those after it.
+        // Scan only the entries after the last one whose spool write was already requested.
         let asked = self.queue.iter_from(0).rfind(|e| e.spool != SpoolState::Not);
         let first = asked.map_or(0, |entry| entry.item.sequence + 1);
         if !self.up {

@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn reading_garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn frame_decoder_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = Frame::decode(&bytes.into());
     }
 }

@@ -41,7 +41,7 @@ fn dead_mirror_blocks_confirmations_until_its_removal_commits() {
 }
 
 #[test]
-fn last_mirror_is_kept_unless_replaced_or_one_copy_is_configured() {
+fn last_mirror_stays_in_the_in_sync_set_unless_replaced_or_copies_is_1() {
     let now = Instant::now();
     let mut primary = serving(now, &[1, 2]);
     primary.lost(2);
@@ -66,7 +66,7 @@ fn slightly_lagging_mirror_joins_the_in_sync_set() {
 }
 
 #[test]
-fn a_slow_mirror_is_dropped_and_does_not_flap() {
+fn slow_mirror_leaves_the_in_sync_set_and_rejoins_only_after_probation() {
     let now = Instant::now();
     let mut primary = serving(now, &ALL);
     primary.appended(11);

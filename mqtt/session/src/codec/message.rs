@@ -187,7 +187,7 @@ pub fn decode_message(
 pub struct MessageReader {
     now: Instant,
     topic: Option<TopicName>,
-    /// The encoded form of the last tail, from which `fields` was decoded.
+    /// The encoded `Tail` of the last record, cached with its decoded `fields` for reuse.
     tail: Vec<u8>,
     fields: Option<TailFields>,
 }

@@ -113,7 +113,7 @@ impl From<BurstWriter> for BurstRest {
 }
 
 impl MessageWriter<'_> {
-    /// Appends the remaining messages of a burst, and returns their byte range in the output.
+    /// Appends a burst's messages after the first, and returns their byte range in the output.
     pub fn write_rest(&mut self, rest: &BurstWriter) -> Range<usize> {
         let start = self.out.len();
         self.out.extend_from_slice(&rest.bytes);
