@@ -28,7 +28,8 @@ const OFFSET_MAX_MS: u64 = 86_400_000;
 
 struct Clock {
     begun: Instant,
-    /// Clock value at `begun`, including all corrections so far.
+    /// The expiry clock's value at the instant `begun`, plus all corrections towards the wall
+    /// clock.
     base_ms: AtomicU64,
     /// Milliseconds from `begun` to the last comparison with the wall clock.
     synced_ms: AtomicU64,

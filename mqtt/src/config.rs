@@ -190,7 +190,7 @@ pub struct ListenerConfig {
     pub name: Arc<str>,
     /// The address to bind; port 0 picks a free port.
     pub bind: SocketAddr,
-    /// TCP, TLS, WebSocket.
+    /// The listener's transport: TCP, TLS, WebSocket, or WebSocket over TLS.
     pub transport: Transport,
     /// Largest packet accepted, in bytes, 256–268,435,455. Default: 1 MiB (L1).
     pub packet_bytes_max: u32,
@@ -284,7 +284,7 @@ pub struct RevocationConfig {
 /// The format of a client certificate's subject: `mqtt.cert_subject_format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubjectFormat {
-    /// In the order of the certificate: `C=DE, O=Works, CN=dev1`.
+    /// Subject attributes in the order of the certificate: `C=DE, O=Works, CN=dev1`.
     Spanmq,
     /// RFC 2253 as OpenSSL writes it: `CN=dev1,O=Works,C=DE`.
     Mosquitto,
@@ -306,9 +306,9 @@ pub enum ClientCertificates {
 /// A supported TLS version. Versions before 1.2 are never offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsVersion {
-    /// 1.2 (RFC 5246).
+    /// TLS 1.2 (RFC 5246).
     V1_2,
-    /// 1.3 (RFC 8446).
+    /// TLS 1.3 (RFC 8446).
     V1_3,
 }
 

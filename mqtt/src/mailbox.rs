@@ -33,7 +33,7 @@ struct Inner<M> {
 #[derive(Debug)]
 struct Queue<M> {
     mail: Vec<M>,
-    /// The worker has ended.
+    /// Whether the worker has ended, so that new mail is dropped.
     closed: bool,
 }
 

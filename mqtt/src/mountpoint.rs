@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_are_expanded_once_per_topic_level() {
+    fn mountpoint_placeholders_are_expanded_but_not_recursively() {
         assert_eq!(
             mountpoint("t-${username}/${clientid}/", "c", Some("a${clientid}")).unwrap(),
             "t-a${clientid}/c/"

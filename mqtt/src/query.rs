@@ -118,7 +118,7 @@ pub struct ClientInfo {
     pub activity: Activity,
 }
 
-/// How a session fails to keep up.
+/// How far a session has fallen behind its incoming messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Congestion {
     /// The client is connected, but its queue is growing.
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_client_ids_are_recognised_by_their_full_suffix() {
+    fn only_client_ids_ending_in_a_link_role_and_node_hash_count_as_links() {
         for id in ["eu:routesync:e6dfd187", "a:b:msg:e6dfd187:12", "eu:probe:e6dfd187:0a"] {
             assert!(is_link_id(id), "{id}");
         }

@@ -10,7 +10,7 @@ use spanmq_clock::Instant;
 const WINDOW: Duration = Duration::from_secs(300);
 /// Maximum client IDs in one window; reaching it starts the next window early.
 const IDS_MAX: usize = 50_000;
-/// Longer client IDs are not counted.
+/// Maximum length in bytes of a client ID whose reconnects are counted.
 const ID_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]

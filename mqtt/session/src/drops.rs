@@ -53,11 +53,12 @@ pub enum DropReason {
     Offline,
     /// The session's inbox is full, including its spill space in the store.
     QueueFull,
-    /// Evicted for a newer message: QoS 0 in favour of QoS 1 and 2, or any under drop-oldest.
+    /// Evicted from a full inbox for a newer message: either a QoS 0 message made way for QoS 1 or
+    /// 2, or the drop-oldest policy removed the oldest message.
     Evicted,
-    /// Its expiry interval passed before delivery began [MQTT-3.3.2-5].
+    /// The message's expiry interval passed before delivery began [MQTT-3.3.2-5].
     Expired,
-    /// Larger than the client's maximum packet size [MQTT-3.1.2-25].
+    /// The message is larger than the client's maximum packet size [MQTT-3.1.2-25].
     TooLarge,
     /// The message was spilled to the store, which no longer has it.
     Lost,

@@ -27,7 +27,8 @@ struct Flow {
     packet_id: u16,
     /// The number of the connection on which the flow began.
     begun: u32,
-    /// The number of the last connection that sent this PUBLISH. Only that one is acknowledged.
+    /// The number of the last connection that sent this PUBLISH. The acknowledgement is sent only
+    /// on that connection.
     asked: u32,
     qos2: bool,
     /// Whether all destinations have accepted the message.
@@ -144,7 +145,7 @@ impl Inbound {
     /// Whether the current connection has at least `max` QoS 2 packet IDs in use.
     fn has_unreleased(&self, max: usize) -> bool {
         let run = self.run;
-        // Check the cached total of QoS 1 and 2 flows first, which usually avoids the scan.
+        // Fast path: the count of QoS 1 and 2 flows is an upper bound, so a scan is rarely needed.
         self.current_flows >= max
             && self.flows.iter().filter(|flow| flow.qos2 && flow.asked == run).count() >= max
     }
@@ -370,7 +371,8 @@ pub enum InboundDecision {
     /// Too many QoS 2 packet IDs await PUBREL: send PUBREC with this reason code (0x97). MQTT 3.1.1
     /// has no reason codes, so close the connection instead.
     Refuse(ReasonCode),
-    /// End the connection with this code (0x93).
+    /// Too many QoS 2 packet IDs await PUBREL, in violation of the announced Receive Maximum: close
+    /// the connection with this reason code (0x93).
     Close(ReasonCode),
 }
 
@@ -389,9 +391,9 @@ pub struct Begun {
 /// the reason code: 0x00, 0x10 (no matching subscribers) or a failure code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishAnswer {
-    /// For QoS 1.
+    /// PUBACK, which acknowledges a QoS 1 PUBLISH.
     Puback,
-    /// For QoS 2.
+    /// PUBREC, which acknowledges a QoS 2 PUBLISH.
     Pubrec,
 }
 

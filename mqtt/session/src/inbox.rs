@@ -15,9 +15,10 @@ use spanmq_topic::SharedFilter;
 
 use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
-/// Maximum allocated capacity that an empty queue keeps.
+/// Maximum capacity, in entries, that an inbox queue keeps allocated while it is empty.
 const IDLE_CAPACITY: usize = 64;
-/// Upper bound on the message threshold of [`Inbox::is_short`].
+/// An inbox with this many messages in memory never counts as short ([`Inbox::is_short`]), however
+/// high its limits are.
 const SHORT_MESSAGES: usize = 256;
 /// Minimum interval between two scans of a full inbox for expired messages.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +111,7 @@ impl Inbox {
         Some(oldest)
     }
 
-    /// Whether at least half of each limit is free.
+    /// Whether the inbox uses at most half of its message limits and of its byte limit.
     pub(crate) fn is_half_empty(&self, may_spill: bool, limits: &Limits) -> bool {
         let of_store = |max: u64| if may_spill { max } else { 0 };
         let memory_max = u64::from(limits.inbox_messages_max);
@@ -154,8 +155,8 @@ impl Inbox {
         }
     }
 
-    /// Whether the spill limits allow one more entry. With `drop_oldest`, the limits of memory and
-    /// store are combined, because memory may have drained before the store.
+    /// Whether one more entry may be spilled to the store. With `drop_oldest`, memory and store
+    /// count against their combined limits, so that nothing is evicted while memory has free space.
     fn spill_fits(&self, size: u64, drop_oldest: bool, limits: &Limits) -> bool {
         let (mut messages, mut bytes) = (self.spilled.len(), self.spilled_bytes);
         let mut messages_max = limits.spill_messages_max as usize;
@@ -322,7 +323,7 @@ impl Inbox {
         queue.len()
     }
 
-    /// Entries of QoS 1 and 2 in order, in memory and in the store.
+    /// The queued QoS 1 and 2 entries in arrival order, including those spilled to the store.
     pub(crate) fn acked_entries(&self) -> impl Iterator<Item = &InboxEntry> {
         self.acked.iter().map(|queued| &queued.entry).chain(&self.spilled)
     }
@@ -337,7 +338,7 @@ impl Inbox {
         self.acked.iter().chain(&self.qos0)
     }
 
-    /// QoS 0 entries in order.
+    /// The queued QoS 0 entries in arrival order.
     pub(crate) fn qos0_entries(&self) -> impl Iterator<Item = &InboxEntry> {
         self.qos0.iter().map(|queued| &queued.entry)
     }

@@ -74,7 +74,8 @@ pub enum JournalOp {
         message: MessageId,
     },
     /// The session already received this QoS 2 message, whose publisher was never acknowledged and
-    /// may retransmit it. Derived from [`Self::Enqueued`] when that is read back or omitted.
+    /// may retransmit it. The store derives this op from a [`Self::Enqueued`] record, so that the
+    /// duplicate is detected even after that record is gone.
     Took {
         /// The ID of the message to deduplicate.
         message: MessageId,

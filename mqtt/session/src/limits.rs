@@ -25,15 +25,15 @@ pub enum Overflow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of a topic name or filter, 1–65,535. Default: 65,535.
+    /// Maximum length of a topic name or filter in bytes, 1–65,535. Default: 65,535.
     pub topic_bytes_max: u16,
-    /// Levels of a topic name or filter, 1–65,535. Default: 128.
+    /// Maximum number of levels in a topic name or filter, 1–65,535. Default: 128.
     pub topic_levels_max: u16,
     /// Maximum subscriptions per session, ≥ 1. Further ones are refused with 0x97. Default: 10,000.
     pub filters_per_session_max: u32,
-    /// Filters in one SUBSCRIBE or UNSUBSCRIBE, ≥ 1. Default: 1,000.
+    /// Maximum number of filters in one SUBSCRIBE or UNSUBSCRIBE, ≥ 1. Default: 1,000.
     pub filters_per_subscribe_max: u32,
-    /// Topic aliases per connection and direction; 0 turns them off. Default: 64.
+    /// Maximum topic aliases per connection and direction; 0 turns them off. Default: 64.
     pub topic_aliases_max: u16,
     /// Maximum QoS 1 and 2 publishes of a v5 client that are routed at a time, announced in
     /// CONNACK. Further ones stay unread until one completes. 1–65,535. Default: 32.
@@ -53,7 +53,7 @@ pub struct Limits {
     /// Maximum messages queued in memory per session, counted separately for QoS 0 and for QoS 1
     /// and 2 together, ≥ 1. Default: 1,000.
     pub inbox_messages_max: u32,
-    /// Bytes of all messages waiting in memory per session. Default: 8 MiB.
+    /// Maximum total bytes of the messages queued in memory per session. Default: 8 MiB.
     pub inbox_bytes_max: u64,
     /// Maximum messages that a persistent session spills to the store once memory is full. 0
     /// disables spilling. Default: 100,000.
@@ -65,9 +65,9 @@ pub struct Limits {
     /// Whether QoS 0 messages are queued (in memory) for an offline persistent session. Default: no
     /// [MQTT 5.0 §3.1.2.11.2 leaves the choice].
     pub store_offline_qos0: bool,
-    /// Bytes of one retained message. Default: 1 MiB.
+    /// Maximum size of one retained message in bytes. Default: 1 MiB.
     pub retained_message_bytes_max: u32,
-    /// Payload bytes of a will. Default: 64 KiB.
+    /// Maximum size of a will's payload in bytes. Default: 64 KiB.
     pub will_bytes_max: u32,
     /// Maximum session expiry in seconds. Longer requests, including "never", are reduced to it.
     /// With `None` there is no cap, and 3.1.1 clean=false sessions never expire. Default: 7 days.
@@ -75,7 +75,7 @@ pub struct Limits {
     /// Maximum seconds that a message stays queued in a session, whether or not it has its own
     /// expiry. `None`: no cap. Default: 7 days.
     pub message_expiry_max_s: Option<u32>,
-    /// Seconds a will may be delayed. Default: 7 days.
+    /// Maximum Will Delay Interval in seconds. Default: 7 days.
     pub will_delay_max_s: u32,
     /// Maximum bytes in a connection's output buffer. The session pauses sending at a quarter of
     /// this. Default: 1 MiB.

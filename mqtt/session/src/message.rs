@@ -21,7 +21,7 @@ pub struct Message {
     pub id: MessageId,
     /// The topic that the message was published to.
     pub topic: TopicName,
-    /// The application's bytes.
+    /// The message payload.
     pub payload: Bytes,
     /// The published QoS. A delivery may use a lower one.
     pub qos: QoS,
@@ -110,7 +110,7 @@ pub enum QoS {
 }
 
 impl QoS {
-    /// The two bits on the wire.
+    /// The QoS level as a number, 0 to 2, as encoded in packets.
     #[must_use]
     pub const fn as_u8(self) -> u8 {
         self as u8
@@ -144,11 +144,11 @@ pub struct Properties {
     pub payload_is_utf8: Option<bool>,
     /// Message expiry interval in seconds, as received.
     pub message_expiry: Option<u32>,
-    /// Forwarded unaltered [MQTT-3.3.2-20].
+    /// The Content Type property, forwarded to subscribers unaltered [MQTT-3.3.2-20].
     pub content_type: Option<Box<str>>,
-    /// Forwarded unaltered [MQTT-3.3.2-15].
+    /// The Response Topic property, forwarded to subscribers unaltered [MQTT-3.3.2-15].
     pub response_topic: Option<Box<str>>,
-    /// Forwarded unaltered [MQTT-3.3.2-16].
+    /// The Correlation Data property, forwarded to subscribers unaltered [MQTT-3.3.2-16].
     pub correlation_data: Option<Bytes>,
     /// User properties, in the order received [MQTT-3.3.2-18].
     pub user: Vec<(Box<str>, Box<str>)>,
@@ -238,7 +238,7 @@ pub enum ProtocolVersion {
 }
 
 impl ProtocolVersion {
-    /// The byte in CONNECT.
+    /// The protocol level byte that identifies this version in CONNECT.
     #[must_use]
     pub const fn level(self) -> u8 {
         self as u8
@@ -250,7 +250,7 @@ impl ProtocolVersion {
         if matches!(self, Self::V31) { "MQIsdp" } else { "MQTT" }
     }
 
-    /// The version of a protocol level, if there is one.
+    /// The MQTT version for a CONNECT's protocol level; `None` if the level is unknown.
     #[must_use]
     pub const fn from_level(level: u8) -> Option<Self> {
         match level {

@@ -13,7 +13,8 @@ use crate::{JournalOp, Message, QoS};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SharedStrategy {
-    /// Members take turns; in a busy group with several publishers, in short runs. The default.
+    /// Members take turns. In a busy group with several publishers, a member may get several
+    /// messages in a row. The default.
     #[default]
     RoundRobin,
     /// Members take turns message by message, however busy the group is.
@@ -22,7 +23,7 @@ pub enum SharedStrategy {
     Random,
     /// A random member on the publisher's node, or on any node if that has none.
     Local,
-    /// The same member until it leaves.
+    /// The same member gets every message until it leaves the group.
     Sticky,
     /// A member chosen by the hash of the publisher's client ID; stable while membership is
     /// unchanged.
@@ -134,7 +135,8 @@ pub(crate) fn hash(text: &str) -> u64 {
 pub struct SharedBalancer {
     strategy: SharedStrategy,
     next: u64,
-    /// Separate counter for picking a worker, used for example for messages from other nodes.
+    /// The round-robin position or random state for picking a worker, kept apart from that for
+    /// picking a node. Used, for example, for messages from other nodes.
     next_inside: u64,
     sticky_node: Option<u64>,
     sticky_worker: Option<u64>,
@@ -181,8 +183,9 @@ impl SharedBalancer {
         choose(self.strategy, workers, message, 2, next, sticky).map(|(worker, _)| worker)
     }
 
-    /// May replace the worker `chosen` by [`Self::worker`]. A busy round robin mostly returns
-    /// `from`, the worker that already has the message.
+    /// Returns the worker that gets the message: normally `chosen`, the result of [`Self::worker`].
+    /// Under round robin in a busy group it is mostly `from`, the publisher's worker, which saves
+    /// passing the message to another thread.
     pub fn nearer(&mut self, chosen: u64, from: u64, workers: &[Share], now: Instant) -> u64 {
         match self.strategy {
             SharedStrategy::RoundRobin => self.turns.swap(chosen, from, workers, now),

@@ -153,12 +153,12 @@ impl SubscriptionOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RetainHandling {
-    /// Always [MQTT-3.3.1-9].
+    /// Send the retained messages on every SUBSCRIBE [MQTT-3.3.1-9].
     #[default]
     Send = 0,
-    /// Only if the subscription did not exist [MQTT-3.3.1-10].
+    /// Send the retained messages only if the subscription did not exist yet [MQTT-3.3.1-10].
     SendIfNew = 1,
-    /// Never [MQTT-3.3.1-11].
+    /// Never send retained messages on SUBSCRIBE [MQTT-3.3.1-11].
     Skip = 2,
 }
 
@@ -230,12 +230,12 @@ impl MatchedOptions {
 /// The retain flag of a delivery (MQTT 5.0 §3.3.1.3). Ordered: the later one wins a merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum RetainFlag {
-    /// 0: an ordinary delivery [MQTT-3.3.1-12].
+    /// The retain flag is 0, as in an ordinary delivery [MQTT-3.3.1-12].
     #[default]
     Clear,
-    /// As the publisher set it [MQTT-3.3.1-13].
+    /// The retain flag stays as the publisher set it [MQTT-3.3.1-13].
     AsPublished,
-    /// 1: a retained message sent because of a SUBSCRIBE (§3.3.1.3).
+    /// The retain flag is 1: a retained message is sent because of a SUBSCRIBE (§3.3.1.3).
     Set,
 }
 
@@ -259,9 +259,9 @@ pub enum SubscriptionIds {
     /// No matching subscription has an identifier.
     #[default]
     None,
-    /// Exactly one.
+    /// Exactly one matching subscription has an identifier.
     One(u32),
-    /// Several, in the order in which the subscriptions matched.
+    /// Several subscription identifiers, in the order in which their subscriptions matched.
     Many(Arc<[u32]>),
 }
 

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-/// A node or worker, and how many members it has.
+/// The number of a node or worker, and how many members of one shared group it has.
 pub type Share = (u64, u32);
 
 /// Length of the window over which a group's message rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
 /// A worker may get ahead of its fair share by as many messages as the group receives in this time.
 const LEAD: Duration = Duration::from_millis(10);
-/// Minimum lead in messages for swapping to pay off. Below 10,000 messages per second, round robin
-/// is strict.
+/// Workers deliver out of turn only if they may get at least this many messages ahead of their
+/// share. For a group below 10,000 messages per second, round robin is therefore strict.
 const LEAD_MIN: i32 = 100;
 
 /// Tracks how far each worker of a node is ahead of or behind its round-robin share of one group.
@@ -25,7 +25,7 @@ pub(crate) struct Turns {
     window: Option<Window>,
     /// How many messages a worker may get ahead of its share; 0 while round robin is strict.
     lead: i32,
-    /// Each worker's balance of turns, indexed by worker number.
+    /// How far each worker is ahead of or behind its round-robin share, indexed by worker number.
     accounts: Vec<Account>,
 }
 
@@ -33,16 +33,17 @@ pub(crate) struct Turns {
 struct Window {
     since: Instant,
     messages: u32,
-    /// The worker that published all messages in this window; `None` if there were several.
+    /// The worker that published all messages in this rate-measurement window; `None` if there were
+    /// several.
     only: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Account {
-    /// Turns due to this worker's members, minus the messages that they received.
+    /// Messages that strict round robin would have given this worker, minus those that it got.
     owed: i32,
-    /// Whether the worker has used up its lead and passes messages on until its balance is
-    /// positive.
+    /// Whether the worker got too far ahead of its round-robin share, and passes messages to other
+    /// workers until it is no longer ahead.
     pays_back: bool,
 }
 

@@ -27,7 +27,7 @@ pub struct Will {
 }
 
 impl Will {
-    /// Whether the payload is within its limit.
+    /// Whether the will's payload is within `will_bytes_max`.
     #[must_use]
     pub fn fits(&self, limits: &Limits) -> bool {
         self.payload.len() <= limits.will_bytes_max as usize

@@ -137,7 +137,7 @@ impl Window {
         packet_id
     }
 
-    /// How many ids from `id` on are free: the distance to the nearest one in use.
+    /// The number of consecutive free packet IDs starting at `id`.
     fn run_from(&self, id: u16) -> u16 {
         let unacked = self.unacked.iter().map(|flight| flight.packet_id);
         let used = unacked.chain(self.released.iter().map(|flow| flow.packet_id));

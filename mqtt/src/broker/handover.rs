@@ -66,7 +66,7 @@ impl BrokerHandle {
     /// connection (0x8E) and freezes it until [`BrokerHandle::hand_over`] or
     /// [`BrokerHandle::claim_returned`].
     pub async fn claimed_elsewhere(&self, client_id: Arc<str>, epoch: Epoch) {
-        // Only the claiming node needs the result, and it requests it separately.
+        // Ignore the frozen session's subscriptions: the claiming node requests them separately.
         let _ = self.freeze(client_id, epoch).await;
     }
 
@@ -135,7 +135,7 @@ impl BrokerHandle {
     }
 
     /// Returns the nodes that may still hold messages for sessions that have moved away from this
-    /// node, and a mark to pass to [`BrokerHandle::settled`].
+    /// node, and a marker of this moment to pass to [`BrokerHandle::settled`].
     #[must_use]
     pub fn pending_sources(&self) -> (HashSet<NodeId>, u64) {
         self.shared().late_messages.pending_sources()
@@ -146,15 +146,15 @@ impl BrokerHandle {
     /// moment, has arrived here.
     pub async fn settled(&self, node: NodeId, mark: u64) {
         let shared = &self.shared();
-        // Messages sent before the fence may still be queued at other workers, so wait for all.
+        // Wait for every worker, as any of them may still have messages from `node` in its mailbox.
         if Barrier::raise(&shared.workers, 0).await.is_ok() {
             shared.late_messages.settled(node, mark);
         }
     }
 
-    /// Returns the late messages to forward to sessions that have moved away. For each session:
-    /// client ID, message count, and a batch for [`BrokerHandle::take_late`] on its current node.
-    /// Call [`BrokerHandle::followed`] once a batch is delivered.
+    /// Returns the messages that arrived here for sessions that had already moved to another node.
+    /// For each session: client ID, message count, and a batch for [`BrokerHandle::take_late`] on
+    /// its current node. Call [`BrokerHandle::followed`] once a batch is delivered.
     #[must_use]
     pub fn following(&self) -> Vec<(Arc<str>, usize, Vec<u8>)> {
         if !self.shared().late_messages.any() {
@@ -179,7 +179,8 @@ impl BrokerHandle {
         answer_all(shared, shared.late_messages.given(client_id, count), Outcome::Held);
     }
 
-    /// Stops forwarding to a session that has ended, and discards its late messages.
+    /// Stops forwarding messages to a session that moved to another node and has ended there, and
+    /// discards those still queued for it.
     pub fn stop_following(&self, client_id: &str) {
         let shared = &self.shared();
         answer_all(shared, shared.late_messages.forget(client_id), Outcome::NoSubscribers);

@@ -111,7 +111,8 @@ pub(crate) struct Starting {
     thread: JoinHandle<()>,
 }
 
-/// A journal that tracks changed sessions for one instance, until this guard is dropped.
+/// A guard that resets the journal's tracking of changed sessions when dropped, so that the next
+/// broker instance loads all sessions.
 struct JournalTracking(Arc<HomeJournal>);
 
 impl Drop for JournalTracking {
@@ -318,7 +319,7 @@ fn run_system(
 /// One worker's share of the recovered sessions.
 struct Share {
     updates: Updates,
-    /// Whether this is the last share, after which the worker starts to run.
+    /// Whether this is the last batch of recovered sessions, after which the worker starts to run.
     is_last: bool,
     /// Dropped when the worker has added the sessions to its tables, which signals completion.
     _taking: mpsc::Sender<()>,

@@ -7,8 +7,8 @@ use crate::session_store::{BufferId, LinkBatch, Records, StoreHandle};
 use crate::worker::ask;
 
 impl BrokerHandle {
-    /// Writes a batch to the journal and waits until it is replicated. Returns false if replication
-    /// is not confirmed.
+    /// Writes a batch of link buffer messages to the journal and waits until it is replicated.
+    /// Returns false if replication is not confirmed.
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {
         let shared = self.shared();
         let Some(worker) = shared.workers.first().filter(|_| shared.is_replicated()) else {

@@ -120,7 +120,7 @@ impl BrokerHandle {
             first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
             return found;
         }
-        // The cursor filters by client ID. The other criteria need data from the sessions.
+        // The cursor has only client IDs; the query's other filters need data from the sessions.
         let picks = query.username.is_some()
             || query.like_username.is_some()
             || query.connected.is_some()

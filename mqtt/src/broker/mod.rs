@@ -360,8 +360,9 @@ impl BrokerHandle {
         self.shared().interest.follow(count)
     }
 
-    /// The filters of local plain subscriptions that may be missing from the replicated state,
-    /// because a single-node cluster withholds them. Blocks subscribing while it collects them.
+    /// The filters of local non-shared subscriptions that may be missing from the replicated state,
+    /// because a single-node cluster does not propose them to Raft. Subscribing is blocked during
+    /// the call.
     #[must_use]
     pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
         self.each().iter().flat_map(|it| it.shared().routes.withheld()).collect()
@@ -408,7 +409,7 @@ impl BrokerHandle {
         }
     }
 
-    /// Number of checks that found memory use above the high watermark (L10).
+    /// How many periodic memory checks found usage above the high watermark (L10).
     #[must_use]
     pub fn looks_above_memory_mark(&self) -> u64 {
         self.shared().config.connections.memory_is_high.checks_above_limit()

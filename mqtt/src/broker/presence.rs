@@ -74,9 +74,9 @@ impl BrokerHandle {
         forget(shared, &client_id, epoch, has_moved, false).await;
     }
 
-    /// Removes the local copy of a session that ended under `epoch`. A newer connection that is not
-    /// in the directory is kept: a single-node cluster does not register it, so it has no epoch to
-    /// compare.
+    /// Removes the local copy of a session that ended under `epoch`. The session is kept if the
+    /// client has since connected without a directory entry, as it can in a single-node cluster;
+    /// such a connection has no epoch to compare.
     pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;

@@ -35,7 +35,8 @@ pub(crate) fn check(version: Version, first: u8, body: &[u8]) -> Result<(), BadP
     }
 }
 
-/// The first byte of a packet other than PUBLISH: its flags are fixed [MQTT-2.1.3-1].
+/// The required first byte for a packet type other than PUBLISH, whose flags are fixed
+/// [MQTT-2.1.3-1].
 pub(super) fn first_byte(kind: u8) -> u8 {
     let flags = match kind {
         kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE => 0b0010,

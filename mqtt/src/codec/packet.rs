@@ -58,7 +58,7 @@ pub(crate) struct Connect {
     pub(crate) clean_start: bool,
     /// Keep-alive in seconds; 0 disables it.
     pub(crate) keep_alive: u16,
-    /// If empty, the server assigns a client ID.
+    /// The client ID as sent; if it is empty, the server assigns one.
     pub(crate) client_id: String,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,

@@ -48,7 +48,7 @@ impl Value<'_> {
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// A byte that is 0 or 1.
+    /// A property whose value is one byte, 0 or 1.
     Flag,
     Two,
     Four,

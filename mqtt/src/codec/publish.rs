@@ -19,9 +19,9 @@ pub(crate) struct PublishIn<'a> {
     pub(crate) retain: bool,
     /// QoS level, 0 to 2.
     pub(crate) qos: u8,
-    /// Empty only if the packet uses a topic alias.
+    /// The topic name; empty only if the packet uses a topic alias.
     pub(crate) topic: &'a str,
-    /// Present when `qos` > 0.
+    /// The packet ID; `None` for QoS 0.
     pub(crate) packet_id: Option<NonZeroU16>,
     pub(crate) properties: PublishProperties<'a>,
     pub(crate) payload: &'a [u8],
@@ -112,8 +112,8 @@ fn read_properties<'a>(
     Ok(())
 }
 
-/// The raw bytes of a validated PUBLISH, without its packet ID and payload. Topic and properties
-/// are length-prefixed, so a packet with the same bytes has the same flags, topic and properties.
+/// The raw flags, topic and properties of a validated PUBLISH. A later packet with the same bytes
+/// in these parts is valid too, and need not be parsed again.
 #[derive(Debug)]
 pub(crate) struct PublishHead<'a> {
     first: u8,
@@ -123,7 +123,8 @@ pub(crate) struct PublishHead<'a> {
 }
 
 impl<'a> PublishHead<'a> {
-    /// `packet` must be the result of [`parse`] for `first` and `body`.
+    /// Extracts the raw flags, topic and properties of a PUBLISH. `packet` must be the result of
+    /// [`parse`] for `first` and `body`.
     pub(crate) fn of(first: u8, body: &'a [u8], packet: &PublishIn<'_>) -> Self {
         let head = &body[..body.len() - packet.payload.len()];
         let (topic, rest) = head.split_at(2 + packet.topic.len());
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn publish_head_matches_only_same_flags_topic_and_properties() {
+    fn parsed_publish_header_is_reused_only_for_same_flags_topic_and_properties() {
         let original = *b"\x32\x00\x01a\x00\x01\x05\x02\x00\x00\x00\x09xy";
         for version in [Version::V311, Version::V5] {
             let first = parse(version, original[0], &original[1..]).unwrap();

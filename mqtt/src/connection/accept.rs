@@ -19,7 +19,8 @@ use crate::worker::shared::Shared;
 
 /// Pause after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// A worker stops accepting its batch of connections if none arrives for this long.
+/// During a connection storm, a worker that accepts connections itself stops doing so if none
+/// arrives for this long.
 const RUN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// A listening socket registered with this thread's runtime: each new connection wakes the thread.
@@ -123,8 +124,8 @@ impl Acceptor {
         let limits = &shared.config.connections;
         shared.metrics.accepted.inc();
         state.count_accepted();
-        // With an external auth service, a connection is pending only until its CONNECT is read, so
-        // capacity frees up quickly and is worth waiting for.
+        // With an external auth service, a connection counts as pending only until its CONNECT is
+        // read. So wait at the limit of pending connections instead of refusing this one.
         if shared.ports.authenticate.uses_services() {
             gate.wait_for_capacity(limits, &shared.metrics).await;
         }

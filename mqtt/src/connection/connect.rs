@@ -94,7 +94,7 @@ impl Admitted {
         };
         let mut worker = cell.borrow_mut();
         worker.begin();
-        // A session that has just arrived from another node keeps its IDs of duplicates to skip.
+        // IDs of messages that the session got during a hand-over; their duplicates are skipped.
         let seen = worker.take_seen(&parts.client.client_id);
         let (session, moved) = match parts.fetched {
             Fetched::Nothing => (None, None),
@@ -182,8 +182,8 @@ pub(crate) async fn admit(
         admitted = timeout(ADMIT_TIMEOUT, admitting) => {
             admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
         }
-        // Waiting for a session transfer would delay the shutdown, and the client, which can
-        // connect to another node.
+        // Refuse at once on shutdown. Waiting for a session transfer would delay both the shutdown
+        // and the client's reconnect to another node.
         () = shared.stopped() => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
     }
 }
@@ -219,7 +219,7 @@ async fn admit_inner(
     let will = admit_will(shared, &client, connect.will.as_ref()).await?;
     let terms = terms(&connect, shared);
     let claim = shared.clients.claim(client_id.clone()).await;
-    // Check again: the claim may have taken long, and the next step moves the session to this node.
+    // Check again for a shutdown or drain, which may have begun while waiting for the client ID.
     check_accepting_clients(shared, opened)?;
     if is_abandoned(&opened.io) && is_connected(shared, &client_id).await {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());

@@ -118,8 +118,8 @@ async fn move_here(
     let mailbox = &shared.workers[usize::from(old)];
     let client_id = client.client_id.clone();
     let subscriptions = ask(mailbox, move |worker| worker.freeze(&client_id)).await.flatten()?;
-    // After this barrier, this worker has received every message that was sent to both workers
-    // before the old one began to record message IDs.
+    // Flush this worker's mailbox, so that messages which the session received before it was frozen
+    // are not buffered here and delivered twice.
     let here = worker.borrow().id;
     Barrier::raise(&shared.workers, here).await.ok()?;
     let (buffer, _) = worker.borrow_mut().expect_session(client, subscriptions);

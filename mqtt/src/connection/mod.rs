@@ -74,7 +74,7 @@ pub(crate) fn spawn_relayed(worker: WorkerCell, arriving: RelayedConnection) {
     });
 }
 
-/// Serves a subscriber inside this process.
+/// Serves an in-process subscriber (a *tap*) like a client that is already authenticated.
 pub(crate) fn spawn_tap(
     worker: WorkerCell,
     (opened, connect, client): (Opened, Box<Connect>, Arc<Client>),

@@ -264,9 +264,9 @@ impl RelayedConnection {
     }
 }
 
-/// Whether this home accepts clients that it has no session for. A replicated home does: clients of
-/// its original node while that node is only a gateway, and clients whose CONNECT the previous
-/// primary did not finish.
+/// Whether this home accepts relayed clients that it has no session for. A replicated home does,
+/// for two cases: its original node relays all clients here while it serves no home itself, or the
+/// previous primary did not finish a client's CONNECT.
 fn accepts_any_client(shared: &Shared) -> bool {
     shared.ports.peers.is_replicated(shared.ports.identity.node)
 }

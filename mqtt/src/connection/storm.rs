@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 /// Minimum connections per [`WINDOW`] that count as a storm: 1,000 per second.
 const STORM_FROM: usize = 10;
 const WINDOW: Duration = Duration::from_millis(10);
-/// A worker accepts at most `1 / SHARE` of its share of the storm so far in one batch, which keeps
-/// the workers balanced.
+/// Limits a worker's batch of connections to `1 / SHARE` of the average number that each worker has
+/// received in this storm, which keeps the workers balanced.
 const SHARE: usize = 8;
 /// Minimum batch of connections that is worth waking a worker to accept.
 const RUN_MIN: usize = 8;

@@ -43,7 +43,7 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;
-    // Links use only PUBLISH, so a will under `$LINK/` or `$SYS/` is never legitimate (A4).
+    // Refuse wills under `$LINK/` or `$SYS/`: not even a cluster link needs one there (A4).
     let is_own = topic.starts_with('$') && !is_notice(&topic);
     let refusal = match is_own {
         true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),

@@ -10,7 +10,8 @@ pub(crate) type PacketReader = Box<dyn Fn(&[u8]) -> Handled>;
 pub(crate) struct Handled {
     /// Number of bytes consumed; the rest is appended to the read buffer.
     pub(crate) bytes: usize,
-    /// If false, the bypass is switched off and the connection's task continues the work.
+    /// Whether the packet handler takes further input directly. If false, input goes to the read
+    /// buffer again, for the connection's task to handle.
     pub(crate) wants_more: bool,
 }
 

@@ -82,7 +82,8 @@ pub(crate) struct Permit {
 }
 
 impl Gate {
-    /// `accept_per_second` is also the burst size; 0 means no limit.
+    /// Creates a gate that admits `accept_per_second` connections per second, which may all arrive
+    /// at once; 0 means no limit.
     pub(crate) fn new(accept_per_second: u32) -> Self {
         let rate = std::num::NonZeroU32::new(accept_per_second)
             .map(|rate| RateLimiter::direct(Quota::per_second(rate)));

@@ -38,19 +38,20 @@ pub(crate) struct Progress {
     pub(crate) is_sending: bool,
 }
 
-/// The last sample of one connection.
+/// Detects a client's progress by comparing its connection's byte counters with the last sample.
 #[derive(Debug)]
 pub(crate) struct Sampler {
     last: Traffic,
     has_backlog: bool,
-    /// The last sample showed progress.
+    /// Whether the last sample showed the client reading or sending data.
     is_moving: bool,
     /// At least one sample has shown that the client reads its output.
     has_read: bool,
 }
 
 impl Sampler {
-    /// `is_stalled`: the output buffer is full, so the client's input is not read either.
+    /// Starts sampling from the byte counters `first`. `is_stalled` means that the output buffer is
+    /// full, so the client's input is not read either.
     pub(crate) fn new(first: Traffic, is_stalled: bool) -> Self {
         Self { last: first, has_backlog: is_stalled, is_moving: false, has_read: false }
     }
@@ -74,9 +75,9 @@ impl Sampler {
         self.has_backlog || self.is_moving || is_unacknowledged
     }
 
-    /// How long a full output buffer may make no progress. Until the client has been seen reading,
-    /// its pings cannot extend this beyond the keep-alive timeout. Afterwards the maximum applies,
-    /// because a slow application frees its receive buffer in large steps.
+    /// How long a client with a full output buffer may read nothing before it is disconnected.
+    /// Until it has been seen reading, this follows its keep-alive timeout. Afterwards it is the
+    /// maximum, because a slow application frees its receive buffer in large, rare steps.
     pub(crate) fn stall_max(&self, silence_max: Duration) -> Duration {
         if self.has_read { STALL_MAX } else { silence_max.clamp(STALL_MIN, STALL_MAX) }
     }
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn prompt_tcp_acks_count_as_progress_only_if_output_is_full() {
+    fn immediate_tcp_acks_count_as_progress_only_if_the_output_buffer_is_full() {
         let prompt = |it: &mut Traffic| {
             it.acknowledged = it.written;
             it.written += 5_000;
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn stall_timeout_rises_to_30_s_once_the_client_has_read() {
+    fn full_output_buffer_timeout_rises_to_30_s_once_the_client_was_seen_reading() {
         let mut sampler = Sampler::new(Traffic::default(), true);
         let limits =
             |sampler: &Sampler| [2, 8, 90].map(|s| sampler.stall_max(s * SECOND).as_secs());
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_pings_in_time_is_never_sampled() {
+    fn byte_counters_are_sampled_only_close_to_the_keep_alive_timeout() {
         assert!(!is_nearly_silent(65 * SECOND, 90 * SECOND));
         assert!(is_nearly_silent(68 * SECOND, 90 * SECOND));
         assert!(!is_nearly_silent(86_000 * SECOND, 86_400 * SECOND));

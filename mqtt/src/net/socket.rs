@@ -64,7 +64,7 @@ pub(crate) struct Lingering(AtomicUsize);
 /// A client's byte stream: a TCP socket, or a pipe from the relaying node.
 enum Stream {
     Tcp(TcpStream),
-    /// `None` once this node has closed the pipe.
+    /// The pipe from the node that relays the client; `None` once this node has closed it.
     Relayed(Option<Box<dyn Pipe>>),
 }
 
@@ -113,7 +113,8 @@ struct Socket {
 
 /// State shared by a socket's task and its handle.
 pub(crate) struct SocketState {
-    /// Borrowed only for the duration of one call, because reading needs exclusive access.
+    /// The client's byte stream. Borrow it only for one call at a time, as reading needs exclusive
+    /// access.
     stream: RefCell<Stream>,
     /// The client has closed the connection or an I/O error occurred, so output cannot be
     /// delivered.
@@ -136,7 +137,7 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
     socket.set_tcp_nodelay(config.nodelay)?;
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE))?;
     socket.bind(&config.bind.into())?;
-    // The standard library uses 128, so in a mass reconnect clients would have to retransmit SYNs.
+    // The standard library's backlog of 128 would overflow in a mass reconnect and drop SYNs.
     socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())

@@ -216,7 +216,7 @@ impl FilterLayer for WsFilter {
 
     fn shutdown(&self, buf: &FilterBuf<'_>) -> io::Result<Poll<()>> {
         if !std::mem::replace(&mut self.state.borrow_mut().closed, true) {
-            // 1000: normal closure.
+            // Send a Close frame with status code 1000, normal closure.
             buf.with_write_buffers(|_, next| {
                 put_head(CLOSE, 2, next);
                 next.put_slice(&1_000u16.to_be_bytes());

@@ -56,7 +56,7 @@ pub enum Authenticated {
     Allowed {
         /// The authenticated identity, which owns the session (A6).
         principal: Arc<str>,
-        /// Exempt from the ACL.
+        /// Whether the client is exempt from the ACL.
         is_superuser: bool,
     },
     /// Refused with this MQTT 5.0 CONNACK code: 0x86, 0x87, 0x8A, 0x88 if the authentication source
@@ -66,11 +66,11 @@ pub enum Authenticated {
     Granted {
         /// The authenticated identity, which owns the session.
         principal: Arc<str>,
-        /// Exempt from the ACL.
+        /// Whether the client is exempt from the ACL.
         is_superuser: bool,
         /// Replaces the user name from CONNECT, which may contain the token.
         username: Option<Arc<str>>,
-        /// ACL, attributes and expiry.
+        /// The ACL rules, client attributes and expiry time that the login granted.
         grant: Arc<Grant>,
     },
     /// Like `Denied`, with a reason for the log.
@@ -100,8 +100,8 @@ pub trait Authenticate: Send + Sync + 'static {
         false
     }
 
-    /// The user name within a principal returned in [`Authenticated`], if it has one. Nothing else
-    /// is known about a session's owner that has not connected since the node started.
+    /// Extracts the user name, if any, from a principal returned in [`Authenticated`]. Needed for
+    /// recovered sessions, whose owner is known only by its principal until it reconnects.
     fn username(&self, principal: &str) -> Option<Arc<str>>;
 }
 

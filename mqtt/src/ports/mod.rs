@@ -107,7 +107,8 @@ pub trait RoutesReader: Send {
     /// Returns false if the view is no longer available, so nothing may be acknowledged.
     fn targets(&mut self, topic: &TopicName, into: &mut Targets) -> bool;
 
-    /// Whether this node holds a lease, so that the view is known to be complete (docs/guarantees.md).
+    /// Whether this node holds a lease, so that its view of routes is known to be complete
+    /// (docs/guarantees.md).
     fn has_lease(&self) -> bool {
         true
     }
@@ -129,7 +130,7 @@ impl RoutesReader for ViewReader {
 pub struct Forward {
     /// The message.
     pub message: Arc<Message>,
-    /// The remaining messages, if this one starts a burst. Each has its own outcome.
+    /// The other messages of the burst that `message` starts, if any. Each has its own outcome.
     pub rest: BurstWriter,
     /// Whether to deliver to plain subscribers in addition to the shared groups in `groups`.
     pub plain: bool,
@@ -166,9 +167,10 @@ impl Forward {
 pub struct PeerMessage {
     /// The encoded message.
     pub record: Bytes,
-    /// The remaining messages, if this one starts a burst. Each has its own outcome.
+    /// The other messages of the burst that `record` starts, if any. Each has its own outcome.
     pub rest: Option<Box<BurstRest>>,
-    /// A retry after a refusal, so some sessions may already have it: see [`Message::repeated`].
+    /// Whether the peer resends the message after a refusal, so that some sessions may already have
+    /// it: see [`Message::repeated`].
     pub is_repeated: bool,
     /// Whether to deliver to plain subscribers, as in [`Forward`].
     pub plain: bool,
@@ -268,7 +270,8 @@ pub trait LinkOut: Send + Sync + 'static {
     /// Appends a batch. `done` is called once it is buffered, without waiting for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
 
-    /// Adjusts `links`, the links whose learnt routes match the topic, to those that must send it.
+    /// Decides which links send a message on this topic. `links` initially holds the links whose
+    /// remotes have a matching route, and is changed in place.
     fn choose(
         &self,
         _topic: &TopicName,
@@ -335,11 +338,11 @@ pub struct LinkClient {
 /// The kind of an intercepted link control topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlKind {
-    /// `$LINK/cluster/route/C`.
+    /// A remote's route update, published to `$LINK/cluster/route/C`.
     Route,
-    /// `$LINK/cluster/msg/C`.
+    /// A message that a remote forwards, published to `$LINK/cluster/msg/C`.
     Msg,
-    /// `$LINK/cluster/site/NAME`.
+    /// A site's report to its hub, published to `$LINK/cluster/site/NAME`.
     Site,
 }
 
@@ -366,7 +369,7 @@ pub type UserProperty = (&'static str, String);
 /// The extensions that CONNACK offers to a link's connection.
 #[derive(Debug, Clone)]
 pub struct LinkOffer {
-    /// User properties.
+    /// The user properties to add to the CONNACK.
     pub properties: Vec<UserProperty>,
     /// Receive Maximum. A long-distance link needs more messages in flight than an application.
     pub receive_max: u16,

@@ -12,7 +12,7 @@ pub struct Retained {
     pub topic: Arc<str>,
     /// The message, encoded by this crate.
     pub message: Payload,
-    /// Expiry time.
+    /// When the retained message expires; `None` if it never does.
     pub expiry_at_ms: Option<Millis>,
 }
 
@@ -25,7 +25,8 @@ pub trait RetainedSource: Send + Sync + 'static {
     /// Never blocks: returns `None` while the state is being modified, and the caller retries.
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage>;
 
-    /// Like `page`, for one client. Another cluster's link also gets timestamps and deletions.
+    /// Like `page`, for one client. If the client is another cluster's link, the page also includes
+    /// write timestamps and deleted retained messages.
     fn page_for(
         &self,
         _client_id: &str,

@@ -18,11 +18,12 @@ use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
 
-/// The first announcement is delayed if more routes than this were recovered.
+/// After a start, proposing the full route set is delayed if more routes than this were recovered
+/// from the journal.
 const LONG_ANNOUNCEMENT: usize = 8_192;
 
-/// Delay of a large first announcement, so that reconnecting clients are served first. The routes
-/// of the previous run stay in effect meanwhile.
+/// How long a starting node with many recovered routes waits before it proposes them, so that
+/// reconnecting clients are served first. The routes of the previous run stay in effect meanwhile.
 const LONG_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(200);
 
 /// Pause before the full route set is announced again after a failure.
@@ -41,12 +42,13 @@ enum Announced {
     TryAgain,
 }
 
-/// Work that waits for the outcome of the current announcement.
+/// Work that waits until the running proposal of this node's full route set has completed.
 struct Deferred {
     late: Vec<Applied>,
     /// Waiters for batches that were rejected because the cluster had dropped this node's routes.
     rejected: Vec<oneshot::Sender<()>>,
-    /// Guard of the caller that needs the withheld routes; dropped once they are announced.
+    /// Blocks the task that asked for the routes which a single-node cluster had not proposed.
+    /// Dropped once they are announced.
     waiter: Option<Waiter>,
 }
 
@@ -58,7 +60,8 @@ pub(crate) struct Announcer {
     propose: Arc<dyn Propose>,
     visibility: Visibility,
     workers: Vec<Recipient<(u64, RouteOutcome)>>,
-    /// Route batches of recovered sessions, which the first announcement acknowledges.
+    /// The route batches of recovered sessions, as (worker, batch number). They are acknowledged
+    /// when the full route set has first been announced.
     recovered: Vec<(u16, u64)>,
     /// Number of route changes in the recovered batches.
     recovered_changes: usize,
@@ -133,15 +136,15 @@ impl Announcer {
                     self.routes.set_sharing(RouteSharing::Announcing);
                     (waiting.waiter, announcing) = (Some(waiter), self.announce());
                 }
-                // Always restart: a running announcement may predate the loss of the routes.
+                // Announce all routes anew: a running attempt may predate their loss.
                 () = self.routes.forgotten.notified() => announcing = self.announce(),
                 Some(()) = failures.recv() => {
                     if matches!(announcing, Announcing::Done) {
                         announcing = self.announce();
                     }
                 }
-                // The rejected batch was proposed after the previous announcement, so any running
-                // announcement is newer and includes it.
+                // The cluster rejected a batch because it had dropped this node's routes. A running
+                // announcement is newer than that batch and includes it, so need not restart.
                 Some(reply_tx) = rejections.recv() => {
                     waiting.rejected.push(reply_tx);
                     if matches!(announcing, Announcing::Done) {
@@ -155,7 +158,8 @@ impl Announcer {
         }
     }
 
-    /// Withholds transient routes if no other node needs them. The future completes once one does.
+    /// Stops proposing the routes of non-persistent sessions if no other node needs them. The
+    /// returned future completes once a node does.
     fn withhold(&self) -> Fuse<BoxFuture<Waiter>> {
         let Some(needed) = self.propose.routes_needed() else { return Fuse::terminated() };
         self.routes.set_sharing(RouteSharing::Withheld);

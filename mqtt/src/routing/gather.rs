@@ -60,7 +60,7 @@ mod tests {
         gatherer.next().now_or_never().map(|applied| applied.waiting)
     }
 
-    // The test never yields, so no timer can fire however slow the machine is.
+    // The test never yields, so the batching timeout cannot fire, however slow the machine is.
     #[tokio::test]
     async fn first_route_change_is_immediate_and_later_ones_are_batched() {
         let mut gatherer = Gatherer::new(Mailbox::new());

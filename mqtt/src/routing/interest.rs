@@ -2,8 +2,8 @@
 //! changes.
 //!
 //! This covers only sessions that end with their connection, summed over all homes that the node
-//! serves. Counting starts with the first follower. All nodes learn the filters of persistent
-//! sessions from the session directory, which has its own events.
+//! serves. Filters are tracked only once the first stream has been opened. All nodes learn the
+//! filters of persistent sessions from the session directory, which has its own events.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
-/// Filters counted per lock acquisition in the initial count, which bounds the workers' wait.
+/// Maximum existing filters that are registered per lock acquisition when the first stream opens,
+/// so that workers do not wait long for the lock.
 const COUNTED_AT_ONCE: usize = 1_024;
 
 /// A filter, and whether a home gained its first subscriber (true) or lost its last (false).
@@ -48,8 +49,8 @@ pub(crate) struct InterestHub {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of homes that subscribe to each filter. Negative if a filter was removed before the
-    /// initial count reached it.
+    /// Number of homes that subscribe to each filter. Briefly negative if a home reports a filter's
+    /// removal before its existing filters have all been registered.
     wanted: HashMap<Subscription, i32>,
     streams: Vec<std::sync::Weak<Stream>>,
 }
@@ -81,12 +82,13 @@ impl State {
 }
 
 impl InterestHub {
-    /// Whether counting has started, so that homes must report their filter changes.
+    /// Whether a stream of subscribed filters has ever been opened. From then on, homes must report
+    /// their filter changes.
     pub(crate) fn is_counting(&self) -> bool {
         self.is_counting.load(Ordering::SeqCst)
     }
 
-    /// Counts the filters that were subscribed before the first follower arrived.
+    /// Registers the filters that a home subscribed to before it began to report its changes.
     pub(crate) fn count_earlier(&self, filters: Vec<Subscription>) {
         let mut filters = filters.into_iter().map(|filter| (filter, true)).peekable();
         while filters.peek().is_some() {
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_removed_during_the_initial_count_is_not_in_the_snapshot() {
+    fn filter_unsubscribed_while_the_first_stream_opens_is_not_in_its_snapshot() {
         let hub = InterestHub::default();
         let mut stream = hub.follow(|| {
             hub.apply(subscribed(&[("a", false), ("b", false), ("b", true)]));

@@ -26,7 +26,7 @@ use crate::mailbox::Mailbox;
 /// The kinds of sessions that subscribe to a filter on one worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WantedBy {
-    /// Sessions that end with their connection.
+    /// Whether any subscriber's session ends with its connection.
     pub(crate) transient: bool,
     pub(crate) persistent: bool,
 }
@@ -62,8 +62,8 @@ pub(crate) struct RouteBatch {
 #[derive(Default)]
 pub(crate) struct Applied {
     pub(super) changes: Vec<RouteChange>,
-    /// Propose even without changes, so that these batches are acknowledged after earlier
-    /// proposals.
+    /// Whether to send a Raft proposal even if no route changed, so that the SUBACKs of these
+    /// batches wait for earlier proposals, such as retained messages.
     pub(super) keeps_order: bool,
     pub(super) waiting: Vec<(u16, u64)>,
 }
@@ -116,7 +116,8 @@ pub(crate) struct NodeRoutes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RouteSharing {
     Withheld,
-    /// Changes are proposed, and the full route set is still being announced.
+    /// Route changes are proposed to Raft, but the announcement of the full route set has not
+    /// finished.
     Announcing,
     Complete,
 }
@@ -129,7 +130,8 @@ struct Sums {
     sharing: RouteSharing,
     /// Number of plain filters that only transient sessions subscribe to.
     only_transient: usize,
-    /// Whether the `InterestHub` has counted these filters and must be notified of changes.
+    /// Whether this home has registered its filters with the `InterestHub`, and must report changes
+    /// to it.
     is_counted: bool,
 }
 
@@ -176,7 +178,7 @@ impl NodeRoutes {
             (BatchEffects::default(), HashMap::with_capacity(ops.len()));
         let mut sums = self.sums.lock();
         if !sums.is_counted && self.interest.is_counting() {
-            // This home started on the node after the initial count, so count its filters now.
+            // This home started after links began to track filters, so register its filters now.
             self.interest.count_earlier(sums.begin_counting());
         }
         for op in ops {
@@ -194,12 +196,12 @@ impl NodeRoutes {
             }
         }
         sums.view.publish();
-        // Apply under the lock, so that all followers see the changes in the same order.
+        // Apply under the lock, so that all interest streams see filter changes in one order.
         if !effects.interest.is_empty() {
             self.interest.apply(effects.interest);
         }
-        // Retained messages that were routed with the old view must be in the replicated state
-        // before the new subscriber reads it.
+        // A retained message routed before this subscription was not delivered to it, so it must be
+        // committed before the subscriber reads the retained messages.
         let keeps_order =
             sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
         let waiting = vec![(worker, batch)];
@@ -253,7 +255,8 @@ impl NodeRoutes {
 }
 
 impl Sums {
-    /// Starts counting and returns the filters of transient sessions; empty if already started.
+    /// Marks this home as reporting to the `InterestHub`, and returns the filters of its
+    /// non-persistent sessions; empty if it was already reporting.
     fn begin_counting(&mut self) -> Vec<Subscription> {
         let mut filters = Vec::new();
         if std::mem::replace(&mut self.is_counted, true) {

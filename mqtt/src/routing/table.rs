@@ -22,9 +22,11 @@ pub(crate) struct Subscriber {
 /// The plain subscribers of one filter.
 #[derive(Default)]
 struct Subscribers {
-    /// The last route batch that added a kind of subscriber to this filter; SUBACKs wait for it.
+    /// The number of the last route batch that added this filter's first persistent or first
+    /// non-persistent subscriber. SUBACKs for the filter wait for that batch.
     batch: u64,
-    /// Most filters have one subscriber, which is stored inline without an allocation.
+    /// Each subscriber's slot and options. Most filters have one, which is stored without an
+    /// allocation.
     list: SmallVec<[(u32, SubscriptionOptions); 1]>,
     /// Number of subscribers whose session ends with its connection.
     transient: usize,
@@ -38,8 +40,8 @@ impl Subscribers {
 
 /// The members of one shared group on this worker.
 struct Group {
-    /// A copy private to this worker, because sharing the `Arc` would contend on its reference
-    /// count.
+    /// The group's name and filter. Each worker has its own copy, to avoid contention on the
+    /// `Arc`'s reference count.
     filter: Arc<SharedFilter>,
     batch: u64,
     members: Vec<Member>,

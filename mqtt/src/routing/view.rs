@@ -77,7 +77,7 @@ impl Absorb<ViewOp> for View {
     }
 
     fn sync_with(&mut self, _: &Self) {
-        // Nothing to copy: only the first publish calls this, while both copies are empty.
+        // Nothing to copy: left-right calls this only once, while both copies are still empty.
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn view_changes_are_visible_only_after_publish() {
+    fn readers_see_view_changes_only_after_the_writer_publishes_them() {
         let (mut writer, factory) = view();
         let reader = ViewReader::new(&factory);
         let on = |transient, persistent| Workers { transient, persistent };

@@ -23,8 +23,8 @@ const CHECKS_MAX: usize = 2;
 
 pub(crate) type Replies = BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-/// A guard that accompanies a proposal. Dropped once its subscribers are answered, it releases the
-/// next batch of changes.
+/// A guard that holds back the next batch of route changes. It is dropped once the subscribers of
+/// the current proposal have been answered.
 pub(crate) type Turn = oneshot::Sender<()>;
 
 /// Identifies a route batch as (worker, batch number).
@@ -65,8 +65,8 @@ impl Failure {
         if ended.outcome == RouteOutcome::Failed || self.announced == Some(ended.announced) {
             (self.announced, ended.outcome) = (Some(ended.announced), RouteOutcome::Failed);
         } else if self.announced.take().is_some() {
-            // First proposal after a new announcement: wait until the other nodes have applied
-            // that.
+            // The full route set was announced again after a failure. This proposal relies on it,
+            // so wait until the other nodes have applied it.
             ended.changes = true;
         }
     }

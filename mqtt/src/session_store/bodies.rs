@@ -12,14 +12,15 @@ pub(super) struct Bodies {
     /// Record number of each body, oldest first. Entries of moved or unneeded bodies are skipped.
     places: VecDeque<(u64, MessageId)>,
     bytes: u64,
-    /// Set during recovery. Unreferenced bodies are then kept, as a later record may need them
-    /// again.
+    /// Whether the journal is being read for recovery. Unreferenced message bodies are then kept,
+    /// as a later record may need them again.
     reading: bool,
 }
 
 #[derive(Debug, Default)]
 struct Body {
-    /// Record number and size; `None` while only the deliveries are known, but not the body.
+    /// The number and size of the record that holds the message body; `None` if only references to
+    /// the body have been seen so far.
     place: Option<(u64, u32)>,
     needed_by: u32,
 }
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn purged_bodies_are_forgotten_while_following_a_journal() {
+    fn mirror_forgets_message_bodies_whose_records_were_purged() {
         let mut bodies = Bodies::default();
         bodies.found(ID, 5, 10);
         bodies.purged(6);
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn relocated_body_is_counted_once() {
+    fn body_copied_to_a_newer_record_counts_once_in_the_total_size() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.place(ID, 5, 10);

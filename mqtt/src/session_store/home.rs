@@ -16,9 +16,9 @@ use super::recovery::{Recovery, SharedIndex};
 use crate::mailbox::Recipient;
 use crate::ports::Directory;
 
-/// Small segments, so that cleaning frees space soon.
+/// Size of a journal segment file. Small, because disk space is freed only in whole segments.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
-/// Maximum records per read-ahead step.
+/// Maximum journal records that one call of `read_ahead` reads.
 const READ_AHEAD: usize = 16_384;
 
 /// The copies of a journal on other nodes. Called on the store thread, so methods must not block.
@@ -123,7 +123,7 @@ impl HomeJournal {
     /// Makes all later acknowledgements wait for [`HomeJournal::confirm`], even if `mirrors` is
     /// dropped.
     pub fn replicate(&self, mirrors: Weak<dyn Mirrors>) {
-        // A broker runs for a single epoch, so this is never called twice.
+        // Cannot fail: the mirrors are set once, as each new epoch gets a new broker instance.
         let _ = self.mirrors.set(mirrors);
     }
 

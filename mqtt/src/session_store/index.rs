@@ -22,7 +22,8 @@ pub(super) struct Index {
     /// The sessions, ordered by their [`Journal::first`].
     firsts: BTreeMap<u64, Arc<str>>,
     open: OpenQos2,
-    /// References of replaced session states, held until recovery has read the whole journal.
+    /// The message references of sessions that were rewritten in the journal. They keep those
+    /// messages available until recovery has read all records.
     remembered: OldReferences,
 }
 
@@ -51,8 +52,8 @@ impl OpenQos2 {
     }
 }
 
-/// The references that a session held before a reset. Its new ops may need the same messages, so
-/// the references are released only after those ops are indexed.
+/// The message references that a session held before its state was rewritten. Its new ops may need
+/// the same messages, so the references are released only after those ops are indexed.
 #[derive(Debug, Default)]
 pub(super) struct OldReferences {
     bodies: Vec<MessageId>,
@@ -91,7 +92,8 @@ struct Delivery {
 
 #[derive(Debug)]
 struct Inbound {
-    /// The message while it is being routed; `None` once all destinations hold it.
+    /// The ID of the client's QoS 2 message while it is being routed; `None` once all destinations
+    /// hold it.
     begun: Option<MessageId>,
     record: u64,
 }
@@ -267,7 +269,7 @@ impl Index {
         }
     }
 
-    /// Releases the references that a session held before a reset.
+    /// Releases the message references that a session held before its state was rewritten.
     pub(super) fn settle(&mut self, before: OldReferences) {
         for id in before.bodies {
             self.bodies.release(id);
@@ -281,12 +283,13 @@ impl Index {
         }
     }
 
-    /// Holds the references from before a reset until recovery has read the whole journal.
+    /// Keeps the message references of a rewritten session until recovery has read the whole
+    /// journal.
     pub(super) fn remember(&mut self, before: OldReferences) {
         self.remembered.extend(before);
     }
 
-    /// Ends recovery, and releases the references that were held since resets.
+    /// Ends recovery, and releases the old message references of rewritten sessions.
     pub(super) fn settle_remembered(&mut self) {
         let before = std::mem::take(&mut self.remembered);
         self.settle(before);

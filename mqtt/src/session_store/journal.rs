@@ -35,7 +35,7 @@ pub(super) struct Journal {
     /// confirmed those before `end`.
     purging: Option<(u64, u64)>,
     index: Index,
-    /// Whether the last write failed; also ensures that the failure is logged only once.
+    /// Whether the last write failed. Consecutive failures are logged only once.
     failing: bool,
     /// Bodies in the current write, with their record numbers and sizes. Those that no delivery
     /// references are not indexed.
@@ -182,7 +182,8 @@ impl Journal {
         self.failing
     }
 
-    /// Tests whether the journal is writable again, by recording the end of a nonexistent session.
+    /// Tests whether the journal is writable again, with a harmless record: the end of a session
+    /// that does not exist.
     pub(super) fn try_again(&mut self) {
         let unused_id: Arc<str> = "\0".into();
         let mut round = Round::new();

@@ -177,7 +177,7 @@ fn message_for_two_sessions_is_kept_until_both_acknowledge_it() {
 }
 
 #[test]
-fn long_lived_session_needs_only_a_few_records() {
+fn session_with_a_long_history_needs_only_a_few_journal_records() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -211,7 +211,7 @@ fn compacted_session_keeps_its_message_bodies() {
 }
 
 #[test]
-fn messages_queued_after_a_restart_do_not_match_older_acks() {
+fn acks_from_before_a_restart_do_not_remove_messages_queued_after_it() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -331,7 +331,7 @@ impl crate::Mirrors for CaughtUpMirrors {
 }
 
 #[test]
-fn cleaning_waits_for_mirrors_and_keeps_qos_2_history_and_link_batches() {
+fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
     let (dir, mirrors) = (tempfile::tempdir().unwrap(), Arc::new(CaughtUpMirrors));
     let (mut journal, _) = open(dir.path());
     journal.home.replicate(Arc::<CaughtUpMirrors>::downgrade(&mirrors));

@@ -64,7 +64,8 @@ impl KnownSession {
     }
 }
 
-/// Prefix of the pseudo client IDs for late messages; no real ID contains NUL [MQTT-1.5.4-2].
+/// Prefix of the pseudo client IDs under which messages are queued for sessions that have moved to
+/// another node. No real client ID contains NUL [MQTT-1.5.4-2].
 pub(crate) const LATE_MESSAGES_MARK: char = '\0';
 
 /// Whether the ID names a queue of late messages for a session that has moved to another node,

@@ -16,9 +16,9 @@ use super::bodies::Bodies;
 pub struct BufferId {
     /// The node that owns the buffer.
     pub node: NodeId,
-    /// The link's name. For a traffic class, `/` and the name of its log follow.
+    /// The link's name. The buffer of a class is named `<link>/<name of the class's log>`.
     pub link: Arc<str>,
-    /// A random number, chosen each time that the buffer is opened.
+    /// A random number that distinguishes this opening of the buffer from earlier ones.
     pub run: u64,
 }
 

@@ -177,8 +177,8 @@ pub(crate) struct Opened {
     pub(crate) thread: Option<StoreThread>,
     /// Obsolete journal files, to be removed once the workers have their sessions.
     pub(crate) over: Option<ObsoleteJournal>,
-    /// Ops left over from a standby. Dropping them is slow, so it is deferred until clients are
-    /// served.
+    /// Journal ops that a standby instance had read and no longer needs. Freeing them is slow, so
+    /// it is deferred until clients are served.
     pub(crate) spent: Option<Box<dyn Send>>,
 }
 

@@ -105,8 +105,8 @@ impl<'a> Rebuild<'a> {
             self.load(index, &mut ops) && is_written && !is_late_messages_id(client_id);
         let find = |id| self.loaded.get(&id).cloned().flatten();
         match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
-            // Do not check expiry here. The directory decides it, as the clock may have been set
-            // between two runs.
+            // Do not expire the session here: the wall clock may have been changed between two
+            // runs. The session directory decides when it expires.
             Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
                 // Continue the entry numbering, because ops of finished entries are still in the
                 // journal.

@@ -16,7 +16,7 @@ pub(super) type Key = [u8; 16];
 #[derive(Debug, Default)]
 pub(super) struct Received {
     keys: FifoSet<Key, DELIVERIES_MAX>,
-    /// The oldest journal record that contributes to this set.
+    /// The number of the oldest journal record needed to rebuild `keys`.
     since: Option<u64>,
 }
 
@@ -44,17 +44,18 @@ impl Received {
         }
     }
 
-    /// Returns all keys for rewriting, if purging the records before `keep` would lose any of them.
+    /// Returns all remembered deliveries, to be written to the journal again, if purging the
+    /// records before `keep` would lose any of them.
     pub(super) fn to_rewrite(&self, keep: u64) -> Option<Vec<Key>> {
         (self.since? < keep).then(|| self.keys.keys().collect())
     }
 
-    /// Notes that the whole set has been rewritten into `record`.
+    /// Notes that all remembered deliveries have been written again, into record number `record`.
     pub(super) fn rewritten(&mut self, record: u64) {
         self.since = Some(record);
     }
 
-    /// Restores the set from a record that holds all its keys.
+    /// Restores the remembered QoS 2 deliveries from a journal record that lists all of them.
     pub(super) fn read(record: u64, keys: Vec<Key>) -> Self {
         Self { keys: keys.into(), since: Some(record) }
     }

@@ -16,15 +16,16 @@ use super::received::Key;
 
 const VERSION: u8 = 1;
 const BODY: u8 = 0;
-/// A record with a single op, written by earlier releases.
+/// Record kind: a single session op, written by earlier releases.
 const OP: u8 = 1;
 const FORGET: u8 = 2;
-/// Discards all earlier ops of a session. Written by earlier releases.
+/// Record kind: discards all earlier ops of a session. Written by earlier releases.
 const RESET: u8 = 3;
 const OPS: u8 = 4;
-/// The complete ops of a session, replacing all earlier ones.
+/// Record kind: the complete ops of a session, replacing all earlier ones.
 const WHOLE: u8 = 5;
-/// The latest QoS 2 deliveries, replacing all earlier ones. Only in journals that were replicated.
+/// Record kind: the recent QoS 2 deliveries, for duplicate detection after a failover. Replaces
+/// earlier records of this kind. Only in journals that were replicated.
 const RECEIVED: u8 = 6;
 /// A batch of a link buffer, which `LINK_DONE` releases. Only in journals that were replicated.
 const LINK_BATCH: u8 = 7;
@@ -119,7 +120,7 @@ pub(super) fn forget(client_id: &str, out: &mut Vec<u8>) {
     put_client(client_id, out);
 }
 
-/// Appends the latest QoS 2 deliveries to `out`.
+/// Appends a record that lists the recent QoS 2 deliveries, for duplicate detection, to `out`.
 pub(super) fn received(keys: &[Key], out: &mut Vec<u8>) {
     out.extend([VERSION, RECEIVED]);
     out.extend_from_slice(keys.as_flattened());
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn record_round_trips_and_truncation_within_an_op_is_refused() {
+    fn ops_record_decodes_unless_it_is_truncated_within_an_op() {
         let ops = vec![JournalOp::Dropped { seq: 9 }, JournalOp::Acked { seq: 300, packet_id: 4 }];
         let mut bytes = Vec::new();
         assert_eq!(super::ops("c", &ops, &mut bytes).unwrap(), 2);

@@ -21,7 +21,7 @@ pub(super) struct Receiver {
     pub(super) packets: VecDeque<Outgoing>,
     /// Acknowledgements sent by the client that the server has not read yet. Lost on a disconnect.
     pub(super) acks: Vec<Ack>,
-    /// QoS 2 ids between PUBLISH and PUBREL.
+    /// The packet IDs of QoS 2 messages that the client has received, until their PUBREL arrives.
     qos2_ids: BTreeSet<u16>,
     /// How often each message was received, by message number.
     pub(super) received: BTreeMap<u32, u32>,

@@ -15,7 +15,7 @@ enum State {
 
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
-    /// Packet id → number of the message, QoS, state.
+    /// The client's unfinished publishes: packet ID → (message number, QoS, state).
     open: BTreeMap<u16, (u32, QoS, State)>,
     /// The publishes that the server is routing, as (flow, message number).
     routing: Vec<(FlowId, u32)>,

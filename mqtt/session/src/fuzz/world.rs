@@ -164,7 +164,7 @@ impl World {
                 PubrecOutcome::Ended => self.receiver.ended(id),
                 outcome => panic!("PUBREC of an open flow: {outcome:?}"),
             },
-            // `Unknown` is allowed: a PUBREC from before a disconnect can cause a second PUBREL.
+            // `Unknown` is allowed: a PUBREC sent before a disconnect can cause a second PUBCOMP.
             Ack::Pubcomp(id) => {
                 assert_ne!(self.session.on_pubcomp(id, journal), AckOutcome::WrongFlow);
                 self.receiver.ended(id);

@@ -153,7 +153,8 @@ impl Session {
         (self.limits.inbox_messages_max as usize).saturating_sub(self.inbox.messages())
     }
 
-    /// Whether at least half of the queue's capacity is free, which ends an overflow.
+    /// Whether at least half of the inbox's capacity is free. A session that overflowed then no
+    /// longer counts as full.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         self.inbox.is_half_empty(self.is_persistent(), &self.limits)

@@ -42,7 +42,7 @@ impl Session {
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
-            // Another group member may take the message, so the caller counts the drop.
+            // Not counted as a drop here: the caller may still give it to another group member.
             Placement::Full if options.shared.is_some() => {
                 return Delivered::Dropped(DropReason::QueueFull);
             }
@@ -52,8 +52,9 @@ impl Session {
         delivered
     }
 
-    /// Marks messages that were accepted but not acknowledged, so that a retransmission yields
-    /// [`Delivered::Repeat`]. Skips spilled messages, because the store has lost those.
+    /// Remembers messages that this session queued but whose publishers got no acknowledgement, so
+    /// that a retransmission yields [`Delivered::Repeat`]. Spilled messages are skipped: their
+    /// write to the store failed, so the retransmission is needed.
     pub fn expect_again(&mut self, messages: impl IntoIterator<Item = MessageId>) {
         for id in messages {
             if self.taken.len() < DEDUP_IDS_MAX && !self.inbox.is_spilled(id) {

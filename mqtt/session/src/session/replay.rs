@@ -82,8 +82,8 @@ impl Session {
         }
     }
 
-    /// Makes new entries use sequence numbers from at least `seq`. Call it after replaying a
-    /// shortened journal whose full form stays in the store, so that old entry numbers are not
+    /// Raises the sequence number of the next inbox entry to at least `seq`. Call it if the replay
+    /// left out ops of finished entries that are still in the store, so that their numbers are not
     /// reused.
     pub fn number_from(&mut self, seq: u64) {
         self.next_seq = self.next_seq.max(seq);
@@ -266,7 +266,7 @@ pub enum ImportError {
     /// Another takeover happened in the meantime, so the given epoch is stale.
     #[error("the session was handed over with epoch {given}, but has {current} already")]
     Fenced {
-        /// Epoch in the export.
+        /// The epoch of the exported session.
         current: u64,
         /// The epoch passed to the import.
         given: u64,

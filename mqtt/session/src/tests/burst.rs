@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn burst_of_arbitrary_bytes_yields_one_result_per_declared_message(
+    fn decoding_a_garbage_burst_yields_a_message_or_error_per_declared_message(
         bytes in prop::collection::vec(0..4_u8, 0..60),
         count in 0..20_u32,
     ) {
@@ -85,7 +85,7 @@ proptest! {
 }
 
 #[test]
-fn all_topics_accepts_only_a_burst_whose_messages_can_all_be_read() {
+fn burst_topic_check_fails_if_any_message_cannot_be_decoded() {
     let first = rich(NOW);
     let topics = ["a", "a", first.topic.as_str(), "b/c"];
     let rest = rest(&first, &topics.map(|topic| like(&first, 1, topic, vec![7])));

@@ -118,7 +118,8 @@ fn socket_address_encoding_matches_the_serde_encoding() {
     }
 }
 
-/// Builds a list that alternates `rich` with variants of it that each change one part.
+/// Builds a list that alternates the test message from `rich` with copies that each differ in one
+/// part.
 fn series(now: Instant) -> Vec<Message> {
     let changes: [fn(&mut Message); 13] = [
         |_| {},
@@ -237,7 +238,7 @@ fn forged_length_is_rejected_without_allocating() {
 }
 
 #[test]
-fn a_record_above_the_limit_is_not_written() {
+fn encoding_a_record_above_the_size_limit_writes_nothing() {
     let payload = vec![0; RECORD_BYTES_MAX].into();
     let mut out = vec![9];
     let large = Message { payload, ..message(1, QOS1) };

@@ -147,7 +147,7 @@ fn a_packet_id_is_not_used_again_while_its_flow_is_open() {
 }
 
 #[test]
-fn pump_stops_when_the_output_buffer_is_full() {
+fn session_stops_sending_when_the_output_buffer_is_full() {
     let mut rig = Rig::clean();
     (0..10).for_each(|number| assert_eq!(rig.deliver(number, QOS1), Delivered::Queued));
     let mut out = Vec::new();

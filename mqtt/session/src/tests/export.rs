@@ -54,7 +54,7 @@ fn import_requires_a_newer_epoch() {
 }
 
 #[test]
-fn export_lists_spilled_messages_as_missing() {
+fn export_lists_spilled_messages_for_separate_transfer() {
     let limits = Limits { inbox_messages_max: 2, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
     (0..5).for_each(|number| {

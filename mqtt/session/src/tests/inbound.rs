@@ -83,7 +83,7 @@ fn a_pubrel_for_an_unknown_packet_id_is_answered_0x92() {
 }
 
 #[test]
-fn late_ack_is_sent_only_on_the_connection_that_published() {
+fn publish_routed_after_a_reconnect_is_not_acked_on_the_new_connection() {
     let mut rig = Rig::persistent();
     let (one, two) = (rig.route(1, QOS1), rig.route(2, QOS2));
     rig.reconnect();
@@ -117,7 +117,7 @@ fn at_most_receive_maximum_publishes_are_routed_at_a_time() {
 
 // [MQTT-3.3.4-7]
 #[test]
-fn qos_2_ids_far_above_the_receive_maximum_end_the_connection_with_0x93() {
+fn unreleased_qos_2_ids_far_above_receive_maximum_close_the_connection_with_0x93() {
     let limits = Limits { receive_max: 2, awaiting_release_max: 5, ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::AtClose));
     for packet_id in 1..=5 {
@@ -182,7 +182,7 @@ impl Rig {
 }
 
 #[test]
-fn awaiting_release_limit_refuses_qos_2_but_not_qos_1() {
+fn too_many_ids_awaiting_pubrel_refuse_new_qos_2_but_not_qos_1_publishes() {
     let mut rig = Rig::new(few(), &super::rig::v5(SessionExpiry::AtClose));
     for packet_id in [1, 2] {
         let flow = rig.route(packet_id, QOS2);

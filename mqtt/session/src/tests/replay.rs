@@ -82,7 +82,7 @@ fn reused_packet_id_without_dup_gets_a_new_message_id() {
 
 // [MQTT-4.3.3-10]
 #[test]
-fn qos_2_publish_resent_after_an_unreported_refusal_keeps_its_message_id() {
+fn qos_2_publish_resent_after_a_silent_refusal_keeps_its_message_id() {
     let mut rig = Rig::persistent();
     let flow = rig.route(7, QOS2);
     let first = message(1, QOS2).id;
@@ -106,7 +106,7 @@ fn qos_2_publish_resent_after_an_unreported_refusal_keeps_its_message_id() {
 }
 
 #[test]
-fn reported_refusal_before_routing_discards_the_stored_message_id() {
+fn refusing_a_resent_qos_2_publish_discards_its_journaled_message_id() {
     let (mut rig, _) = left_unanswered();
     let flow = rig.route(7, QOS2);
     rig.ops.clear();

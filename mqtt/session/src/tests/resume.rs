@@ -80,7 +80,7 @@ fn oversized_retransmission_is_dropped_and_qos_2_still_gets_pubrel() {
 }
 
 #[test]
-fn local_takeover_needs_no_prior_disconnect() {
+fn new_connection_can_take_over_a_session_that_is_still_connected() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     rig.pump();

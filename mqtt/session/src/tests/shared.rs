@@ -107,7 +107,7 @@ fn hash_strategies_pick_by_client_id_or_topic() {
 }
 
 #[test]
-fn a_member_that_was_tried_is_not_picked_again() {
+fn redelivery_does_not_pick_a_group_member_that_was_already_tried() {
     let members = members(3);
     for strategy in [SharedStrategy::RoundRobin, SharedStrategy::HashTopic, SharedStrategy::Sticky]
     {
@@ -189,7 +189,7 @@ fn local_strategy_picks_another_node_only_without_local_members() {
 }
 
 #[test]
-fn random_and_hash_weight_nodes_by_members_and_all_nodes_hash_alike() {
+fn random_and_hash_strategies_pick_nodes_in_proportion_to_their_members() {
     let by_topic = |i: u8| Message { topic: topic(&format!("t/{i}")), ..message(1, QOS0) };
     for strategy in [SharedStrategy::Random, SharedStrategy::HashTopic] {
         let picked = nodes_of(strategy, 1, by_topic);

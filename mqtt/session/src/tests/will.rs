@@ -54,7 +54,7 @@ fn takeover_cancels_a_delayed_will_unless_it_ends_the_session() {
 }
 
 #[test]
-fn limits_cap_the_will_delay_and_reject_a_large_will() {
+fn will_delay_and_size_are_bounded_by_the_configured_limits() {
     let limits = Limits { will_delay_max_s: 3, will_bytes_max: 2, ..Limits::default() };
     let now = Instant::now();
     let verdict = will(10).on_close(now, CloseCause::Broken, SessionExpiry::Never, &limits);

@@ -1,7 +1,7 @@
 use crate::window::distance;
 
 #[test]
-fn the_distance_of_packet_ids_skips_zero() {
+fn distance_between_packet_ids_skips_id_0_at_wraparound() {
     assert_eq!(distance(1, 1), 0);
     assert_eq!(distance(5, 9), 4);
     assert_eq!(distance(65_535, 1), 1);

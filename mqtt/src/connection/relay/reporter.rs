@@ -12,10 +12,11 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::net::progress::Sampler;
 use crate::net::socket::SocketState;
 
-/// Pause between two samples during a transfer.
+/// Pause between two samples of a relayed client's TCP byte counters while data is being
+/// transferred.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// Without a transfer, the pause between samples is a third of the keep-alive, up to this maximum.
-/// That is well within the 30 s stall timeout.
+/// Maximum pause between two samples of an idle client's TCP byte counters, which is otherwise a
+/// third of its keep-alive. It is well below the 30 s timeout for stalled output.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Reporter {
@@ -38,13 +39,14 @@ impl Reporter {
         Self { socket, sampler, idle_pause, timer, has_passed_input: false }
     }
 
-    /// Takes a sample if one is due. Returns whether there is progress to report.
+    /// Samples the client's TCP byte counters if that is due. Returns whether there is progress to
+    /// report to the session's node.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, is_stalled: bool) -> bool {
         let mut has_moved = false;
         while self.timer.as_mut().poll(cx).is_ready() {
             let progress = self.sampler.sample(self.socket.traffic(), is_stalled);
-            // Report input only if the session's node cannot see it. During a stall input does not
-            // count, because this node keeps reading while the session's node does not.
+            // Report input only if none was forwarded, as the session's node sees that itself.
+            // Ignore input while output is stalled: a local client would not be read then.
             let is_hidden = !std::mem::take(&mut self.has_passed_input) && !is_stalled;
             has_moved |= progress.is_reading || (progress.is_sending && is_hidden);
             let pause = if self.sampler.is_busy() { BUSY_PAUSE } else { self.idle_pause };

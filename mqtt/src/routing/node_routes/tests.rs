@@ -45,7 +45,7 @@ fn route_is_added_for_the_first_worker_and_removed_after_the_last() {
 }
 
 #[test]
-fn route_is_withheld_only_if_all_its_subscribers_are_transient() {
+fn route_is_withheld_from_raft_only_if_it_has_no_persistent_subscriber() {
     let routes = NodeRoutes::new(Arc::default());
     routes.set_sharing(RouteSharing::Withheld);
     assert_eq!(report(&routes, 0, vec![op("a", TRANSIENT)]), []);
@@ -64,7 +64,7 @@ fn route_is_withheld_only_if_all_its_subscribers_are_transient() {
 }
 
 #[test]
-fn link_interest_combines_transient_subscriptions_of_all_homes() {
+fn links_see_the_filters_of_non_persistent_sessions_of_all_homes() {
     let hub = Arc::new(InterestHub::default());
     let homes = [NodeRoutes::new(hub.clone()), NodeRoutes::new(hub.clone())];
     report(&homes[0], 0, vec![op("a", TRANSIENT), op("kept", PERSISTENT)]);
@@ -75,7 +75,7 @@ fn link_interest_combines_transient_subscriptions_of_all_homes() {
         let change = InterestChange { filter: filter.parse().unwrap(), wanted };
         assert_eq!(stream.try_next(), Some(InterestEvent::Changes(vec![change])));
     };
-    // The initial count missed the second home, which catches up with its next report.
+    // The second home's existing filters were not registered yet; its next report adds them.
     report(&homes[1], 0, vec![group("b", 1)]);
     expect_change("$share/g/b", true);
     report(&homes[0], 0, vec![op("a", NOBODY)]);
