@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const CLEAR_AFTER: Duration = Duration::from_secs(60);
 /// Maximum number of characters of a client ID in an alarm.
 const NAME_CHARS_MAX: usize = 64;
-/// Minimum interval between updates of the names listed in an active alarm.
+/// Minimum interval between updates of the details, such as client IDs, in an active alarm's text.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One limit whose hits raise an alarm.
@@ -152,7 +152,7 @@ struct Watch {
     hits: u64,
     last: Option<Instant>,
     is_active: bool,
-    /// The names listed in the alarm, and when they were last updated.
+    /// The details, such as client IDs, in the alarm's text, and when they were last updated.
     reported: Option<(String, Instant)>,
 }
 

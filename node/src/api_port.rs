@@ -45,8 +45,8 @@ pub(crate) struct ApiPort {
 
 /// How long requests keep waiting for a quorum that was just lost, such as during an election.
 const ELECTION: Duration = Duration::from_secs(5);
-/// An observation of quorum loss expires after this long, because the quorum may have returned in
-/// between.
+/// How long a recorded quorum loss stays valid without being seen again. After that, the quorum may
+/// have returned unnoticed.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
 
 /// The first and the latest time at which requests found no quorum. Once the loss has lasted longer
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_wait_for_an_election_but_not_after_lasting_quorum_loss() {
+    fn requests_wait_during_an_election_but_fail_fast_after_long_quorum_loss() {
         let (quorum_loss, t0) = (QuorumLoss::default(), Instant::now());
         let at = |seconds| t0 + Duration::from_secs(seconds);
         assert!(!quorum_loss.observe(false, t0) && !quorum_loss.observe(false, at(4)));

@@ -38,7 +38,7 @@ pub(crate) async fn until_member(
 ) -> anyhow::Result<(ApiConfig, Option<Sockets>)> {
     let api = settings::api(config, https)?;
     let path = BootstrapKey::path(&config.node.data_dir);
-    // A key file left by a killed process holds a secret that is no longer valid.
+    // Remove any bootstrap API key file left by a killed process: its secret is no longer valid.
     let _ = std::fs::remove_file(&path);
     let mut ready = std::pin::pin!(raft.ready());
     if let Ok(ready) = tokio::time::timeout(QUIET_START, &mut ready).await {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// cgroup v1 reports a value near 2^63 if there is no limit.
+/// Memory limits from this value up mean "no limit", which cgroup v1 reports as a value near 2^63.
 const UNLIMITED_FROM: u64 = 1 << 60;
 
 /// The paths and keys that differ between cgroup v1 and v2.
@@ -39,7 +39,8 @@ pub(crate) struct Memory {
 /// except in tests.
 pub(crate) fn memory(root: &Path) -> Option<Memory> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    // Lines are ID:CONTROLLERS:PATH. A container may see its own group at the mount point instead.
+    // Lines are ID:CONTROLLERS:PATH. In a container PATH may not exist under the cgroup mount,
+    // whose root is then the container's own group, so the ancestors of PATH are read too.
     let path_of = |controller: &str| {
         let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let found =

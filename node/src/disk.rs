@@ -70,8 +70,10 @@ impl Disk {
         }
     }
 
+    /// Checks, for the readiness probe, that the disk is not full.
+    ///
     /// # Errors
-    /// The reason for the readiness probe, if the disk is full.
+    /// The reason that the probe reports, if the disk is full.
     pub(crate) fn ready(&self) -> Result<(), String> {
         self.0.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
     }

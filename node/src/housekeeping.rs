@@ -98,7 +98,8 @@ struct Housekeeping {
     broker: BrokerHandle,
     access: AccessPort,
     absent: WithoutLease,
-    /// The live members and their homes at the last sweep for connections of lost nodes.
+    /// The live members and their homes when the directory was last scanned for connections of lost
+    /// nodes. A change triggers a new scan.
     swept: Option<BTreeSet<NodeId>>,
     /// Wills that were due in the last round, and when each was first seen to be due.
     waiting: HashMap<Key, Instant>,
@@ -216,7 +217,8 @@ impl Housekeeping {
         let due: Vec<_> = {
             let state = self.raft.state();
             let sessions = state.sessions();
-            // Fetch extra entries, so that sessions still live on their nodes do not fill the page.
+            // Fetch extra entries, so that sessions whose expiry timer still runs on their own node
+            // do not crowd out those that can be removed.
             let due = sessions.due(at_ms.saturating_sub(GRACE_MS), PORTION + self.running);
             let node = |key: Key| Some((sessions.get(&key.0)?.owner.node, key));
             due.into_iter().filter_map(node).collect()
@@ -265,7 +267,7 @@ impl Housekeeping {
         let (sender, receiver) = oneshot::channel();
         let answered = Done::new(move |outcomes: Option<Outcomes>| {
             let outcome = outcomes.map(|outcomes| outcomes.get(0));
-            // A full queue is final: retrying would resend the will to all other subscribers.
+            // Do not retry if a subscriber's queue is full: all others would get the will again.
             let taken = outcome.is_some_and(Outcome::is_final);
             // The receiver may be gone, in which case a later round or another leader handles the
             // will.

@@ -17,8 +17,8 @@ const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
 
-/// Passes the replicated link list to `linking` whenever it changes. After the first list, messages
-/// that clients have published in the meantime go into the link buffers.
+/// Passes the replicated link list to `linking` whenever it changes. Once the first list is
+/// applied, the messages that were held back during startup go into the link buffers.
 pub(crate) fn follow_links(
     raft: &RaftNode,
     linking: &Arc<Linking>,
@@ -67,8 +67,8 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
         };
         if let Some((entries, version)) = found {
             if entries.iter().any(|entry| entry.config.mqtt.is_some()) {
-                // An MQTT link reads routes from the replicated state; a cluster link asks the
-                // broker.
+                // Only MQTT links need this cluster's routes in the replicated state; cluster links
+                // get them from the broker.
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);
@@ -126,7 +126,7 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
             let kind = QueryKind::Heartbeats;
-            // The next report makes up for a lost one.
+            // Ignore a failure: the next heartbeat report arrives before the actors expire.
             let _ = raft.peers().query(leader, kind, body, HEARTBEATS_PERIOD).await;
         }
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use spanmq_config::Config;
 
-/// About twice the resident memory of an idle node.
+/// The node warns at startup below this much memory, about twice what an idle node uses.
 const MEMORY_MIN_MIB: u64 = 64;
 
 /// Tries every port before the data folder is opened, so that a node which cannot serve neither
@@ -21,7 +21,7 @@ const MEMORY_MIN_MIB: u64 = 64;
 pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
     let lock = File::open(config.node.data_dir.join("raft").join("lock"));
     if lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))) {
-        // The node is already running, which opening the folder will report.
+        // The node is already running. Opening the data folder reports that more clearly.
         return Ok(());
     }
     let api = &config.dashboard.listeners;

@@ -10,15 +10,16 @@ use spanmq_raft::APPLICATION_KINDS;
 pub(crate) enum QueryKind {
     /// Second step of a hand-over: fetches a part of a session's state from its previous owner.
     TakeOver = APPLICATION_KINDS + 1,
-    /// An API request for what only the other node knows.
+    /// Asks for data that only the other node has, to answer a REST API request.
     ApiQuestion = APPLICATION_KINDS + 2,
     /// Reports the heartbeats of remote link actors to the leader, as JSON.
     Heartbeats = APPLICATION_KINDS + 3,
     /// First step of a hand-over: asks the previous owner to freeze a session.
     Freeze = APPLICATION_KINDS + 4,
-    /// Asks a node to flush its messages to the previous owner of a session.
+    /// Asks a node to send all messages that it has queued for a session's previous owner, and to
+    /// confirm their arrival.
     Fence = APPLICATION_KINDS + 5,
-    /// Passes late messages to the home that now owns their session.
+    /// Forwards messages that reached a session's previous owner to the home that now owns it.
     LateMessages = APPLICATION_KINDS + 6,
     /// Asks whether the session expiry and will delay timers of clients are still running.
     Countdown = APPLICATION_KINDS + 7,
@@ -29,8 +30,8 @@ pub(crate) enum QueryKind {
     KeepLinkBatch = APPLICATION_KINDS + 17,
     /// Asks for the progress of a link buffer's log. The request is the name of the log.
     LinkProgress = APPLICATION_KINDS + 18,
-    /// Requests a standby. The request is a home ID and the epoch to prepare for, as JSON. The
-    /// response says whether the standby is ready.
+    /// Asks a mirror to start a standby broker instance for a home. The request is the home ID and
+    /// the epoch to prepare for, as JSON. The response says whether the instance is ready.
     PrepareStandby = APPLICATION_KINDS + 19,
     /// A request to `linking` on another node, such as the leader, which runs the MQTT links.
     Linking = APPLICATION_KINDS + 24,

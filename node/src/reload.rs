@@ -28,7 +28,7 @@ const RELOADABLE: &[&str] = &[
     "api_key",
     LOG_LEVEL,
 ];
-/// This key is below a reloadable key, but is read only at startup.
+/// A key that needs a restart, although its parent key is reloadable.
 const DENY_ACTION: &str = "authorization.deny_action";
 const LOG_LEVEL: &str = "log.console.level";
 

@@ -116,8 +116,8 @@ impl CrlUpdater {
                 problem: None,
             });
         } else if !self.sources.contains_key(&url) {
-            // The cache is full, so clients that need this CRL are refused. Only a trusted CA can
-            // add URLs.
+            // The cache is full, so clients that need this CRL are refused. Attackers cannot fill
+            // it, because the URLs come from certificates signed by a trusted CA.
             self.revocation.lists.send_modify(|all| drop(all.fetched.insert(url, None)));
         }
     }

@@ -16,7 +16,7 @@ use crate::process::{machine_memory, resident_memory};
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between memory usage samples.
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
-/// Memory usage counts as normal again below this percentage of the threshold.
+/// After a memory overload, usage counts as normal again below this percentage of the threshold.
 const LOW_PERCENT: u64 = 90;
 
 /// Resumes the session expiry clock from the previous run, and keeps persisting it.

@@ -18,7 +18,8 @@ const LISTENERS: &str = "dashboard.listeners";
 /// The address on which earlier releases served HTTPS when `bind` was not set.
 const LEGACY_HTTPS_BIND: BindAddr = bind([0, 0, 0, 0], 18_084);
 
-/// Disables those listeners in `config` and `effective`.
+/// Disables the API listeners that have `bind = 0`, and an HTTPS listener without `bind`, in both
+/// `config` and `effective`.
 pub(crate) fn close(
     config: &mut Config,
     effective: &mut Vec<Effective>,
@@ -36,7 +37,7 @@ pub(crate) fn close(
         }
     };
     let is_zero = |listener: &str| {
-        // Exception: `--listen-api 0` means any free port.
+        // `bind = 0` disables a listener, but the flag `--listen-api 0` means any free port.
         set(listener)
             .is_some_and(|(text, origin)| text == "0" && !matches!(origin, Origin::Flag(_)))
     };

@@ -12,7 +12,8 @@ use crate::model::{
 use crate::origin::KeyPath;
 use crate::scalars::in_folder;
 
-/// A key's name, whether it is set, and whether this kind of entry requires it.
+/// One key of an authenticator or rule source: its name, whether it is set, and whether that kind
+/// of entry requires it.
 type Need = (&'static str, bool, bool);
 
 fn element(list: &str, index: usize) -> KeyPath {

@@ -108,7 +108,7 @@ macro_rules! choice {
         pub enum $name { $( $(#[doc = $variant_doc])* $variant ),* }
 
         impl $name {
-            /// The value as written in the configuration file.
+            /// The name of this variant, as written in the configuration file.
             pub fn as_str(self) -> &'static str {
                 match self { $( Self::$variant => $word ),* }
             }

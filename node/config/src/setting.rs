@@ -28,12 +28,15 @@ pub(crate) trait Setting: Sized {
 
 /// A setting with a single value, as opposed to a list or section.
 pub(crate) trait Scalar: Sized {
+    /// Parses the setting from a configuration value.
+    ///
     /// # Errors
     /// A description of the expected value, which completes the sentence "… is not".
     fn parse(value: &Value, hint: &Hint<'_, Self>) -> Result<Self, String>;
     fn show(&self) -> Value;
     fn schema() -> Value;
-    /// A placeholder that is used instead of an invalid value.
+    /// A placeholder that replaces an invalid value, so that reading can go on and find more
+    /// errors.
     fn blank() -> Self;
     /// Resolves a relative path against `base`. Returns `None` for types that are not paths.
     fn rebase(&self, _base: &Path) -> Option<Self> {
@@ -377,7 +380,7 @@ pub(crate) fn described(
             fields.insert("default".into(), default);
         }
         if let Some((min, max)) = range {
-            // JSON Schema's own keywords take only numbers, not `10s` or `infinity`.
+            // `minimum` and `maximum` must be numbers, so bounds like `10s` use `x-` keywords.
             let prefix = if min.is_number() && max.is_number() { "" } else { "x-" };
             fields.insert(format!("{prefix}minimum"), min);
             fields.insert(format!("{prefix}maximum"), max);

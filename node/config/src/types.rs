@@ -45,7 +45,7 @@ impl<T: Copy> OrDisabled<T> {
 pub struct Rate(pub Option<(u64, Duration)>);
 
 impl Rate {
-    /// No rate, written `infinity` or `0`. EMQX uses `0` for an unset burst.
+    /// No rate limit, written `infinity` or `0`. EMQX uses `0` for an unset burst.
     pub const UNSET: Self = Self(None);
 }
 
@@ -129,7 +129,7 @@ pub struct ClusterName(String);
 impl ClusterName {
     /// The default cluster name.
     pub const DEFAULT: &str = "emqxcl";
-    /// The warning that the log and `spanmq link add` show for the default name.
+    /// The warning that the log and `spanmq link add` show if the cluster has the default name.
     pub const DEFAULT_ADVICE: &str = "this cluster has the default name emqxcl, and two clusters \
         with the same name cannot be linked; set cluster.name (--cluster-name) before a cluster's \
         first start";

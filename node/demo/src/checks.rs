@@ -18,6 +18,8 @@ struct Machine {
     memory: Option<u64>,
 }
 
+/// Checks that this machine has enough resources to run the demo's nodes.
+///
 /// # Errors
 /// A one-line message that names the scarce resource and what to do.
 pub(crate) fn machine(memory: Option<u64>) -> anyhow::Result<()> {

@@ -32,7 +32,7 @@ pub(crate) struct Clusters {
     proxies: Proxies,
     password: String,
     waiter: Waiter,
-    // Dropped last, because it contains the nodes' data folders.
+    // The demo's temporary folder. Dropped last, because it contains the nodes' data folders.
     dir: tempfile::TempDir,
 }
 
@@ -90,10 +90,11 @@ impl Clusters {
 
     /// Links the clusters both ways, through proxies that can cut the connections.
     ///
-    /// A link without a counterpart is refused and retries only seconds later. The first message
-    /// needs the routes from eu-west's link, so that link is created once all us-east nodes know
-    /// their own link. The us-east link is created in a separate thread, so that its counterpart
-    /// follows quickly too.
+    /// A cluster refuses a remote's link until it has its own link to that remote, and a refused
+    /// link retries only seconds later. The first message needs the routes that eu-west's link
+    /// sends, so that link is created once all us-east nodes know the us-east link. The us-east
+    /// link is created in a separate thread, so that the eu-west link need not wait for that
+    /// request to return.
     pub(crate) fn link(&self, layout: &Layout) -> anyhow::Result<()> {
         std::thread::scope(|scope| {
             let there = scope.spawn(|| self.half_link(layout, 0));
@@ -127,8 +128,8 @@ impl Clusters {
         // Use PUT, because it is idempotent and the request may be retried.
         let (status, answer) = self.waiter.retry("the link could not be created", || {
             let (status, answer) = rest.put("/cluster/links", &body)?;
-            // Status 408 means that the node stalled between accepting the connection and reading
-            // the request.
+            // Retry on 408 too: the node stalled between accepting the connection and reading the
+            // request.
             anyhow::ensure!(!matches!(status, 408 | 503), "{status} {answer}");
             Ok((status, answer))
         })?;

@@ -16,7 +16,8 @@ use crate::model::{Event, News, Order};
 use crate::traffic::{CLIENTS, Traffic};
 use crate::wait::Waiter;
 
-/// How long a thorough finish waits for in-flight messages after publishing has stopped.
+/// How long the demo waits for in-flight messages after publishing has stopped, when it must
+/// account for every message.
 const DRAIN: Duration = Duration::from_secs(20);
 /// How long to wait for in-flight messages when the user quits.
 const DRAIN_BRIEFLY: Duration = Duration::from_secs(1);

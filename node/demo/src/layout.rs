@@ -11,7 +11,7 @@ pub(crate) struct NodeIndex {
     pub(crate) node: usize,
 }
 
-/// The ports of all nodes and the login, which are shown to the user.
+/// The ports of all nodes and the dashboard password, which are shown to the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) mqtt: [[u16; NODES]; 2],

@@ -40,7 +40,8 @@ use ui::Ui;
 
 /// Interval between two redraws.
 const FRAME_PERIOD: Duration = Duration::from_millis(100);
-/// The number of signals after which the process exits immediately.
+/// The number of termination signals, such as Ctrl-C, after which the process exits without
+/// cleanup.
 const SIGNALS_MAX: u32 = 3;
 /// The default duration of `--chaos`.
 const CHAOS_SECONDS: u64 = 60;

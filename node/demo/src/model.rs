@@ -23,10 +23,11 @@ pub(crate) enum Event {
     News(News),
     /// The status that the cluster with this index reports through its API.
     Seen(usize, ClusterView),
-    /// The ledger's counters and new latencies. Sent several times per second.
+    /// The current message counters and the newly measured latencies. Sent several times per
+    /// second.
     Counted(Numbers, Vec<Duration>),
     Key(Key),
-    /// Ctrl-C, SIGTERM, a closed terminal.
+    /// A request to quit: Ctrl-C, SIGTERM or a closed terminal.
     Signal,
     /// A line of text to add to the event log.
     Notice(String),
@@ -82,7 +83,7 @@ pub(crate) enum NodeState {
     Returning,
 }
 
-/// A batch of latencies, with the time at which it was taken from the ledger.
+/// A batch of message latencies, with the time at which it was collected.
 type Latencies = (Instant, Vec<Duration>);
 
 #[derive(Debug)]
@@ -103,7 +104,7 @@ pub(crate) struct Model {
     /// The total number of log lines so far. The plain output uses it to print only new lines.
     pub(crate) lines_written: usize,
     pub(crate) failure: Option<String>,
-    /// Whether the demo waits for all messages before it ends.
+    /// Whether the demo waits for all acknowledged messages to arrive before it ends.
     pub(crate) thorough: bool,
     latencies: VecDeque<Latencies>,
     second: (Instant, Numbers),
@@ -184,7 +185,8 @@ impl Model {
         self.order(now, order).map(Command::Order)
     }
 
-    /// Records and returns an order, or returns `None` if the order would change nothing.
+    /// Records and returns an instruction for the controller thread, or returns `None` if it would
+    /// change nothing, such as killing a dead node.
     pub(crate) fn order(&mut self, now: Instant, order: Order) -> Option<Order> {
         match order {
             Order::Kill(place) if self.state(place) != NodeState::Running => return None,

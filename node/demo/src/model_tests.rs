@@ -40,7 +40,7 @@ fn repeated_kill_and_restart_keys_are_ignored() {
 }
 
 #[test]
-fn the_selection_stays_within_the_clusters() {
+fn arrow_keys_cannot_move_the_selection_past_the_first_or_last_node() {
     let t0 = Instant::now();
     let mut model = running(t0);
     for key in [Key::Up, Key::Down, Key::Down, Key::Down, Key::OtherCluster] {
@@ -74,7 +74,7 @@ fn first_quit_drains_traffic_and_second_exits_immediately() {
 }
 
 #[test]
-fn overdue_messages_count_as_lost_only_without_faults() {
+fn overdue_messages_count_as_lost_only_after_all_faults_are_repaired() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let overdue = Numbers { waiting: 5, overdue: 5, ..numbers(10, 5) };
@@ -88,7 +88,7 @@ fn overdue_messages_count_as_lost_only_without_faults() {
 }
 
 #[test]
-fn rates_are_per_second_and_old_latencies_expire() {
+fn displayed_rates_and_latencies_follow_the_recent_samples() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let ms = Duration::from_millis;
@@ -104,7 +104,7 @@ fn rates_are_per_second_and_old_latencies_expire() {
 }
 
 #[test]
-fn missing_messages_fail_the_run_only_after_a_thorough_finish() {
+fn missing_messages_fail_the_run_only_if_the_demo_waited_for_them() {
     let t0 = Instant::now();
     for thorough in [false, true] {
         let mut model = running(t0);
@@ -118,7 +118,7 @@ fn missing_messages_fail_the_run_only_after_a_thorough_finish() {
 }
 
 #[test]
-fn dashboard_key_opens_a_running_node() {
+fn dashboard_key_opens_the_web_ui_of_a_running_node() {
     let t0 = Instant::now();
     let mut model = running(t0);
     model.handle(t0, Event::News(News::Killed(N1)));

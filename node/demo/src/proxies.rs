@@ -16,7 +16,8 @@ use tokio::time::Instant;
 pub(crate) const THIN_KB_PER_S: u32 = 5;
 /// The chunk size in which bytes are forwarded while the bandwidth is limited.
 const PACKET_BYTES: usize = 500;
-/// Kept small, so that a bandwidth limit causes backpressure on the sender.
+/// Size of a proxy socket's receive buffer. Kept small, so that a bandwidth limit causes
+/// backpressure on the sender.
 const RECEIVE_BUFFER_BYTES: u32 = 16 * 1024;
 
 /// The time at which the next chunk may be sent. `None` while the bandwidth is not limited.

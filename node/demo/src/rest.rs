@@ -10,8 +10,8 @@ use crate::layout::{Layout, NodeIndex};
 
 /// Timeout of a read, after which the next node is tried. Queries between nodes time out after 5 s.
 const READ_LIMIT: Duration = Duration::from_secs(6);
-/// Timeout of a link change. A node responds only after the link has connected and it has queried
-/// its peers.
+/// Timeout of a request that changes a link. A node responds only after the link has connected and
+/// the node has queried its peers.
 const CHANGE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Rest {

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn screen_shows_a_cut_link_and_a_too_small_terminal() {
+    fn screen_warns_when_the_link_is_cut_or_the_terminal_is_too_small() {
         let t0 = Instant::now();
         let mut model = running(t0);
         model.handle(t0, Event::News(News::Cut(true)));

@@ -19,7 +19,7 @@ use crate::ledger::Ledger;
 use crate::wait::Waiter;
 use spanmq_cli::{Failure, MqttConnection};
 
-/// The number of trucks, which is also the number of services.
+/// The number of publishers (trucks), which is also the number of subscribers (services).
 pub(crate) const CLIENTS: u8 = 3;
 /// Session expiry in seconds, long enough to outlast any outage in the demo.
 const SESSION_EXPIRY: u32 = 3_600;
@@ -243,7 +243,7 @@ fn listen(
             Some(Packet::SubAck(ack)) => {
                 *subscribed = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
                 if !*subscribed {
-                    // The node had no quorum. The next connection subscribes again.
+                    // A node without a quorum refuses the subscription; reconnect and retry.
                     break;
                 }
             }
@@ -283,11 +283,11 @@ mod tests {
     }
 
     #[test]
-    fn a_service_subscribes_again_after_a_refusal() -> anyhow::Result<()> {
+    fn subscriber_retries_after_a_refused_subscription() -> anyhow::Result<()> {
         let (connect, subscribe, disconnect) = (1, 8, 14);
         let server = TcpListener::bind("127.0.0.1:0")?;
         let traffic = Traffic::listen(&[server.local_addr()?.port()], Arc::default())?;
-        // Accept one more connection than there are services, so that at least one is a reconnect.
+        // Accept one more connection than there are subscribers, so at least one is a reconnect.
         for stream in server.incoming().take(usize::from(CLIENTS) + 1) {
             let mut stream = stream?;
             stream.set_read_timeout(Some(Duration::from_secs(120)))?;

@@ -56,6 +56,8 @@ impl Ui {
         Ok(ui)
     }
 
+    /// Displays the current state of the demo, on the full screen or as plain lines.
+    ///
     /// # Errors
     /// If the terminal or standard output has been closed.
     pub(crate) fn show(&mut self, model: &Model, now: Instant) -> io::Result<()> {

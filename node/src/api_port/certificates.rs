@@ -13,7 +13,7 @@ use spanmq_linking::Linking;
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
 use spanmq_tls::{BadFile, Source};
 
-/// Where this node's certificates are.
+/// The sources from which this node's certificates are read.
 pub(crate) struct Certificates {
     node: String,
     https: Option<Arc<ServerCertificate>>,

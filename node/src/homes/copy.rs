@@ -27,7 +27,8 @@ const UNFIT_FOR: Duration = Duration::from_secs(5);
 pub(super) struct JournalCopy {
     dir: PathBuf,
     files: Mutex<Files>,
-    /// Has its own lock, separate from `files`, so that status queries never wait for the disk.
+    /// The copy's replication status. It has its own lock, separate from `files`, so that status
+    /// queries never wait for the disk.
     status: Mutex<CopyStatus>,
     /// The latest epoch that a primary has sent to this copy in a handshake.
     handshake_epoch: AtomicU64,
@@ -44,14 +45,14 @@ pub(super) struct JournalCopy {
 struct Files {
     /// `None` until the files are opened, and while a broker instance owns them.
     log: Option<SegmentLog>,
-    /// The index that was built ahead of time from the files. Dropped when the log is truncated or
-    /// reset.
+    /// The journal index, built in advance to speed up a failover. Dropped when the log is
+    /// truncated or reset.
     journal: Option<Arc<HomeJournal>>,
     /// Set while a broker instance writes the files, and when the node stops. Mirroring is refused
     /// then.
     is_lent: bool,
     history: History,
-    /// Number of the only replication stream that may append.
+    /// The ID of the newest replication stream from a primary. Only that stream may append.
     stream: u64,
     /// The record number at which the current stream has caught up, and the [`FILLING`] marker can
     /// be removed.
@@ -81,8 +82,8 @@ impl JournalCopy {
         *self.status.lock()
     }
 
-    /// Returns `None` until the files have been read at startup, because they may hold more than
-    /// any other copy.
+    /// Returns the copy's status, or `None` until its files have been read at startup. An earlier
+    /// status would understate a copy that may have more records than any other.
     pub(super) fn known_status(&self) -> Option<CopyStatus> {
         self.is_read.load(Ordering::Acquire).then(|| self.status())
     }
@@ -131,8 +132,8 @@ impl JournalCopy {
         Ok(files.log.insert(log))
     }
 
-    /// Closes the files and picks a new run ID. After a failed write their content is unknown, so
-    /// they must be read again.
+    /// Closes the files after a failed write, because their content is unknown until they are read
+    /// again. Also picks a new run ID, so that the copy counts as restarted.
     fn distrust(&self, files: &mut Files) {
         (files.log, files.journal) = (None, None);
         self.status.lock().copy.run = rand::random();
@@ -146,7 +147,8 @@ impl JournalCopy {
         Ok(())
     }
 
-    /// Leaves the files for the broker to open. Used for a journal that has never been replicated.
+    /// Reserves the files for the broker instance, which opens them itself. Used for a journal that
+    /// has never been replicated.
     pub(super) fn lend_unopened(&self) {
         self.files.lock().is_lent = true;
         self.is_read.store(true, Ordering::Release);
@@ -159,8 +161,8 @@ impl JournalCopy {
         Ok(history)
     }
 
-    /// Stops mirroring and lends the files to the broker instance that serves `epoch`. Fails if the
-    /// copy's run ID no longer matches `run`.
+    /// Stops mirroring and gives the files to the broker instance that serves `epoch`. Fails if the
+    /// copy's run ID, which changes when its files are reopened, no longer matches `run`.
     pub(super) fn begin(
         &self,
         epoch: u64,
@@ -180,8 +182,8 @@ impl JournalCopy {
         Ok((journal, history))
     }
 
-    /// Returns the journal that [`Self::begin`] will lend, unless the copy is truncated or closed
-    /// first.
+    /// Returns the journal that [`Self::begin`] will give to the broker instance, unless the copy
+    /// is truncated or closed first.
     pub(super) fn journal(&self) -> Option<Arc<HomeJournal>> {
         let mut files = self.files.lock();
         let reader = files.log.as_ref()?.reader();
@@ -197,7 +199,7 @@ impl JournalCopy {
         self.files.lock().log.as_ref().map_or(0, SegmentLog::bytes_on_disk)
     }
 
-    /// Takes the files back from the broker instance that they were lent to.
+    /// Resumes control of the files after the broker instance has stopped writing them.
     pub(super) fn end(&self, journal: &HomeJournal) {
         let mut files = self.files.lock();
         (files.is_lent, files.log) = (false, journal.take_files());
@@ -229,8 +231,8 @@ impl JournalCopy {
             Resume::Refuse => bail!("it follows a newer primary, or a newer connection"),
             Resume::Truncate(next) => self.opened(&mut files)?.truncate_from(next).map(|()| next),
             Resume::Reset(next) => {
-                // Clear the history first, or a crash could leave an empty copy that appears far
-                // ahead.
+                // Clear the epoch history first, or a crash could leave an empty copy whose old
+                // epochs make it appear up to date.
                 self.write_history(&mut files, History::default())?;
                 spanmq_segment::replace_file(&self.dir.join(FILLING), &[])?;
                 self.opened(&mut files)?.reset(next).map(|()| next)
@@ -276,7 +278,7 @@ impl JournalCopy {
 
     fn reached(&self, files: &mut Files, next: u64) {
         if files.complete_at.take_if(|end| next >= *end).is_some() {
-            // Usually the marker file does not exist.
+            // Ignore errors: the marker file exists only if the copy was rebuilt from scratch.
             let _ = std::fs::remove_file(self.dir.join(FILLING));
         }
     }
@@ -302,7 +304,7 @@ impl JournalCopy {
         }
         self.distrust(&mut files);
         self.status.lock().position = Position::default();
-        // Remove the history first, so that files left by a crash rank below every other copy.
+        // Remove the epoch history first, so that a failover never prefers a half-deleted copy.
         let _ = std::fs::remove_file(self.dir.join(HISTORY));
         match std::fs::remove_dir_all(&self.dir) {
             Ok(()) => tracing::info!(dir = %self.dir.display(), "a spare copy was deleted"),

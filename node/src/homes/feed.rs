@@ -107,7 +107,7 @@ impl Feeds {
             changed: Notify::new(),
         });
         feeds.journal.replicate(Arc::<Self>::downgrade(&feeds));
-        // A running broker may have appended more records in the meantime.
+        // A running broker may have appended records before replication was attached.
         feeds.primary(|primary| primary.appended(feeds.reader.next()));
         Ok(feeds)
     }

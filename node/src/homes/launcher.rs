@@ -22,10 +22,11 @@ use crate::wiring::broker::RaftPort;
 use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
 
-/// The home ID of a gateway instance. No node has this ID, so every route is treated as non-local.
+/// The home ID of a broker instance that only relays clients (a gateway). No node has this ID, so
+/// every route is treated as non-local.
 const NO_HOME: NodeId = 0;
-/// A home with a register announces its routes with this offset plus its epoch as the incarnation.
-/// The offset is higher than any node's restart count.
+/// Offset added to a replicated home's epoch to form the incarnation of its route announcements. It
+/// exceeds any node's restart count, which is the incarnation of an unreplicated home.
 const EPOCH_INCARNATIONS: u64 = 1 << 32;
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
@@ -41,7 +42,8 @@ pub(crate) struct Launcher {
     pub(crate) lost_after: Duration,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
-    /// Each broker instance that is still shutting down holds a receiver.
+    /// Lets the node wait for stopping broker instances: each holds a receiver until it has
+    /// stopped.
     pub(crate) retiring: watch::Sender<()>,
 }
 

@@ -188,8 +188,8 @@ impl LinkCopies {
             let served: Vec<_> =
                 homes.router.served().values().map(|it| it.broker.clone()).collect();
             for broker in served {
-                // List the batches before querying progress, so that none is from a later run than
-                // the response.
+                // List the stored batches before querying their buffer's progress. Otherwise a
+                // batch could be from a newer run of the buffer's node than the progress report.
                 for (buffer, oldest) in broker.link_buffers() {
                     let is_lost = seen
                         .get(&buffer.node)
@@ -211,8 +211,8 @@ impl LinkCopies {
         }
     }
 
-    /// Moves the batches that end after position `lost` into this node's link buffer, as far as
-    /// they fit.
+    /// Takes over the replicated batches that their original link buffer has lost, those that end
+    /// after position `lost`. Moves as many as fit into this node's link buffer.
     async fn adopt(&self, broker: &BrokerHandle, buffer: &BufferId, lost: u64) {
         let mut after = lost;
         loop {

@@ -109,7 +109,8 @@ impl Homes {
         Ok(homes)
     }
 
-    /// Spawns a critical task: publishers wait for these tasks, so a panic in one stops the node.
+    /// Spawns a replication task. A panic in it stops the node, because publishers would otherwise
+    /// wait forever for their acknowledgements.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.launcher.runtime.spawn(Critical::of("a task of the session homes", task));
     }

@@ -7,9 +7,9 @@ use tokio::sync::{Notify, watch};
 
 use super::launcher::Prepared;
 
-/// How long a request for a standby waits for it to become ready.
+/// How long a request for a standby broker instance waits for the instance to become ready.
 pub(crate) const READY_LIMIT: Duration = Duration::from_millis(500);
-/// A standby is stopped if it has not been requested for this long.
+/// A standby broker instance is stopped if it has not been requested for this long.
 pub(crate) const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// The standby broker instance of one journal copy, and the requests for it.
@@ -18,7 +18,8 @@ pub(super) struct Preparation {
     /// The epoch and time of the latest request for a standby.
     pub(crate) wanted: Mutex<Option<(u64, Instant)>>,
     pub(crate) asked: Notify,
-    /// The standby and its number of catch-up rounds so far. Locked during each round.
+    /// The standby broker instance, and how many times it has read new journal records to catch up.
+    /// Locked during each read.
     pub(crate) standby: Mutex<Option<(Prepared, u32)>>,
     /// The epoch that the standby is ready to serve.
     pub(crate) ready: watch::Sender<Option<u64>>,

@@ -23,7 +23,7 @@ pub(super) struct Report {
     pub(super) standing: CopyStatus,
     /// Whether the node is willing to become the home's primary.
     pub(super) is_willing: bool,
-    /// The state of all copies if the node is the primary, otherwise empty.
+    /// The state of all of the home's copies if the reporting node is its primary, otherwise empty.
     copies: Vec<HomeCopy>,
 }
 

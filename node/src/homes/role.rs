@@ -18,7 +18,8 @@ use super::{COPIES, Homes, TICK, blocking};
 /// How long a mirror is without a primary before it asks the other copies whether they have lost it
 /// too.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
-/// Additional failover delay per rank of a copy, so that copies rarely compete.
+/// Additional failover delay for each copy that comes earlier in the failover order, so that two
+/// copies rarely try to take over at once.
 const STAGGER: Duration = Duration::from_millis(200);
 /// How long a restarted copy waits for other copies that may have more records. A node that is
 /// unfit to be primary also delays its failover attempt by this long.
@@ -158,16 +159,16 @@ impl HomeRole {
             return;
         }
         if rank == 0 && is_fit && home.in_sync.contains(&own.copy) && !homes.is_up(home.server) {
-            // Start a standby now: if the primary was also the Raft leader, it loads during the
-            // election.
+            // Start a standby broker instance now. If the dead primary was also the Raft leader,
+            // the instance then loads the sessions during the election.
             self.copy.preparation.want(home.epoch + 1);
         }
         holders.remove(rank);
         self.try_to_fail_over(&home, &holders).await;
     }
 
-    /// Whether to skip failover because nothing is gained by serving the home while its own node is
-    /// down. If that node has only paused, its clients then keep their connections.
+    /// Whether to skip failover because the home has no persistent sessions and no link messages to
+    /// take over. If its node has only paused, the node's clients then keep their connections.
     fn waits_for_its_node(&self, home: &Home) -> bool {
         let homes = &self.homes;
         let may_owe_links =
@@ -182,8 +183,9 @@ impl HomeRole {
         let mut answers = Vec::new();
         for node in others {
             match self.homes.ask(*node, self.id).await {
-                // Invalidate the run ID of a copy that stays unwilling to serve: only its position
-                // counts.
+                // This copy keeps declining to be primary. Alter its run ID so that it counts as
+                // restarted: it is no longer a candidate, but its journal position is still
+                // compared.
                 Ok(Report { standing, is_willing: false, .. })
                     if self.quiet.1.elapsed() >= DEFER_TIMEOUT * 2 =>
                 {
@@ -218,7 +220,7 @@ impl HomeRole {
     /// the home's sessions start empty.
     async fn salvage(&self, home: Home, own: CopyStatus) {
         if self.homes.copies_asked() == 1 && own.position != Position::default() {
-            // This copy dates from when replication was on, and would restore delivered messages.
+            // Delete this copy: it predates `session.copies = 1` and would redeliver old messages.
             let copy = self.copy.clone();
             return blocking(move || copy.delete()).await;
         }

@@ -27,7 +27,8 @@ const DISK_LIMIT: Duration = Duration::from_secs(5);
 /// How long a planned move waits for wills to be published, and for the last records to be
 /// confirmed.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
-/// Freeing this many sessions keeps a core busy, so it is delayed until the move is complete.
+/// From this many sessions, freeing a stopped broker instance keeps a core busy, so it is delayed
+/// until the home's move is complete.
 const MANY_SESSIONS: u64 = 10_000;
 const FREE_AFTER: Duration = Duration::from_secs(1);
 
@@ -57,7 +58,7 @@ impl HomeRole {
     /// Starts replicating a journal that the running broker has so far written without copies.
     pub(super) async fn serve_first(&mut self, home: Home, first: Unregistered) {
         let Unregistered { served, journal } = first;
-        // If this node is not the primary, a previous run of it proposed this register.
+        // This node may no longer be the primary, if the register dates from its previous run.
         while self.is_primary(&home) {
             let copy = self.copy.clone();
             match blocking(move || copy.begin_first()).await {
@@ -102,7 +103,7 @@ impl HomeRole {
         };
         *self.copy.feeds.lock() = Arc::downgrade(&feeds);
         let mut serving = Serving::new(homes.clone(), feeds);
-        // The mirrors connect while the journal is read.
+        // Start replication now, so that the mirrors connect while the journal is being loaded.
         serving.reconcile(&home, None).await;
         let served = match running {
             Some(served) => Ok(served),
@@ -252,8 +253,8 @@ impl Serving {
         continues
     }
 
-    /// Returns the members that can hold a copy. Includes recently failed members, unless a copy is
-    /// needed `at_once`.
+    /// Returns the members that can hold a copy. A member whose replication failed only recently
+    /// still counts, because it may be restarting, unless a working copy is needed `at_once`.
     fn usable(&mut self, members: &[NodeId], now: Instant, at_once: bool) -> Vec<NodeId> {
         let unhealthy = members.iter().filter(|node| self.feeds.progress(**node).1.is_some());
         self.unhealthy = unhealthy

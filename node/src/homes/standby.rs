@@ -18,10 +18,11 @@ use super::wire::json;
 use super::{Homes, blocking};
 use crate::query_kind::QueryKind;
 
-/// Pause between a standby's catch-up rounds. The standby is ready once a round takes no longer
-/// than this.
+/// Pause between the rounds in which a standby broker instance reads new journal records. The
+/// instance is ready once a round takes no longer than this.
 const ROUND: Duration = Duration::from_millis(5);
-/// After this many catch-up rounds a standby counts as ready, because it will get no closer.
+/// After this many rounds of reading new journal records, a standby broker instance counts as
+/// ready, because more rounds would not reduce its lag.
 const ROUNDS_MAX: u32 = 10;
 /// Size in bytes from which a mirror indexes its copy in advance; smaller copies load quickly. A
 /// busy home with short queues stays below this, so its mirrors only write.
@@ -82,13 +83,14 @@ impl Homes {
         blocking(move || drop(copy.preparation.take())).await;
     }
 
-    /// Runs one catch-up round, and returns the pause before the next one.
+    /// Reads the copy's new records into its index or standby broker instance, and returns the
+    /// pause before the next round.
     fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
         let (preparation, began) = (&copy.preparation, Instant::now());
         let mut standby = preparation.standby.lock();
         let (journal, wanted) = (copy.journal(), preparation.wanted());
-        // No journal means that the copy is closed or was just lent to this standby, so keep the
-        // standby.
+        // Keep the standby broker instance if the copy has no journal: the files may just have been
+        // handed over for that instance to serve.
         let fits = |it: &Prepared, epoch| journal.as_ref().is_none_or(|of| it.is_for(epoch, of));
         if standby.take_if(|(it, _)| !wanted.is_some_and(|epoch| fits(it, epoch))).is_some() {
             preparation.ready.send_replace(None);

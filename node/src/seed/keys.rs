@@ -66,7 +66,7 @@ pub(super) fn plan(
         }
         let was_ours = before.is_some_and(|before| before.contains(&**name));
         let holder = others().find(|(_, theirs)| theirs.contains(&**name));
-        // Keys created over REST have a different record format.
+        // Only keys from a file parse this way; keys created over REST have another record format.
         let of_a_file = ApiKey::from_record(record.record.reveal()).is_ok();
         // Older releases stored comment lines as keys. No file can define such a key.
         let is_comment = of_a_file && name.starts_with(COMMENT);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_older_members_stay_and_keys_of_removed_members_are_revoked() {
+    fn unlisted_keys_are_revoked_only_once_no_member_may_still_define_them() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start_former(&[("two", "a"), ("#old", "b")]);
         assert_eq!(cluster.start("n1", "one:a"), ["#old"]);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn file_updates_a_changed_secret_and_keeps_keys_created_over_rest() {
+    fn changing_a_secret_in_the_file_leaves_keys_created_over_rest_intact() {
         let mut cluster = Cluster::of(&["n1"]);
         let named = r#"{"named":"1","name":"n","desc":"","enable":true,"key":"…"}"#.to_owned();
         cluster.apply(vec![put(AccessKind::ApiKey, "#rest", named)]);

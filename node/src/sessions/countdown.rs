@@ -15,8 +15,8 @@ use spanmq_transport::BrokerSlot;
 use crate::query_kind::QueryKind;
 
 const VERSION: u8 = 1;
-/// Timeout of a timer query. A node that misses it counts as having no running timers: it is dead,
-/// or another node will be asked soon.
+/// Timeout for asking a node about its session expiry and will delay timers. A node that does not
+/// answer is presumed dead, so its timers count as expired.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 /// Maximum number of clients per query. A client ID has at most 64 KiB, and a frame holds 16 MiB.
 const AT_ONCE: usize = 200;

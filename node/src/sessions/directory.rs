@@ -45,8 +45,8 @@ impl DirectoryFollower {
         is_in_step: bool,
         supervisor: &Supervisor,
     ) {
-        // Subscribe before reconciling. The task's first run uses this stream; a restart reconciles
-        // again.
+        // Subscribe to directory events before reconciling, so that none is missed in between. If
+        // the task restarts, it subscribes and reconciles again.
         let mut first = Some(self.events());
         if is_in_step {
             let follower = self.clone();
@@ -90,7 +90,7 @@ impl DirectoryFollower {
     fn events(&self) -> Events {
         let (me, broker) = (self.home, self.broker.clone());
         self.raft.events(move |event| match event {
-            // A new client has no session or will on this node, so its claim is ignored.
+            // Ignore another node's claim for a new client, which has no session or will here.
             Event::SessionClaimed { client_id, claim, previous, .. } => {
                 claim.node != me && (previous.is_some() || broker.has_session(client_id))
             }
@@ -221,7 +221,7 @@ impl DirectoryFollower {
                 self.broker.claimed_elsewhere(client_id, claim.epoch).await;
             }
         }
-        // A previous run delivered these sessions' late messages, but died before recording that.
+        // Finish the hand-overs that a previous run of this node did not record as complete.
         owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
     }
 

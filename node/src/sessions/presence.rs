@@ -12,15 +12,15 @@ use spanmq_state::{Command, Epoch, NodeId, Sessions};
 
 /// Interval between checks for a lapse of this node's lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of lease checks between two periodic presence syncs. The syncs repair stale entries left
-/// by unanswered proposals.
+/// Number of lease checks between two periodic comparisons of the open connections with the session
+/// directory. The comparisons repair stale entries left by unanswered proposals.
 const CHECKS_PER_SYNC: u32 = 240;
-/// Maximum number of clients whose presence is confirmed concurrently.
+/// Maximum number of connected clients that are registered again in the directory concurrently.
 const AT_ONCE: usize = 256;
 
-/// Syncs presence periodically and after each lapse of the lease, until the node stops. The cluster
-/// may consider a node without a lease dead: it then removes the node's routes, and later marks its
-/// clients as disconnected.
+/// Reconciles the directory with the open connections, periodically and after each lapse of the
+/// lease, until the node stops. The cluster may consider a node without a lease dead: it then
+/// removes the node's routes, and later marks its clients as disconnected.
 pub(crate) async fn follow(
     raft: RaftNode,
     home: NodeId,
@@ -43,8 +43,8 @@ pub(crate) async fn follow(
         sync_presence(&raft, home, &broker, std::mem::take(&mut after_start)).await;
         for _ in 0..CHECKS_PER_SYNC {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            // Sync as soon as a second member joins, because a single node leaves clean sessions
-            // out.
+            // Sync as soon as a second member joins, because a single node does not register clean
+            // sessions in the directory.
             let joined = std::mem::replace(&mut alone, raft.is_alone()) && !alone;
             if joined {
                 break;
@@ -76,7 +76,7 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
             mine && session.claim.is_none() && session.detached_at_ms.is_some()
         })
     };
-    // The clone is cheap. It is taken after `here`, so it covers every client in `here`.
+    // Cloning is cheap. Clone after listing the connected clients, so that it covers all of them.
     let sessions = raft.state().sessions().clone();
     let forgotten = here.iter().filter(|(id, epoch)| is_forgotten(&sessions, id, **epoch));
     let forgotten: Vec<_> = forgotten.map(|(id, epoch)| (id.clone(), *epoch)).collect();

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_for_the_will_of_a_connected_node_lasts_one_lease() {
+    fn wait_for_a_will_lasts_one_lease_if_its_node_is_reachable() {
         assert_eq!(wait_limit(true), LEASE);
         assert!(wait_limit(false) < LEASE, "the wait for a dead node is shorter");
     }

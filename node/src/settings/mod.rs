@@ -40,7 +40,7 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
         cluster.name.as_str(),
         cluster.listen.0,
     );
-    // With port 0, the actual port is known only after binding. The host comes from the node name.
+    // With port 0, leave the advertised address unset: the port is known only after binding.
     options.advertise = match (&cluster.advertise, cluster.listen.0.port()) {
         (Some(advertise), _) => Some(advertise.to_string()),
         (None, 0) => None,

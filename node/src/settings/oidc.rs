@@ -15,6 +15,8 @@ use ureq::tls::{Certificate, TlsConfig};
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
+/// Builds the API's OpenID Connect settings from `dashboard.oidc`.
+///
 /// # Errors
 /// A setting is invalid or would prevent every login.
 pub(crate) fn config(settings: &OidcSettings) -> anyhow::Result<OidcConfig> {
@@ -62,7 +64,7 @@ impl Http {
             // Never use a proxy for plain HTTP, which must stay on this machine.
             .proxy(ureq::Proxy::try_from_env().filter(|_| !is_plain))
             .timeout_global(Some(CALL_LIMIT))
-            // No connection reuse: a single-use code must not be lost on a stale connection.
+            // No connection reuse: a stale connection could waste a single-use authorization code.
             .max_idle_connections(0)
             .max_redirects(0)
             .http_status_as_error(false);

@@ -116,7 +116,8 @@ impl Routes for RaftPort {
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
-    /// Once raised, nothing is routed, not even the wills of clients that another node now serves.
+    /// Raised when the home moves to another node. From then on nothing is routed, not even the
+    /// wills of its clients.
     fence: Fence,
     reader: ViewReader,
 }

@@ -66,11 +66,11 @@ pub(crate) struct LinkPort {
 
 #[derive(Default)]
 struct Early {
-    /// Publishes of local clients. They can match a link this early, because learnt routes are
-    /// available from the start.
+    /// Publishes of local clients, held until the links start. They can already match a link,
+    /// because the remotes' routes are restored at startup.
     published: Vec<(Vec<LinkForward>, Done<Outcomes>)>,
-    /// Publishes from remotes. Before the links are loaded, the node would refuse them permanently
-    /// (W-33).
+    /// Publishes from remotes, held until the links are loaded. Processing them earlier would
+    /// refuse them permanently (W-33).
     received: Vec<Received>,
     messages: usize,
 }
@@ -83,7 +83,8 @@ impl Early {
     }
 }
 
-/// Control publishes of one inbound connection.
+/// A batch of link protocol publishes from one connection of a remote, with the callback for their
+/// results.
 struct Received {
     client: Arc<LinkClient>,
     batch: Vec<mqtt::ControlPublish>,
@@ -125,7 +126,7 @@ impl LinkPort {
 
     fn serve(&self, Received { client, batch, done }: Received) {
         let Some(linking) = self.linking.get() else {
-            // The remote reconnects, and resends all unacknowledged messages.
+            // Links have not started: disconnect, so that the remote resends these messages later.
             let busy = mqtt::Verdict::Disconnect(ReasonCode::SERVER_BUSY);
             return done.answer(vec![busy; batch.len()]);
         };
@@ -310,8 +311,8 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // Topics are already validated. A record with an invalid topic counts as having no
-        // subscribers.
+        // Conversion fails only for an invalid topic, which was checked earlier. Such a record
+        // would count as having no subscribers.
         let now = (spanmq_clock::wall_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
@@ -352,8 +353,8 @@ impl Learnt for LinkingPorts {
     fn routes_visible(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            // Ignore a timeout: the routes are stored anyway, and the remote delays a SUBACK no
-            // longer.
+            // Ignore a timeout: the routes are stored anyway, and by then the remote has stopped
+            // holding back its client's SUBACK for them.
             let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
         })
     }

@@ -221,8 +221,8 @@ impl HomeRouter {
 
 fn location(registers: &Registers, id: NodeId) -> Location {
     match registers.get(&id) {
-        // Equals the location in a home's first register, so creating that register closes no
-        // wires.
+        // A home without a register gets the location that its first register will have, so that
+        // creating the register closes no wires.
         None => Location { primary: id, epoch: 1, number: None },
         Some(home) => Location {
             primary: home.server,

@@ -17,8 +17,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::fail_points::duration_at;
 
-/// Maximum number of answer frames queued for a peer's socket. Each received frame causes one, plus
-/// one if it contains duplicates.
+/// Maximum number of outcome frames queued for a peer's socket. Each received frame of messages
+/// causes one, and a second if it contains duplicates.
 const ANSWERS_WAITING_MAX: usize = 16_384;
 
 /// An encoded frame with the outcomes of received messages.
@@ -32,7 +32,7 @@ struct Reply {
 /// The queue of answer frames for one wire from a peer.
 struct Answers {
     sender: mpsc::Sender<Reply>,
-    /// Notified to send delayed answers immediately.
+    /// Notified to flush the outcome frames that are being held back for batching.
     hurry: Arc<Notify>,
     overflow: Notify,
     /// The frame version that the peer sends, and therefore also understands.
@@ -174,8 +174,8 @@ fn deliver(
     let (inbox, stopping) = (inbox.clone(), broker.clone());
     let done = Done::new(move |outcomes: Option<Outcomes>| {
         if outcomes.is_none() && stopping.is_stopping() {
-            // Do not answer: the sender then retries, whereas a refusal would lose acknowledged
-            // messages.
+            // The broker is stopping, so send no outcome and let the peer retry. A refusal would
+            // lose acknowledged messages.
             return;
         }
         let unanswered = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_answer_is_flushed_by_an_urgent_one_or_on_close() {
+    async fn delayed_outcome_is_flushed_by_an_urgent_outcome_or_when_the_wire_closes() {
         let mut inbox = Inbox::default();
         let (mut session, answers) = wire(&mut inbox, Duration::from_secs(3_600));
         let urgent = [(Outcome::Held, Urgency::Now), (Outcome::Refused(BUSY), Urgency::Soon)];
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn single_delayed_answer_is_sent_when_the_delay_expires() {
+    async fn single_delayed_outcome_is_sent_when_the_batching_delay_expires() {
         let mut inbox = Inbox::default();
         let (mut session, _answers) = wire(&mut inbox, ANSWER_DELAY);
         inbox.done(7, vec![(1..2, Outcome::Held)], Urgency::Soon);

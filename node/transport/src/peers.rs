@@ -232,8 +232,8 @@ impl PeerQueue {
         let mut waiting = Vec::new();
         loop {
             tokio::select! {
-                // Pause intake during eviction, so that new messages do not push out those it would
-                // keep.
+                // Take no batches while messages are being chosen for eviction, or new ones could
+                // push out messages that should be kept.
                 count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
                     if queue.choosing.is_none() =>
                 {
@@ -265,7 +265,7 @@ impl PeerQueue {
         fail::fail_point!("peers::queue");
         let (messages, Batch { entries, done }) = (batch.messages(), batch);
         let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
-        // One extra part completes the gather even if no message needs an acknowledgement.
+        // Count one extra part, answered below, so a batch that awaits no outcome completes too.
         let parts = awaited.map(Item::messages).sum::<usize>() + 1;
         let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
         let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
@@ -280,7 +280,7 @@ impl PeerQueue {
             }
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
-            // An append sends nothing. Handle only refusals; trimming the spool can wait.
+            // Appending yields no frames to send. Pass on refusals; trimming the spool can wait.
             for command in commands {
                 if let Command::Done(token, outcome) = command {
                     token.answer(outcome);

@@ -18,8 +18,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Retries cover a session that is moving between nodes.
 const EMPTY_ROUNDS_MAX: u32 = 10;
 
-/// Finds other group members for `items`, and sends the sequence numbers of settled items to
-/// `chosen`. The items stay in the peer queue until then, so its size bounds this work.
+/// Finds other shared group members for `items`, and sends the sequence numbers of reassigned or
+/// dropped items to `chosen`. The items stay in the peer queue until then, so its size bounds this
+/// work.
 pub(super) async fn choose_again(
     from: NodeId,
     broker: BrokerSlot,
@@ -39,7 +40,7 @@ pub(super) async fn choose_again(
             None => unreadable.push(item.sequence),
         }
     }
-    // The receiving queue stops only when the node does.
+    // Ignore a send error: the peer queue stops listening only when the node stops.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
         let outcomes = ask(&broker, &left).await;
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_for_an_empty_group_is_dropped_while_others_keep_retrying() {
+    fn only_messages_for_a_group_without_members_are_dropped_after_retries() {
         let held = |sequence| Held { sequence, forward: (), empty_rounds: 0 };
         let mut left = vec![held(1), held(2), held(3)];
         let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97.into()));

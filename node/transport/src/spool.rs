@@ -15,8 +15,8 @@ pub(super) struct PeerSpool {
     /// Whether to sync writes, so that messages acknowledged from the spool survive a power loss.
     fsync: bool,
     files: Option<Spool>,
-    /// One entry per live item: the lowest record number among this and all later items, and the
-    /// item's sequence number.
+    /// Tells how far the files may be trimmed. One entry per live item: the oldest record that this
+    /// or any later item still needs, and the item's sequence number.
     records: VecDeque<(u64, u64)>,
 }
 
@@ -46,7 +46,7 @@ impl PeerSpool {
     /// [`SegmentError`]: its files cannot be read.
     pub(super) fn open(dir: PathBuf, fsync: bool) -> Result<Opened, SegmentError> {
         let mut spool = Self { dir, fsync, files: None, records: VecDeque::new() };
-        // An interrupted rewrite leaves items duplicated and out of order.
+        // Key by sequence number: an interrupted compaction leaves duplicates, out of order.
         let (mut found, mut done) = (BTreeMap::new(), 0);
         if spool.dir.exists() {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_rewrite_neither_loses_nor_resurrects_items() {
+    fn interrupted_compaction_neither_loses_nor_restores_items() {
         let dir = tempfile::tempdir().unwrap();
         let open = || PeerSpool::open(dir.path().join("2"), false).unwrap();
         open().spool.append(7, &[1, 2, 3, 4, 1, 2].map(item)).unwrap();

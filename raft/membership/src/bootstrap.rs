@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_seed_blocks_bootstrap_unless_alone_is_set() {
+    fn unresponsive_seed_blocks_bootstrap_unless_the_operator_overrides_it() {
         assert_eq!(bootstrap_refusal(SeedStatus::Silence, false), Some(BootstrapRefusal::Silent));
         assert_eq!(bootstrap_refusal(SeedStatus::Silence, true), None);
         assert_eq!(

@@ -42,13 +42,13 @@ mod tests {
     }
 
     #[test]
-    fn same_name_with_another_id_in_older_cluster_is_a_duplicate() {
+    fn bootstrapped_cluster_is_a_duplicate_if_its_node_is_sought_under_another_id() {
         assert!(second_at(Stage::Bootstrapped, (1, "n1@a")));
         assert!(second_at(Stage::Bootstrapping, (1, "n1@a")));
     }
 
     #[test]
-    fn other_name_same_id_or_joined_node_is_not_a_duplicate() {
+    fn cluster_is_no_duplicate_if_node_joined_kept_its_id_or_has_another_name() {
         assert!(!second_at(Stage::Bootstrapped, (1, "n2@a")), "this address was another node's");
         assert!(!second_at(Stage::Member, (1, "n1@a")), "it joined, or was recovered");
         assert!(!second_at(Stage::Bootstrapped, ME), "same node ID, so the disk is intact");
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn member_that_may_have_missed_a_removal_is_not_current() {
+    fn membership_view_is_outdated_if_the_member_may_have_missed_a_removal() {
         let (two, three) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3]));
         assert!(is_current(true, &three, 2));
         assert!(!is_current(false, &three, 2));

@@ -51,7 +51,8 @@ impl Stage {
         match self {
             Self::Bootstrapping => Resume::Initialize,
             Self::Joining if !has_log => Resume::AskAgain,
-            // A node with a log may be a voter. Without it there may be no quorum to answer a join.
+            // Do not repeat the join if the node has a log: it may be a voter, and the cluster may
+            // have no quorum to answer the join until this node runs.
             Self::Joining | Self::Member | Self::Left | Self::Bootstrapped | Self::Second => {
                 Resume::Serve
             }
@@ -90,7 +91,7 @@ pub enum UnusableData {
     /// The Raft data is missing, and with it the node's vote.
     RaftDataGone,
     HasLeft,
-    /// See [`Stage::Second`].
+    /// The node bootstrapped a duplicate of an existing cluster; see [`Stage::Second`].
     IsSecond,
 }
 
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_keeps_the_first_cluster_it_adopts() {
+    fn node_stays_in_the_first_cluster_that_it_enters() {
         let mut cluster = None;
         adopt(&mut cluster, [1; 16], "east");
         assert!(!is_member(cluster.as_ref()), "no log entry has arrived yet");

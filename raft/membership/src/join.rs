@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn other_waiting_seeds_are_reported_only_once() {
+    fn seeds_that_have_no_cluster_yet_are_reported_only_once() {
         let t0 = Instant::now();
         let mut attempt = JoinAttempt::new(t0, vec!["a".into()], None);
         for others_waiting in [true, false] {

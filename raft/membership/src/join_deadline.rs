@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_ends_the_join_at_once_or_after_grace_if_seeds_are_silent() {
+    fn refusal_fails_the_join_at_once_unless_another_seed_may_still_answer() {
         let t0 = Instant::now();
         let mut deadline = JoinDeadline::new(t0, None);
         assert!(matches!(deadline.round(t0, vec![no()]), Err(NotJoined::Refused { .. })));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_seeds_time_out_and_a_waiting_seed_resets_the_timeout() {
+    fn join_timeout_restarts_when_a_seed_answers_that_it_has_no_cluster() {
         let (t0, limit) = (Instant::now(), Duration::from_secs(60));
         let mut deadline = JoinDeadline::new(t0, Some(limit));
         assert!(deadline.round(t0 + limit / 2, vec![silent()]).is_ok());

@@ -98,7 +98,7 @@ pub fn admit<'a>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Learner {
     pub id: NodeId,
-    /// How far it is behind the leader, in entries.
+    /// How many log entries the learner is behind the leader.
     pub lag: Option<u64>,
     /// Whether the leader can currently reach the learner.
     pub answers: bool,
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_move_to_a_free_address() {
+    fn member_may_change_to_an_address_that_no_other_member_has() {
         assert_eq!(ask(2, info("n2@b", "b:2", 2)), Ok(JoinDecision::Move));
         let refused = ask(2, info("n2@b", "a:1", 2));
         assert!(matches!(refused, Err(MembershipRefusal::AddressTaken { .. })));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn least_lagging_learner_is_promoted_below_the_voter_limit() {
+    fn least_lagging_learner_is_promoted_while_there_are_too_few_voters() {
         let learner = |id, lag| Learner { id, lag, answers: true };
         let learners =
             [learner(4, Some(101)), learner(5, Some(3)), learner(6, None), learner(7, Some(3))];

@@ -121,7 +121,7 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
 #[must_use]
 pub fn due(member_set: &MemberSet, voters_max: usize, learners: &[Learner]) -> Option<Goal> {
     match &*member_set.voters {
-        // A change is in flight, and the caller that started it waits for its commit.
+        // Start nothing while a membership change is uncommitted; its initiator awaits the commit.
         _ if !member_set.is_committed => None,
         [voters] => next_voter(voters.len(), voters_max, learners).map(Goal::Voter),
         [] => None,
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_voter_change_completes_before_a_new_goal() {
+    fn unfinished_voter_change_completes_before_the_next_change_starts() {
         let mut members = member_set(&[1, 2, 3, 4], &[&[1, 2, 3], &[1, 2]]);
         steps(&mut members, &Goal::Voter(4));
         assert_eq!(members, member_set(&[1, 2, 4], &[&[1, 2, 4]]));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn every_goal_waits_while_the_membership_is_uncommitted() {
+    fn every_change_waits_while_the_current_membership_is_uncommitted() {
         let uncommitted = |voters| MemberSet { is_committed: false, ..member_set(&[1, 2], voters) };
         let learners = [Learner { id: 2, lag: Some(0), answers: true }];
         for members in [uncommitted(&[&[1]]), uncommitted(&[&[1], &[1, 2]])] {

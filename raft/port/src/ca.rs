@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_overlong_or_injecting_names_are_refused() {
+    fn empty_or_overlong_names_and_names_with_unsafe_characters_are_refused() {
         for name in ["", "a b", "x\n", "n1,O=evil", &"n".repeat(65)] {
             assert!(matches!(ClusterCa::create(name, now()), Err(CaError::BadName { .. })));
         }

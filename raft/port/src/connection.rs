@@ -164,7 +164,7 @@ pub(crate) struct OutFrame {
 const HEAD_MAX: usize = 16;
 
 impl OutFrame {
-    /// `head` writes at most [`HEAD_MAX`] bytes.
+    /// Creates a frame. `head` writes its header, of at most [`HEAD_MAX`] bytes.
     pub(crate) fn new(kind: FrameKind, head: impl FnOnce(&mut &mut [u8]), body: Bytes) -> Self {
         let mut bytes = [0; HEAD_MAX];
         let mut rest = &mut bytes[..];

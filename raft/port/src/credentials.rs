@@ -88,7 +88,7 @@ impl Credentials {
         let ca = made.ca.as_ref().ok_or(CaError::NoCaKey)?;
         let staged = dir.with_extension("new");
         if staged.exists() {
-            // Left over from a crash before the rename. It was never used, so remove it.
+            // A staging directory left by a crash before its rename was never used, so remove it.
             fs::remove_dir_all(&staged).map_err(at("removing a leftover directory", &staged))?;
         }
         make_private_dir(&staged)?;
@@ -258,7 +258,8 @@ fn read_private(dir: &Path, name: &str) -> Result<String, CaError> {
     read(dir, name)
 }
 
-/// Only warns instead of failing, because some platforms mount secrets with such permissions (A8).
+/// Warns if other users can read a private key file. This is no error, because some platforms mount
+/// secrets with such permissions (A8).
 fn warn_if_readable_by_others(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
     if let Ok(meta) = fs::metadata(path)

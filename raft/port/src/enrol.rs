@@ -214,7 +214,7 @@ fn decide(
 ) -> Result<String, &'static str> {
     let token = ca.token_with(request.expires_unix_s, request.serial);
     let message = message(session, &request.node_name, &request.request_der);
-    // Compares in constant time.
+    // `verify` compares the MAC in constant time, so timing reveals nothing about the token.
     hmac::verify(&mac_key(&token), &message, &request.mac).map_err(|_| REFUSED_TOKEN)?;
     let now_unix_s = u64::try_from(now.unix_timestamp()).unwrap_or_default();
     if token.expires_unix_s != 0 && token.expires_unix_s < now_unix_s {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn token_proof_is_bound_to_tls_session_name_and_key() {
+    fn token_proof_is_invalid_for_another_tls_session_node_name_or_key() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let token = ca.token(None, now());
         let good = || request(&token);

@@ -19,11 +19,11 @@ const NAME_BYTES_MAX: usize = 255;
 /// What a connection is for. Each purpose has its own socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Small consensus requests.
+    /// Raft's consensus requests, which are small.
     Raft,
     /// Ordered one-way messages. The value is the channel number.
     Wire(u16),
-    /// Status, metrics, hand-over, forwarding.
+    /// Requests between members: status, metrics, session hand-over and forwarded requests.
     Query,
     /// A node that is not a member yet asks to become one.
     Join,
@@ -54,7 +54,7 @@ pub struct Hello {
     pub protocol_version: u16,
     pub protocol_oldest: u16,
     pub purpose: Purpose,
-    /// Runs with `--dev`: plain text, loopback only.
+    /// Whether the sender runs with `--dev`: plain text, loopback only.
     pub dev: bool,
     pub cluster_id: Option<ClusterId>,
     pub cluster_name: String,

@@ -268,8 +268,8 @@ async fn accept_tls(
     Ok(None)
 }
 
-/// Classifies a TLS failure. An alert suggests that the peer has another cluster CA. It is only
-/// logged, because an unauthenticated peer cannot prove that this node belonged to its cluster.
+/// Classifies a TLS failure. A TLS alert from the peer suggests that it trusts another cluster CA.
+/// The node only logs that, because the claim of an unauthenticated peer cannot be trusted.
 fn classify_tls_error(error: std::io::Error) -> AdmitError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
@@ -347,8 +347,8 @@ impl Shared {
         let runtime = handler.runtime().unwrap_or_else(Handle::current);
         let mut serving = AbortOnDrop(runtime.spawn(async move {
             if let Err(error) = io.move_here() {
-                // Possibly out of file descriptors. The wire still works, with more cross-thread
-                // wake-ups.
+                // The socket could not move to the handler's runtime, perhaps for lack of file
+                // descriptors. The wire still works, with more cross-thread wake-ups.
                 tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
             }
             let open = |inbound| handler.open(peer, channel, inbound);

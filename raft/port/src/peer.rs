@@ -310,7 +310,8 @@ struct Driver {
     shared: Arc<PeerShared>,
     purpose: Purpose,
     stream: watch::Sender<StreamState>,
-    /// Publishes the peer's state. Only the driver of the raft connection has this.
+    /// Publishes whether the peer is reachable. Set only for the raft connection, not the query
+    /// one.
     public: Option<watch::Sender<PeerState>>,
 }
 

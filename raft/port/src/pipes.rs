@@ -23,10 +23,10 @@ use crate::wire::{WireAcker, WireInbound, WireSession, WireTx};
 
 /// Maximum number of unread bytes of a pipe in one direction.
 const WINDOW: usize = 64 * 1024;
-/// Credit is returned in steps of half a window, so that the writer can use the other half
-/// meanwhile.
+/// The reader returns flow-control credit in steps of half a window, so that the writer can use the
+/// other half meanwhile.
 const CREDIT_STEP: usize = WINDOW / 2;
-/// Small pieces are batched into one frame up to about this size.
+/// Data and control messages of all pipes are batched into one frame up to about this size.
 const FRAME_BYTES: usize = 64 * 1024;
 const PIECES_AT_ONCE: usize = 1_024;
 
@@ -90,10 +90,11 @@ impl End {
 type SharedEnd = Arc<Mutex<End>>;
 
 struct Shared {
-    /// `None` once the wire has ended.
+    /// The local ends of the open pipes, by pipe number. `None` once the wire has ended.
     ends: Mutex<Option<HashMap<u32, SharedEnd>>>,
-    /// The outgoing pieces. The queue is bounded by the credit of all pipes and, for `OPEN` pieces,
-    /// by the number of clients that may be connecting.
+    /// The outgoing data and control messages of all pipes. The queue is bounded by the pipes'
+    /// flow-control credit and, for `OPEN` messages, by the number of clients that may be
+    /// connecting.
     out: mpsc::UnboundedSender<Piece>,
     next: AtomicU32,
 }
@@ -262,7 +263,7 @@ impl Drop for Pipe {
     }
 }
 
-/// The side that opens pipes.
+/// The side of a wire that opens pipes (per-client byte streams) over it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Pipes")]
 pub struct Pipes(Arc<Shared>);

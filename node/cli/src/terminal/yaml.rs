@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nested_values_are_indented_and_ambiguous_words_quoted() {
+    fn nested_json_renders_as_indented_yaml_with_ambiguous_strings_quoted() {
         let value = json!({ "a": { "b": [1, { "c": "on" }], "d": [] }, "e f": "x:y", "g": "word" });
         let expected =
             "a:\n  b:\n    - 1\n    -\n      c: \"on\"\n  d: []\n\"e f\": \"x:y\"\ng: word\n";

@@ -259,7 +259,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Consumes unquoted text up to whitespace, a comment or a forbidden character.
+    /// Consumes unquoted text up to whitespace, a comment or a character that HOCON allows only in
+    /// quotes.
     fn bare(&mut self, more: impl Fn(char) -> bool) -> &'a str {
         let rest = self.cursor.rest();
         let end = rest

@@ -22,7 +22,8 @@ const DEPTH_MAX: usize = 128;
 const COST_MAX: usize = 64 << 20;
 const COST_OF_REFERENCE: usize = 512;
 
-/// The error is boxed to keep stack frames small, because resolution recurses deeply.
+/// The result of resolving a value. The error is boxed to keep stack frames small, because
+/// resolution recurses deeply.
 type Resolved<T = Option<Node>> = Result<T, Box<ConfigError>>;
 
 struct Resolver<'a> {
@@ -129,8 +130,8 @@ impl<'a> Resolver<'a> {
     ) -> Resolved<(Option<Node>, bool)> {
         let whole = match joined.parts.as_slice() {
             [(_, Piece::Reference(target))] if !path.is_empty() => {
-                // Resolve only the requested path, because the rest of the target may refer back to
-                // this key.
+                // Resolve only the requested path, because other fields of the substituted section
+                // may refer back to this key.
                 return Ok((self.reference(target, path)?, false));
             }
             [(_, piece)] => self.piece(piece, joined, slot)?,

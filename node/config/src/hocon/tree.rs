@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 4 << 20;
 const INCLUDE_DEPTH_MAX: usize = 16;
 /// Maximum number of files, including the main one.
 const FILES_MAX: usize = 256;
-/// The key of the links, which expand `${…}` in quoted certificate paths themselves.
+/// The key of the link list. Links expand `${…}` in quoted certificate paths themselves.
 const LINKS: &str = "cluster.links";
 
 /// The assignments to one key, or to one element of a list.
@@ -32,7 +32,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Whether the slot contains a substitution or `+=`, and so depends on other values.
+    /// Whether this key's assignments contain a substitution or `+=`, and so depend on other
+    /// values.
     fn has_references(&self) -> bool {
         self.layers.iter().any(|layer| match layer {
             Layer::Section(fields) => fields.values().any(Self::has_references),
@@ -362,7 +363,8 @@ fn has_variable(text: &str) -> bool {
     })
 }
 
-/// Returns the fields of the slot's newest layer, after adding a section layer if that is not one.
+/// Returns the fields of a key's newest assignment. If that is not a section, first assigns an
+/// empty section to the key.
 fn fields(slot: &mut Slot) -> &mut IndexMap<String, Slot> {
     if !matches!(slot.layers.last(), Some(Layer::Section(_))) {
         slot.layers.push(Layer::Section(IndexMap::new()));

@@ -153,7 +153,7 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("flapping_detect.*", Ignored("connects are counted per client ID only")),
     ("limiter", Absent(RATES)),
     ("quota", Absent(RATES)),
-    // Access.
+    // Authentication and authorization.
     ("authn", Moved("authentication")),
     ("authz", Moved("authorization")),
     ("authentication.*.precondition", Absent("all sources are always tried in order")),

@@ -100,7 +100,7 @@ pub(crate) fn explain(
     if let NodeValue::Map(fields) = &node.value
         && has_parts(path)
     {
-        // Report every field, even if one of them is unknown.
+        // `count` visits all fields, so an unknown one does not hide the messages for the others.
         let known = fields
             .iter()
             .filter(|(key, node)| explain(&path.child(key.as_str()), node, errors, warnings));
@@ -174,11 +174,12 @@ pub(crate) fn close_removed(tree: &mut Node) {
     }
 }
 
-/// Field names, each with its supported values.
+/// The fields that select the type of an authenticator or rule source, each with the values that
+/// SpanMQ supports.
 type Fields = &'static [(&'static str, &'static [&'static str])];
 
-/// The lists whose entries have many types in EMQX. Each has the fields that select the type with
-/// their supported values, and the advice for unsupported types.
+/// The lists of authenticators and rule sources, for which EMQX has more types than SpanMQ. Each
+/// entry has the list's key, its type-selecting fields, and the advice for unsupported types.
 const KINDS: [(&str, Fields, &str); 2] = [
     (
         "authentication",
@@ -192,8 +193,8 @@ const KINDS: [(&str, Fields, &str); 2] = [
     ),
 ];
 
-/// Reports entries of an unsupported type and disables them, to avoid a separate error for each of
-/// their fields.
+/// Reports authenticators and rule sources of an unsupported type and disables them, to avoid a
+/// separate error for each of their fields.
 pub(crate) fn explain_kinds(
     tree: &mut Node,
     errors: &mut Vec<ConfigError>,
@@ -215,7 +216,7 @@ pub(crate) fn explain_kinds(
             let Some((name, _)) = kinds.iter().find(|kind| is_other(kind)) else { continue };
             let is_known = |kind: String| !kind.is_empty() && KNOWN_KINDS.contains(&kind.as_str());
             if !field(name).is_some_and(is_known) {
-                // Probably a typo, which is reported later like any other invalid value.
+                // EMQX has no such type either, so it is reported later as an invalid value.
                 continue;
             }
             let key = list.child((index + 1).to_string()).child(*name);

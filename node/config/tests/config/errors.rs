@@ -131,14 +131,14 @@ fn invalid_secret_is_not_quoted_in_the_error() {
 }
 
 #[test]
-fn non_loopback_api_requires_tls_or_insecure() {
+fn non_loopback_api_requires_tls_or_the_insecure_setting() {
     one_error(
         "dashboard.listeners.http.bind = \"0.0.0.0:18083\"",
         "1:1: `dashboard.listeners.http.bind`: 0.0.0.0:18083 would serve the API without TLS beyond \
          this machine; use `dashboard.listeners.https`, or --insecure if you must",
     );
     config("insecure = true, dashboard.listeners.http.bind = \"0.0.0.0:18083\"");
-    // A bare port stays on loopback.
+    // A `bind` with only a port number keeps the API on loopback.
     let port = config("dashboard.listeners.http.bind = 8080").config.dashboard.listeners.http;
     assert_eq!(port.bind.0.to_string(), "127.0.0.1:8080");
 }
@@ -248,7 +248,7 @@ fn two_links_to_one_cluster_are_refused() {
 }
 
 #[test]
-fn default_password_public_is_rejected() {
+fn well_known_emqx_password_is_rejected_as_default_password() {
     one_error(
         "dashboard.default_password = public",
         "1:1: `dashboard.default_password` is a well-known default password; leave it out to get a random one",

@@ -28,7 +28,7 @@ const GUIDE: &str = r#"cluster {
 "#;
 
 #[test]
-fn guide_example_loads_without_its_ellipses() {
+fn emqx_guide_example_loads_once_its_ellipses_are_removed() {
     let files = Files::with_config(&GUIDE.replace("...", ""))
         .and("/etc/spanmq/etc/certs/client/emqx-us-east.pem", "-----BEGIN CERTIFICATE-----");
     let loaded = files.load(&[], Flags::default()).unwrap_or_else(|errors| panic!("{errors:#?}"));

@@ -64,7 +64,7 @@ fn kind(schema: &Value) -> String {
     format!("{}{}", type_name(schema), range(schema).unwrap_or_default())
 }
 
-/// The name of a type in the table at the top of the page.
+/// Returns the name of a value's type, as listed in the table of types in `docs/configuration.md`.
 fn type_name(schema: &Value) -> &'static str {
     match schema["format"].as_str().or(schema["type"].as_str()) {
         Some("boolean") => "boolean",
@@ -172,7 +172,7 @@ fn reference() -> String {
 }
 
 #[test]
-fn types_are_named_with_their_ranges() {
+fn type_column_shows_the_type_name_with_its_allowed_range() {
     let mut table = String::new();
     rows("", &schema(), &mut table);
     for (key, kind) in [

@@ -163,7 +163,7 @@ fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
 }
 
 #[test]
-fn includes_substitutions_and_concatenation_work() {
+fn included_and_substituted_values_load_with_their_origin() {
     let files = Files::with_config(
         "include \"base.conf\"\nbase = \"/srv\"\nnode.data_dir = ${base}/data\nmqtt {\n  include file(\"mqtt\")\n}\n\
          log.console.level = ${?LEVEL}\nnode.name = \"n@\"${HOST}\n",
@@ -187,7 +187,7 @@ fn includes_substitutions_and_concatenation_work() {
 }
 
 #[test]
-fn includes_may_be_absent_unless_required_and_must_not_loop() {
+fn include_fails_only_if_circular_or_required_but_missing() {
     let empty = config("").warnings[0].to_string();
     assert!(empty.contains("`--config`") && empty.contains("the file is empty"), "{empty}");
     let loaded = config("include \"none.conf\"");
@@ -219,14 +219,14 @@ fn secrets_can_be_read_from_files() {
 }
 
 #[test]
-fn short_entry_at_end_of_file_is_parsed() {
+fn last_entry_of_only_a_few_characters_is_parsed() {
     assert_eq!(common::errors("i=1"), ["1:1: unknown key `i`"]);
     config("dev=on");
     config("mqtt {max_inflight = 1,},");
 }
 
 #[test]
-fn many_substitutions_are_allowed() {
+fn file_with_two_hundred_substitutions_loads() {
     let mut text = String::from("base = 3\n");
     for index in 0..200 {
         text.push_str(&format!("listeners.tcp.l{index}.tcp_options.backlog = ${{base}}\nlisteners.tcp.l{index}.bind = 0\n"));
@@ -235,7 +235,7 @@ fn many_substitutions_are_allowed() {
 }
 
 #[test]
-fn api_https_needs_a_bind_and_bind_zero_disables_listeners() {
+fn api_listener_is_disabled_by_bind_zero_or_by_https_without_bind() {
     let stock = "dashboard.listeners { http.bind = 18083\n https { ssl_options { certfile = c, keyfile = k } } }";
     let files = Files::default().and("/etc/spanmq/c", "x").and("/etc/spanmq/k", "x");
     let load = |text: &str, addresses: &str| {

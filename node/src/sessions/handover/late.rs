@@ -9,11 +9,13 @@ use spanmq_state::NodeId;
 
 use super::requests::{fence_of, send_late};
 
-/// Delay before a batch of late messages is sent again.
+/// Delay before retrying to forward late messages (those that arrived after their session moved).
 pub(crate) const LATE_RETRY: Duration = Duration::from_secs(2);
-/// Interval between fence requests to the nodes that may still hold late messages.
+/// Interval between requests that ask peers to flush their queued messages for sessions that have
+/// left this node.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which late messages are forwarded.
+/// Interval at which messages for sessions that have left this node are forwarded to the new
+/// owners.
 const FORWARD_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls the nodes that may still hold messages for sessions that have moved away, until each has
@@ -21,8 +23,8 @@ const FORWARD_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
     loop {
         tokio::time::sleep(FENCE_INTERVAL).await;
-        // A lease ensures that this node, and so each fenced peer, knows the current session
-        // owners.
+        // Require a lease, so that this node knows the current session owners. Each peer catches up
+        // with this node's state before it flushes, and then knows them too.
         if !raft.lease_held() {
             continue;
         }

@@ -1,4 +1,5 @@
-//! The transport of `mqtt/src/worker/handover`, and **to be deleted** with it. Add nothing here.
+//! The node-to-node requests for session hand-over (`mqtt/src/worker/handover`). This module is
+//! **to be deleted** together with that one, so add nothing here.
 
 pub(crate) mod late;
 pub(crate) mod requests;

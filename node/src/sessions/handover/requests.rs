@@ -18,8 +18,8 @@ use crate::query_kind::QueryKind;
 const VERSION: u8 = 2;
 /// Timeout for one response from a session's previous owner, excluding transfer time.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// How long a node may take to flush its wire for a fence. A node that takes longer will soon lose
-/// its lease.
+/// How long a peer may take to flush its queued messages to a session's previous owner. A peer that
+/// takes longer will soon lose its lease.
 const FENCE_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum bytes of session state per response. A frame holds 16 MiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
@@ -42,7 +42,8 @@ impl HandoverRequest {
         let mut out = vec![VERSION];
         out.extend(self.epoch.to_be_bytes());
         out.extend(self.offset.to_be_bytes());
-        // A cluster has fewer than 65,536 nodes.
+        // The count is a `u16`. Truncating is harmless, because a cluster has fewer nodes than
+        // that.
         let pending_sources =
             &self.pending_sources[..self.pending_sources.len().min(usize::from(u16::MAX))];
         out.extend((pending_sources.len() as u16).to_be_bytes());
@@ -177,8 +178,8 @@ pub(crate) async fn send_late(
     answer.is_ok_and(|answer| *answer == [1])
 }
 
-/// If `home` still owes late messages for this session, returns the node and epoch under which it
-/// owned the session.
+/// If `home` must still forward messages to this session's new owner, returns the node and epoch
+/// under which `home` owned the session.
 pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<Holder> {
     let state = raft.state();
     let orphans = &state.sessions().get(client_id)?.orphans;

@@ -25,9 +25,10 @@ use super::records;
 /// The link settings that affect publishing. Workers read them without locks.
 pub(crate) struct LinkPolicy {
     pub(crate) crossings: ArcSwap<Crossings>,
-    /// Fast path: lets clusters with only plain links skip loading `crossings`.
+    /// Whether any link has a `send`, prefix, transit or retained sync setting. If none has,
+    /// publishes skip loading `crossings`.
     has_crossings: AtomicBool,
-    /// The feature level of the cluster.
+    /// The cluster's feature level, which enables features only once all members support them.
     level: AtomicU32,
     signature: Arc<str>,
     node: NodeId,
@@ -121,8 +122,8 @@ impl LinkPolicy {
             other => return other,
         };
         let link = of.origin.link().map(|link| &**link);
-        // Another cluster's MQTT link is a client here. Clamp client timestamps that lie in the
-        // future.
+        // Another cluster's MQTT link connects as an ordinary client and reports each message's
+        // write time. Any client could do so, so clamp times that lie in the future.
         let reported_ms = trail(of).and_then(|trail| trail.written_ms).filter(|_| link.is_none());
         let stamp = Stamp::new(
             reported_ms.map_or(of.timestamp_ms, |ms| ms.min(wall_ms())),
@@ -147,7 +148,7 @@ pub(crate) fn dated_page(
     let written = page.into_iter().map(|(topic, stored)| {
         let message = stored.message.map(move |bytes| {
             let message = decode_message(&bytes, Instant::now(), Duration::ZERO).ok();
-            // The worker reports and skips a message that it cannot decode.
+            // On failure, return empty bytes, which the worker logs as undecodable and skips.
             message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
         });
         Retained { topic: topic.into(), message, expiry_at_ms: stored.expiry_at_ms }

@@ -104,8 +104,8 @@ pub(crate) fn to_message(
     })
 }
 
-/// Builds the upstream's response to a link control request, which is published like any other
-/// message (W-2).
+/// Builds this cluster's response to a remote's link control request. The response is published
+/// like any other message (W-2).
 pub(crate) fn answer(
     topic: &str,
     correlation_data: bytes::Bytes,

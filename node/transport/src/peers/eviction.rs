@@ -16,8 +16,7 @@ use tokio::sync::oneshot;
 
 use super::PeerQueue;
 
-/// Number of obsolete spool records tolerated, beyond one per live record, before the spool is
-/// compacted.
+/// The spool is compacted once its obsolete records outnumber its live records by more than this.
 const WASTE_MAX: usize = 1_024;
 
 /// The messages to evict, and the sessions that lose them.

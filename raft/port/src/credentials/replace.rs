@@ -15,7 +15,7 @@ use crate::ca::ClusterCa;
 use crate::error::CaError;
 use crate::secret::ClusterSecret;
 
-/// Holds the old and the new CA certificate while both are trusted.
+/// The file that holds the old and the new CA certificate while both are trusted.
 const ALSO_TRUSTED_FILE: &str = "also-trusted.pem";
 /// Staging directory for the complete files of the new CA, until they have replaced the current
 /// ones.
