@@ -3,8 +3,8 @@
 use spanmq_api_model::MqttAddresses;
 use spanmq_state::State;
 
-/// Placeholder for this cluster's address in the link settings that the `unknown_cluster` advice
-/// suggests.
+/// Stands for this cluster's address in the advice for an `unknown_cluster` link error, which
+/// suggests the link settings to create at the remote.
 const PLACEHOLDER: &str = "ADDRESS-OF-THIS-CLUSTER:1883";
 
 /// The first TCP and the first TLS listener that each member has announced, including members that

@@ -58,8 +58,8 @@ impl AuditLog {
     }
 
     /// Adds a record and logs it. Returns a blocking closure that writes the record to disk, which
-    /// the caller must run. Returns `None` if the log is in memory only, or if enough writers are
-    /// already waiting, one of which will write this record too.
+    /// the caller must run. Returns `None` if the log is in memory only, or if the maximum number
+    /// of writers already wait for the disk; one of them then writes this record too.
     pub fn record(self: &Arc<Self>, entry: AuditEntry) -> Option<impl FnOnce() + Send + use<>> {
         tracing::info!(
             source = entry.source,
@@ -103,7 +103,7 @@ pub(crate) struct AuditBody(pub(crate) Value);
 
 impl AuditBody {
     pub(crate) fn of(body: &Value) -> Self {
-        // The link configuration has its own redaction, which knows the secret HTTP headers.
+        // Apply the link configuration's redaction first: it knows which HTTP headers are secret.
         let redacted = redacted(&spanmq_link_protocol::config::redact(body));
         if redacted.to_string().len() > BODY_BYTES_MAX {
             return Self(Value::String("(too long to be kept)".to_owned()));

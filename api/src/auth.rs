@@ -168,8 +168,8 @@ fn permit(identity: &Identity, method: &Method, path: &str) -> ApiResult<()> {
     check_scope(key, path)
 }
 
-/// For linearizable paths, waits until this node has caught up with the leader. If that fails, a
-/// read returns `Ok(true)` to mark its result as stale, and a write is refused.
+/// If the path requires up-to-date state, waits until this node has caught up with the leader. If
+/// that fails, a read returns `Ok(true)` to mark its result as stale, and a write is refused.
 async fn catch_up_if_needed(
     shared: &Shared,
     request: &ServiceRequest,

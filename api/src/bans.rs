@@ -51,6 +51,8 @@ pub(crate) fn delete(name: &str, expected: Option<Revision>) -> Command {
     Command::Access(AccessCommand::Delete { kind: AccessKind::User, name: name.into(), expected })
 }
 
+/// Validates a REST request for a new ban and converts it to a ban.
+///
 /// # Errors
 /// A message that names the invalid field and the values that it accepts.
 pub(crate) fn parse(new: NewBan, by: &str, now_s: u64) -> Result<Ban, String> {
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn csv_allows_empty_cells_and_errors_name_the_line() {
+    fn csv_import_accepts_empty_cells_but_rejects_bad_rows_by_line_number() {
         let text = "as,who,by,reason,at,until\nclientid,c1,,,,\npeerhost,10.0.0.1,ann,\"a, b\",5,2030-01-01T08:00:00+08:00\n";
         let bans = from_csv(text, 9).unwrap();
         assert_eq!((bans[0].at_s, bans[0].until_s, &*bans[0].by), (9, None, "file"));

@@ -117,6 +117,8 @@ pub(crate) fn if_match(request: &HttpRequest) -> Result<Option<Revision>, ApiErr
         .ok_or_else(|| ApiError::bad_request("If-Match must be the ETag of an earlier response"))
 }
 
+/// Deserializes a JSON request body as a `T`.
+///
 /// # Errors
 /// 400 with the path of each invalid field.
 fn checked<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {

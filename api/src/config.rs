@@ -10,14 +10,14 @@ use spanmq_access::Secret;
 
 use crate::ports::ProviderHttp;
 
-/// `dashboard.oidc`; the configuration reference explains each setting.
+/// Settings for single sign-on with OpenID Connect (`dashboard.oidc`).
 #[derive(Debug, Clone)]
 pub struct OidcConfig {
     /// URL of the provider.
     pub issuer: String,
     /// SpanMQ's client ID at the provider.
     pub client_id: String,
-    /// `None` for a public OAuth client.
+    /// SpanMQ's client secret at the provider. `None` for a public OAuth client.
     pub client_secret: Option<Secret>,
     /// Scopes to request in addition to `openid`.
     pub scopes: Vec<String>,

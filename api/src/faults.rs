@@ -15,7 +15,7 @@ const FAULTS_MAX: usize = 16;
 /// valid.
 pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
     let mut faults = Vec::new();
-    // The location of the last error, and the placeholder values not yet tried there.
+    // The path of the last invalid field, and the dummy values not yet tried in its place.
     let mut place = None;
     let mut untried: Vec<Value> = Vec::new();
     while let Err(error) = serde_path_to_error::deserialize::<_, T>(&value) {
@@ -40,7 +40,7 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
         let put = match (fault.is_unknown, untried.pop()) {
             (true, _) => remove(&mut value, &fault.pointer),
             (false, Some(placeholder)) => put(&mut value, &fault.pointer, placeholder),
-            // No placeholder is accepted here, so errors in later fields cannot be found.
+            // No dummy value fits this field, so deserialization cannot reach the later fields.
             (false, None) => false,
         };
         if !put {
@@ -67,7 +67,7 @@ impl Fault {
         if is_unknown || is_missing {
             let name = text.split('`').nth(1).unwrap_or_default();
             let key = format!("/{}", escaped(name));
-            // Some deserializers already include the field's name in the path.
+            // Append the field's name, unless the deserializer already put it in the error path.
             if !pointer.ends_with(&key) {
                 pointer += &key;
                 shown = if shown == "." { name.to_owned() } else { format!("{shown}.{name}") };
@@ -98,7 +98,8 @@ fn escaped(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }
 
-/// Placeholder values, one of which fits most fields. The last is tried first.
+/// Dummy values of different JSON types. They replace an invalid field, last one first, so that
+/// deserialization can continue and find further errors.
 fn placeholders() -> Vec<Value> {
     vec![json!({}), json!([]), json!(false), json!(0), json!(""), Value::Null]
 }

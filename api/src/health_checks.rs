@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The range of intervals that count as regular health checks. A shorter interval is a script that
-/// waits for the node.
+/// The range of intervals between `/readyz` requests that count as a load balancer's health checks.
+/// Faster polling is assumed to come from a script that waits for the node.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(900), Duration::from_secs(35));
 /// Number of check intervals that a drain waits. Load balancers usually need three failures in a
 /// row; one more interval covers their timeouts.
 const PERIODS_WAITED: u32 = 4;
-/// Minimum and maximum wait of a drain. The minimum covers HAProxy's defaults, even if two load
-/// balancers behind one address halve the measured interval.
+/// Minimum and maximum time that a drain waits for load balancers to notice it. The minimum
+/// suffices for HAProxy's default checks, even if two load balancers share one source address and
+/// so halve the measured interval.
 const WAITS: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(40));
 const ADDRESSES_MAX: usize = 256;
 

@@ -102,6 +102,8 @@ pub(crate) fn encode(parts: &[impl serde::Serialize]) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(parts).unwrap_or_default())
 }
 
+/// Decodes a pagination cursor into the parts of its sort key.
+///
 /// # Errors
 /// 400 if `cursor` is not a valid cursor with `N` parts.
 pub(crate) fn decode<const N: usize>(cursor: Option<&str>) -> ApiResult<Option<[String; N]>> {
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_round_trips_and_invalid_cursors_are_refused() {
+    fn decoding_accepts_an_encoded_cursor_but_refuses_invalid_ones() {
         let cursor = encode(&["a", "+/#"]);
         assert_eq!(decode::<2>(Some(&cursor)).unwrap(), Some(["a".into(), "+/#".into()]));
         assert_eq!(decode::<2>(None).unwrap(), None);

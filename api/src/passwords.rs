@@ -72,7 +72,7 @@ impl Passwords {
     ) -> ApiResult<T> {
         let (sender, mut receiver) = oneshot::channel();
         let work = self.node.hash(Box::new(move |scratch| drop(sender.send(work(scratch)))));
-        // Ignore a timeout here: the result may have arrived anyway.
+        // Ignore a timeout: the channel below tells whether the hashing job has finished.
         let _ = tokio::time::timeout(QUEUE_TIMEOUT, work).await;
         let busy = || ApiError::unavailable("Too many passwords are being checked; try again");
         receiver.try_recv().map_err(|_| busy())

@@ -79,8 +79,8 @@ pub struct MemberView {
     pub version: Arc<str>,
 }
 
-/// An alarm that a node holds only in memory, because a full disk keeps the cluster from storing
-/// it.
+/// An alarm that a node holds only in memory, because it reports a problem, such as a full disk,
+/// that can keep the cluster from storing it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalAlarm {
     /// Name of the alarm, such as `disk_full`.
@@ -152,7 +152,7 @@ pub struct AuthServiceView {
     pub answered: u64,
     /// Requests that got no usable response.
     pub failed: u64,
-    /// Requests that the queue refused.
+    /// Requests that were not sent because too many others were waiting for the service.
     pub busy: u64,
     /// Requests that were served from the cache.
     pub cached: u64,

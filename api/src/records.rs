@@ -52,7 +52,8 @@ pub(crate) struct DashboardUser {
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v")]
 enum DashboardRecord {
-    /// `user` is a `spanmq-access` record with the name and the password hash.
+    /// Version 1 of a stored web UI user. `user` holds the name and password hash, encoded by
+    /// `spanmq-access`.
     #[serde(rename = "1")]
     V1 {
         user: String,
@@ -110,7 +111,7 @@ pub(crate) struct Login {
     pub(crate) expires_ms: Millis,
     /// The latest possible expiry time, which is also the token's `exp` claim.
     pub(crate) until_ms: Millis,
-    /// Set for single sign-on logins, which have no user record to hold the role.
+    /// The role of a single sign-on user, who has no user record. `None` for other logins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) role: Option<Role>,
 }
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn records_round_trip_and_newer_versions_are_rejected() {
+    fn stored_records_decode_unchanged_unless_their_version_is_newer() {
         let user = DashboardUser {
             username: "ann".into(),
             password: hash(),

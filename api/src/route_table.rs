@@ -1,5 +1,5 @@
 //! All routes of the cluster: those in the replicated state, plus those that a single-node cluster
-//! withholds from Raft.
+//! keeps only in its broker, because no peer needs them.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -19,11 +19,11 @@ pub(crate) struct RouteTable {
 }
 
 impl RouteTable {
-    /// Takes a snapshot. The cost is linear in the number of withheld routes, so call it on the
-    /// blocking thread pool.
+    /// Takes a snapshot of all routes. It copies those that a single-node cluster keeps outside the
+    /// replicated state, which may be many, so call it on the blocking thread pool.
     pub(crate) fn of(node: &(dyn Node + 'static)) -> Self {
-        // Read the withheld routes first, so that a route that is being announced appears in at
-        // least one of the two.
+        // Read the broker's unreplicated routes before the replicated state, so that a route that
+        // moves from the former to the latter in between is not missed.
         let (withheld, state) = (node.broker().withheld_routes(), node.get(State::clone));
         let me = node.id();
         Self { state, withheld, me, only_me: RouteEntry::default().with_node(me, true) }

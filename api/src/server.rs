@@ -99,9 +99,9 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                     ApiError::bad_request(format!("Query: {error}")).into()
                 }))
                 .wrap(from_fn(auth::guard))
-                // The last middleware runs first, so paths are normalized before authentication. A
-                // proxy that replaces the prefix `/mq` of `/mq/api` with `/` produces a double
-                // slash.
+                // Merge repeated slashes before authentication (the last middleware runs first).
+                // They occur when a reverse proxy replaces a prefix such as `/mq` with `/`, which
+                // turns `/mq/api` into `//api`.
                 .wrap(NormalizePath::new(TrailingSlash::MergeOnly))
                 .service(web::scope(BASE).configure(|config| {
                     openapi::table().install(config);

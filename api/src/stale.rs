@@ -25,7 +25,7 @@ pub(crate) struct Freshness {
 }
 
 impl Default for Freshness {
-    /// Starts as if a majority had just been seen.
+    /// Starts as if this node had just been in contact with a majority of the cluster.
     fn default() -> Self {
         Self { begun: Instant::now(), seen_ms: AtomicU64::new(0) }
     }

@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-/// Longer tokens are rejected, because SpanMQ never issues them.
+/// Maximum length of a login token. SpanMQ never issues longer ones, so they are rejected.
 const BYTES_MAX: usize = 2_048;
 const HEADER: &str = r#"{"alg":"HS256","typ":"JWT"}"#;
 

@@ -68,13 +68,13 @@ pub(crate) struct Options {
     /// Also runs link workloads between two clusters of three nodes each.
     #[arg(long)]
     pub(crate) three: bool,
-    /// Route counts for lboot and xroute; each count gets its own run.
+    /// Route counts for the lboot and xroute workloads; each count gets its own run.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000])]
     pub(crate) routes: Vec<usize>,
-    /// How lcut cuts the link.
+    /// How the lcut workload interrupts the link.
     #[arg(long, value_enum, default_value = "silent")]
     pub(crate) cut: crate::proxy::Cut,
-    /// How long lcut keeps the link cut, in seconds.
+    /// How long the lcut workload interrupts the link, in seconds.
     #[arg(long, default_value_t = 3)]
     pub(crate) cut_seconds: u64,
     /// Runs only those rows of noisy, lwan20k, lwan256k and lwan10m whose names contain this text.
@@ -88,7 +88,8 @@ impl Options {
     }
 }
 
-/// The setups that `workload` runs against, SpanMQ first.
+/// The broker arrangements that `workload` runs against, SpanMQ first. The last one is the baseline
+/// for the ratios in the result table.
 pub(crate) fn setups(
     workload: &str,
     binary: &str,
@@ -99,7 +100,6 @@ pub(crate) fn setups(
     let binary = binary.to_owned();
     match workload {
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
-        // The last setup in a list is the baseline for the ratios.
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
         _ if sinks::rate(workload).is_some() => return vec![Setup::Sink { binary }],
         "noisy" => {
@@ -259,7 +259,7 @@ fn throughput(
     ])
 }
 
-/// An open loop of 20 publishers at 2,000 messages/s in total. `unmatched` of them have no
+/// A fixed-rate load of 20 publishers at 2,000 messages/s in total. `unmatched` of them have no
 /// subscriber.
 fn open_loop(unmatched: usize) -> anyhow::Result<Shape> {
     let shape = shape("q1").context("q1 has a shape")?;

@@ -13,7 +13,8 @@ use crate::scenario::Subscribing;
 use crate::wire::Version;
 
 const CLIENTS: usize = 100;
-/// Timeout, long enough for a million routes on a busy machine.
+/// Timeout for subscribing and for the route sync, long enough for a million routes on a busy
+/// machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
 pub(crate) fn run(binary: &str, routes: usize, version: Version) -> anyhow::Result<Numbers> {

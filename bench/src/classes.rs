@@ -18,7 +18,7 @@ use crate::wire::{self, Packet, Version};
 
 pub(crate) const WORKLOADS: [&str; 2] = ["lwanalarm", "llatest"];
 
-/// 20 kB/s.
+/// The emulated network path: 20 kB/s with a round trip of 600 ms.
 const LINE: Line = Line { kbit_per_s: Some(160), round_trip_ms: 600, loss_one_in: None };
 const BACKLOG: (usize, usize) = (100_000, 1_000);
 const UPDATES: (usize, usize) = (1_000_000, 100);

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_select_workloads_and_transports_independently() {
+    fn arguments_select_workloads_independently_of_plain_or_tls() {
         let of = |text: &str| {
             select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
         };

@@ -93,8 +93,8 @@ impl Fleet {
     pub(crate) fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
-            // Version 0.1.0 does not replicate sessions. It returns an error, which counts as an
-            // empty list.
+            // Version 0.1.0 has no session copies to wait for. Its error response has no `homes`,
+            // so the check passes.
             let mut homes = all["homes"].as_array().into_iter().flatten();
             anyhow::ensure!(
                 homes.all(|home| home["state"] == "ok" && home["server"] == home["home"]),
@@ -285,7 +285,7 @@ impl Fleet {
         self.link_with(remote, servers, json!({ "topics": topics }))
     }
 
-    /// [`Fleet::link`] with any settings.
+    /// Like [`Fleet::link`], but takes the link's other settings from `body`.
     pub(crate) fn link_with(
         &self,
         remote: &str,

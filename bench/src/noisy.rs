@@ -32,7 +32,8 @@ pub(crate) enum Flood {
 }
 
 impl Flood {
-    /// `Nothing` is last, because the last row is the baseline for the ratios.
+    /// All kinds of flood. `Nothing` is last, because the last row of the result table is the
+    /// baseline for the ratios.
     pub(crate) const ALL: [Self; 8] = [
         Self::Retained,
         Self::LargeRetained,

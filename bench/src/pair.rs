@@ -25,13 +25,14 @@ pub(crate) enum Setup {
     Uncompressed { binary: String },
     /// A node that sends to another over an MQTT link, as a site does.
     Site { binary: String },
-    /// One three-node cluster. Each subscriber is on the node after its publisher's.
+    /// One three-node cluster. If a publisher is on node `i`, its subscriber is on the next node.
     Cluster { binary: String, is_older: bool },
     /// Two mosquittos with a bridge for `#`, or for just the subscribed filter.
     Bridge { everything: bool },
     /// Two linked nodes, or two bridged mosquittos if `binary` is `None`, across the emulated WAN.
     OverWan { binary: Option<String> },
-    /// A row of a slow-line or traffic class workload. These workloads start their own brokers.
+    /// One transport to compare in a slow-line or traffic class workload. These workloads start
+    /// their own brokers.
     SlowLine(crate::slow_line::Transport),
     /// A three-node cluster, with one client that floods it.
     Noisy { binary: String, flood: crate::noisy::Flood },
@@ -80,8 +81,8 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    /// Starts a setup whose link or exact-filter bridge forwards `filter`. With `through_proxy`,
-    /// all connections between the two sides go through [`Pair::proxies`].
+    /// Starts the brokers of `setup`, and makes their link or bridge forward `filter`. With
+    /// `through_proxy`, all connections between the two sides go through [`Pair::proxies`].
     pub(crate) fn start(setup: &Setup, filter: &str, through_proxy: bool) -> anyhow::Result<Self> {
         let mut proxies = Vec::new();
         let mut reach = |targets: &[SocketAddr]| match through_proxy {

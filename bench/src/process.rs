@@ -10,7 +10,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-/// The workloads hold up to 10,000 connections.
+/// The open file limit to request. The workloads hold up to 10,000 connections.
 const DESCRIPTORS: u64 = 20_000;
 
 /// Raises the usual limit of 1,024 open files as far as allowed, for the generator and its children.
@@ -62,6 +62,8 @@ impl Process {
         let _ = self.child.wait();
     }
 
+    /// Checks that the process is still running.
+    ///
     /// # Errors
     /// When the process has exited. The error includes its output.
     pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
@@ -73,8 +75,8 @@ impl Process {
 
 impl Monitored for Process {
     fn cpu(&self) -> anyhow::Result<Duration> {
-        // This clock counts nanoseconds. `/proc/PID/stat` counts in 10 ms, which some workloads
-        // take in total.
+        // Use the process's CPU clock, which counts nanoseconds. The 10 ms resolution of
+        // `/proc/PID/stat` is too coarse for workloads that use only about that much CPU.
         let clock = clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         Ok(clock.now()?.into())
     }

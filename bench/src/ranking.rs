@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_rate_gives_a_ratio_above_one() {
+    fn spanmq_rate_below_another_brokers_gives_a_ratio_above_one() {
         let rounds = vec![vec![501_000.0], vec![1_002_000.0], vec![7.0]];
         assert_eq!(row("r", Best::High, rounds), "| r | 501,000 | **1,002,000** | 7 | 2.00 |\n");
     }

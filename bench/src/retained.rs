@@ -25,7 +25,8 @@ pub(crate) struct Publishers {
 pub(crate) const DEVICES: Publishers = Publishers { count: 100, window: 1 };
 /// A single client that stores all messages.
 pub(crate) const LOADER: Publishers = Publishers { count: 1, window: 100 };
-/// `DEVICES` and `LOADER` with 1,000 messages in flight, so that more messages share a disk sync.
+/// Like `DEVICES`, but with 1,000 messages in flight in total, so that more of them share a disk
+/// sync. `LOADER_1K` does the same for `LOADER`.
 pub(crate) const DEVICES_1K: Publishers = Publishers { count: 1_000, window: 1 };
 pub(crate) const LOADER_1K: Publishers = Publishers { count: 1, window: 1_000 };
 

@@ -11,8 +11,8 @@ use hdrhistogram::Histogram;
 use crate::event_loop::{Outputs, Scenario};
 use crate::wire::{self, Packet, Version};
 
-/// The publisher index in messages from [`Probing`], so that a later scenario can ignore late
-/// probes.
+/// A reserved publisher index that marks the messages of [`Probing`], so that a later scenario can
+/// ignore probes that arrive late.
 const PROBE: u64 = u64::MAX;
 /// Packet IDs up to this value are reserved for [`Probing`]. Its last PUBACKs may still be in
 /// flight, and a broker treats a publish with an ID that is in use as a duplicate.
@@ -25,7 +25,7 @@ pub(crate) struct Shape {
     pub(crate) subscribers: usize,
     pub(crate) qos: u8,
     pub(crate) payload_bytes: usize,
-    /// Undelivered messages per publisher.
+    /// Maximum number of messages per publisher that are sent but not yet delivered.
     pub(crate) window: usize,
     /// Messages a publisher writes at once.
     pub(crate) burst: usize,
@@ -33,7 +33,8 @@ pub(crate) struct Shape {
     pub(crate) has_subtopics: bool,
     /// Deliveries that each message causes.
     pub(crate) copies: usize,
-    /// The number of publishers, counted from the last, that have no subscriber.
+    /// The number of publishers that have no subscriber. They are the ones with the highest
+    /// indexes.
     pub(crate) unmatched: usize,
     /// Subscribers have persistent sessions.
     pub(crate) keep: bool,
@@ -53,8 +54,8 @@ pub(crate) struct Messages {
     pending: Vec<usize>,
     next_id: Vec<u16>,
     delivered: u64,
-    /// Deliveries before `end`. Later ones would skew the rate, because some publishers are already
-    /// idle.
+    /// The number of deliveries before `end`. Later ones are left out of the rate, because some
+    /// publishers are already idle by then.
     in_time: u64,
     start: Instant,
     end: Instant,

@@ -95,8 +95,8 @@ impl Stream {
         client: &str,
     ) -> anyhow::Result<Self> {
         let Some(config) = config else { return Ok(Self { socket, tls: None }) };
-        // rustls caches tickets by server name, which is not sent. Using the client ID makes each
-        // client resume its own session.
+        // Use the client ID as the TLS server name (SNI is off). rustls caches session tickets by
+        // that name, so each client resumes its own session.
         let name = ServerName::try_from(client.to_owned())?;
         Ok(Self { socket, tls: Some(Box::new(ClientConnection::new(config.clone(), name)?)) })
     }

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 
-/// The minimum queue of a rate-limited line: 16 full packets. Otherwise it queues two round trips
-/// of data.
+/// Minimum queue size of a rate-limited line: 16 full packets. The queue holds two round trips of
+/// data if that is more.
 const QUEUE_BYTES_MIN: u32 = 24_000;
 const NEAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 1));
 const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 2));

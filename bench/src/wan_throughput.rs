@@ -41,9 +41,9 @@ pub(crate) fn run(
     drop(clients);
     let path = path(pair.to.first().context("no subscriber address")?.ip(), tenth, length)?;
 
-    // A smaller publisher window would limit the throughput. The window cannot be unlimited either:
-    // messages held back by a packet loss arrive all at once, and must fit into the subscriber's
-    // queue.
+    // Allow 1,000 undelivered messages per publisher. Fewer would limit the throughput. Many more
+    // could overflow the subscriber's queue, because messages held back by a packet loss arrive all
+    // at once.
     let flood = Shape { window: 1_000, ..shape };
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, flood)?;
     clients.run(WARM_UP)?;

@@ -69,12 +69,12 @@ pub enum RoleName {
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// At most 64 letters, digits, `.`, `_`, `-` or `@`.
+    /// User name: at most 64 letters, digits, `.`, `_`, `-` or `@`.
     pub username: String,
-    /// At least 8 characters.
+    /// The user's password, at least 8 characters long.
     #[schema(value_type = String, format = Password, min_length = 8)]
     pub password: Secret,
-    /// Default: `administrator`.
+    /// The user's role. Default: `administrator`.
     #[serde(default)]
     pub role: RoleName,
     /// Free-text description of the user.
@@ -119,7 +119,7 @@ pub struct UserView {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewApiKey {
-    /// At most 64 letters, digits, `_` or `-`.
+    /// Name of the key: at most 64 letters, digits, `_` or `-`.
     pub name: String,
     /// Free-text description of the key.
     #[serde(default)]
@@ -130,7 +130,7 @@ pub struct NewApiKey {
     /// Expiry time in RFC 3339. If absent or `infinity`, the key never expires.
     #[serde(default)]
     pub expired_at: Option<String>,
-    /// Default: `administrator`.
+    /// The key's role. Default: `administrator`.
     #[serde(default)]
     pub role: RoleName,
     /// The parts of the API that the key may use. If absent, only the role restricts the key.
@@ -232,7 +232,7 @@ pub struct AccessCheckQuery {
     pub clientid: String,
     /// User name.
     pub username: Option<String>,
-    /// `publish` or `subscribe`.
+    /// The action to check: `publish` or `subscribe`.
     pub action: String,
     /// Topic name or filter.
     pub topic: String,
@@ -251,7 +251,7 @@ pub struct AccessCheckQuery {
 /// The decision of the access rules for one client and action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessDecision {
-    /// `allow` or `deny`.
+    /// The decision: `allow` or `deny`.
     pub result: String,
     /// The basis of the decision: `rule`, `superuser`, `reserved`, `no_match` or `malformed`.
     pub cause: String,

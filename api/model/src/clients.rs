@@ -15,7 +15,7 @@ pub struct ClientsQuery {
     pub username: Option<String>,
     /// Only user names that contain this text.
     pub like_username: Option<String>,
-    /// `connected` or `disconnected`.
+    /// Only clients in this state: `connected` or `disconnected`.
     pub conn_state: Option<String>,
     /// Only clients that are connected from this address.
     pub ip_address: Option<String>,
@@ -149,7 +149,7 @@ pub struct Client {
 /// A publish or subscription that was denied since the client last connected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeniedAction {
-    /// `publish` or `subscribe`.
+    /// The denied action: `publish` or `subscribe`.
     pub action: String,
     /// The first 256 bytes of the topic or filter.
     pub topic: String,

@@ -13,14 +13,15 @@ pub struct LinkSummary<'a> {
     /// `running`, `stalled`, `connecting`, `waiting`, `disconnected` or `stopped`; `inconsistent`
     /// if the responding nodes disagree. Pausing a link does not change its status.
     pub status: &'a str,
-    /// The first reason that a responding node reports.
+    /// The cause of the status, taken from the first responding node that reports one.
     pub reason: Option<&'a Value>,
     /// Names of the nodes that do not respond.
     pub unreachable: Vec<&'a str>,
 }
 
 impl<'a> LinkSummary<'a> {
-    /// Summarises a link's JSON object, from either REST dialect or from the event stream.
+    /// Summarises a link's JSON object, as the REST API (in EMQX's format or SpanMQ's) or the event
+    /// stream returns it.
     #[must_use]
     pub fn of(link: &'a Value) -> Self {
         let nodes = link["node_status"].as_array().into_iter().flatten();
@@ -32,7 +33,7 @@ impl<'a> LinkSummary<'a> {
         let words = responding.iter().map(|node| Self::of_node(node));
         let status = words.reduce(|all, word| match (all, word) {
             _ if all == word => all,
-            // Only the nodes that have a backlog can be stalled.
+            // Only nodes with a backlog can stall, so this mix is not an inconsistency.
             ("running", "stalled") | ("stalled", "running") => "stalled",
             _ => "inconsistent",
         });
@@ -60,13 +61,14 @@ impl<'a> LinkSummary<'a> {
             ("running", Some("backlog_stalled")) => "stalled",
             ("connecting" | "disconnected", Some("unknown_cluster")) => "waiting",
             ("connecting", None | Some("starting" | "sync_overflow" | "paused")) => "connecting",
-            // A link that retries after a failure stays disconnected between its attempts.
+            // Show a link that is retrying after a failure as disconnected, not as connecting.
             ("connecting", _) => "disconnected",
             _ => status,
         }
     }
 
-    /// The machine-readable code of a reason. The event stream sends the code as a bare string.
+    /// The machine-readable code in a link's `reason` field, which is an object in REST responses
+    /// and a bare string in the event stream.
     #[must_use]
     pub fn code(reason: &Value) -> Option<&str> {
         reason.as_str().or(reason["code"].as_str())
@@ -89,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn both_dialects_give_the_same_display_status() {
+    fn emqx_and_spanmq_status_values_give_the_same_display_status() {
         for (emqx, guide, replication, code, word) in [
             ("connected", "running", "online", None, "running"),
             ("connected", "running", "online", Some("paused"), "running"),
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_disagree_are_inconsistent_unless_one_is_only_stalled() {
+    fn differing_node_statuses_are_inconsistent_except_running_with_stalled() {
         let running = node("running", "online", None);
         let stalled = node("stalled", "online", Some("backlog_stalled"));
         let down = node("disconnected", "online", None);

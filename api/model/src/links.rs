@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// Query parameters that select the status vocabulary and the consistency of a link response.
+/// Query parameters of a link request: whether to use EMQX's status values, and whether the node
+/// may respond from its local state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkOptions {
@@ -14,7 +15,8 @@ pub struct LinkOptions {
     pub consistency: Option<String>,
 }
 
-/// Query parameters for the list of links: status vocabulary, consistency and level of detail.
+/// Query parameters for the list of links: whether to use EMQX's status values, whether the node
+/// may respond from its local state, and the level of detail.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkListOptions {
@@ -87,7 +89,7 @@ pub struct LinkBody {
     /// Whether messages received over this link may be forwarded over other links. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transit: Option<bool>,
-    /// `auto` (default), `always` or `off`.
+    /// Whether the link compresses its traffic: `auto` (default), `always` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<String>,
     /// Traffic classes, each with `name`, `topics`, `priority`, `max_age`, `buffer_share`,
@@ -117,7 +119,7 @@ pub struct LinkBody {
     /// Buffer settings that are specific to SpanMQ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer: Option<serde_json::Value>,
-    /// Restricts which clients may connect to this cluster as the remote.
+    /// Restricts which incoming MQTT connections are accepted as coming from this link's remote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbound: Option<serde_json::Value>,
 }
@@ -132,8 +134,8 @@ pub struct LinkView {
     pub revision: u64,
     /// Whether the link is paused. A paused link buffers messages without sending them.
     pub paused: bool,
-    /// The link's change counter, a hidden field in EMQX's configuration. It is the incarnation of
-    /// the actor that announces the routes of persistent sessions.
+    /// Counts changes to the link; EMQX has the same hidden configuration field. The link protocol
+    /// uses it as the incarnation when announcing the routes of persistent sessions.
     pub ps_actor_incarnation: u64,
     /// `running`, `stalled`, `connecting`, `disconnected` or `stopped`; in EMQX's dialect
     /// `connected`, `connecting` or `disconnected`. `inconsistent` if the nodes differ or one does
@@ -141,7 +143,7 @@ pub struct LinkView {
     pub status: String,
     /// The link's status on each node.
     pub node_status: Vec<serde_json::Value>,
-    /// State of the route replication, such as `online` or `connecting`.
+    /// State of the exchange of routes with the remote, such as `online` or `connecting`.
     pub replication_status: String,
     /// For a connected MQTT link: the node that holds the connection, and the features that the
     /// remote supports.
@@ -197,7 +199,8 @@ pub struct LinkEvent {
     pub at: String,
     /// The part of the link that changed state: `replication` or `forwarding`.
     pub part: String,
-    /// Name of the replication actor, or number of the forwarding connection.
+    /// What changed state: for `replication`, the name of the actor that announces routes; for
+    /// `forwarding`, the number of the connection.
     pub who: String,
     /// New state.
     pub state: String,

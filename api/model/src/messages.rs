@@ -26,7 +26,7 @@ pub struct PublishRequest {
     /// How the payload is encoded.
     #[serde(default)]
     pub payload_encoding: PayloadEncoding,
-    /// 0, 1 or 2.
+    /// QoS of the message: 0, 1 or 2.
     #[serde(default)]
     #[schema(maximum = 2)]
     pub qos: u8,
@@ -62,7 +62,7 @@ pub struct PublishProperties {
     /// MIME type.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Name and value pairs.
+    /// MQTT 5 user properties, as name and value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_properties: Option<std::collections::BTreeMap<String, String>>,
 }
@@ -99,7 +99,7 @@ pub struct RetainedQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct RetainedOfLinkQuery {
-    /// Name of the link.
+    /// Name of the link whose received retained messages are deleted.
     pub link: String,
 }
 

@@ -53,7 +53,7 @@ pub struct AuditEntry {
     pub node: String,
     /// Name of the user or API key. Empty if the caller was not authenticated.
     pub source: String,
-    /// `rest_api` or `cli`.
+    /// How the request was made: `rest_api` or `cli`.
     pub from: String,
     /// Address of the caller.
     pub source_ip: String,

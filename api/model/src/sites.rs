@@ -19,7 +19,8 @@ pub struct NewInvitation {
     pub prefix: Option<String>,
     /// Whether the site keeps copies of the retained messages of `to_site`. Default: false.
     pub sync_retained: Option<bool>,
-    /// Whether the site sends only the part of `from_site` that has subscribers at the hub. Default: false.
+    /// Whether the site sends only those topics of `from_site` that have subscribers at the hub.
+    /// Default: false.
     pub on_demand: Option<bool>,
     /// Hub addresses that the site connects to, separated by commas. Default: one listener of each
     /// member.

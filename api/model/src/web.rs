@@ -97,7 +97,8 @@ pub struct HistoryView {
 pub struct CertificateView {
     /// The node that uses the certificate.
     pub node: String,
-    /// `listener`, `client_ca`, `https`, `cluster`, `cluster_ca`, `link` or `link_ca`.
+    /// What the certificate is used for: `listener`, `client_ca`, `https`, `cluster`, `cluster_ca`,
+    /// `link` or `link_ca`.
     pub usage: String,
     /// The certificate's file, or the name of the link that uses it.
     pub source: String,

@@ -30,7 +30,7 @@ pub(super) struct RecordStore {
     records: Mutex<Records>,
     max: usize,
     dir: Option<PathBuf>,
-    /// Locked separately from `records`, so that readers never wait for the disk.
+    /// The on-disk log. It has its own lock, so that readers of `records` never wait for the disk.
     file: Mutex<File>,
     /// Number of pending [`RecordStore::store`] calls that have not read `records` yet.
     waiting: AtomicUsize,
@@ -45,7 +45,7 @@ struct Records {
 
 #[derive(Debug, Default)]
 struct File {
-    /// `None` after a failed write, until the folder can be reopened.
+    /// The open log. `None` after a failed write, until the folder can be reopened.
     log: Option<SegmentLog>,
     /// Number of records that were written, or dropped before they could be written.
     done: u64,
@@ -102,8 +102,8 @@ impl RecordStore {
     /// Writes all unwritten records to disk. Blocks on disk I/O.
     pub(super) fn store(&self) {
         let mut file = self.file.lock();
-        // Decrement before reading the records. A record that was added while `waiting` was at its
-        // limit is then written by this call.
+        // Decrement `waiting` before reading the records, so that this call also writes any record
+        // whose caller found `waiting` at its limit and therefore did not call `store`.
         self.waiting.fetch_sub(1, Ordering::AcqRel);
         let (unwritten, count) = {
             let records = self.records.lock();
@@ -145,7 +145,8 @@ impl RecordStore {
         Ok(true)
     }
 
-    /// Closes the log at shutdown. Data that is missing at the next start then counts as damage.
+    /// Closes the log at shutdown and marks it as complete, so that the next start treats a
+    /// truncated file as damage rather than as a write interrupted by a crash.
     pub(super) fn close(&self) {
         if let Some(Err(error)) = self.file.lock().log.as_mut().map(SegmentLog::close) {
             let error = &error as &dyn std::error::Error;
@@ -203,7 +204,7 @@ fn encode(entry: &AuditEntry) -> Vec<u8> {
     record
 }
 
-/// Returns `None` for a record in a newer format version.
+/// Decodes a stored audit record. Returns `None` if it has a newer format version.
 fn decode(record: &[u8]) -> Option<AuditEntry> {
     let (version, json) = record.split_first()?;
     serde_json::from_slice(json).ok().filter(|_| *version == VERSION)
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn records_survive_a_restart_and_stay_bounded() {
+    fn only_the_newest_records_up_to_the_limit_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("known");
         let kept = RecordStore::open(&dir, 10).unwrap();
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn stalled_disk_limits_waiting_writers_and_all_records_get_written() {
+    fn stalled_disk_blocks_a_limited_number_of_writers_without_losing_records() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path().join("known");
         let kept = RecordStore::open(&dir, 100).unwrap();

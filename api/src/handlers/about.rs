@@ -1,4 +1,4 @@
-//! `/about` and `/certificates`.
+//! `/about` and `/certificates`: build information, and the certificates that the nodes use.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{About, CertificateView, Page, PageMeta};

@@ -1,4 +1,4 @@
-//! `/clients`, `/subscriptions`, `/routes`.
+//! `/clients`, `/subscriptions` and `/routes`: listings for the whole cluster, and kicking clients.
 
 use std::collections::HashSet;
 
@@ -130,7 +130,8 @@ fn client_filter(
     })
 }
 
-/// Refuses a query that uses a newer filter while an older member would ignore that filter.
+/// Refuses a query whose filter was added in a recent version (`is_new`) if a member still runs an
+/// older version, which would ignore that filter.
 fn check_members_support(shared: &Shared, is_new: bool) -> ApiResult<()> {
     match is_new
         .then(|| shared.node.get(|state| state.cluster().member_below(BANS_LEVEL)))
@@ -198,8 +199,8 @@ async fn congested_first(
     };
     let first = async { if in_first { part(true).await.0 } else { Vec::new() } };
     let (mut data, (mut rest, unreachable)) = tokio::join!(first, part(false));
-    // Version 0.1.0 ignores the `congested` filter, and a session may have recovered between the
-    // two queries.
+    // Keep only clients that really are congested: 0.1.0 nodes ignore the `congested` filter, and a
+    // client may have recovered since it was selected.
     data.retain(|client| client.congestion.is_some());
     let listed: HashSet<&str> = data.iter().map(|client| client.clientid.as_str()).collect();
     rest.retain(|client| !listed.contains(client.clientid.as_str()));
@@ -414,8 +415,8 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
     Route { topic: filter.to_owned(), nodes, groups: entry.groups().iter().map(group).collect() }
 }
 
-/// The name of the member that serves the home of `node`, or the numeric ID if that member has
-/// left.
+/// The name of the member that is now the primary for the sessions that began on `node`, or the
+/// numeric ID if that member has left.
 pub(crate) fn node_name(state: &State, node: NodeId) -> String {
     let member = state.cluster().member(state.cluster().primary_of(node));
     member.map_or_else(|| node.to_string(), |member| member.name.to_string())

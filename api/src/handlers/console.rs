@@ -163,7 +163,7 @@ fn sink(answer: mpsc::Sender<bool>, events: mpsc::Sender<String>, skipped: Arc<A
     let rate = RateLimiter::direct(Quota::per_second(MESSAGES_PER_SECOND));
     Box::new(move |tapped| match tapped {
         Tapped::Subscribed(granted) => {
-            // The request may already have timed out.
+            // Ignore a send error: the HTTP request may have timed out and stopped waiting.
             let _ = answer.try_send(granted);
         }
         Tapped::Message { topic, payload, retained } => {

@@ -74,7 +74,8 @@ async fn sleep(asked: web::Json<Sleep>) -> impl Responder {
     HttpResponse::NoContent()
 }
 
-/// `actions` in the grammar of the `fail` crate: `off`, `1*panic`, `10%sleep(100)`, …
+/// Request body that configures a fail point. `actions` uses the syntax of the `fail` crate: `off`,
+/// `1*panic`, `10%sleep(100)`, …
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FailPoint {

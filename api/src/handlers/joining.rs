@@ -96,8 +96,8 @@ async fn issue(
     }
     commands.push(record.put());
     let stored = apply(&shared, commands).await;
-    // Without a majority the token's record cannot be stored. The token is still valid, unless all
-    // tokens were revoked at some point; only then is the failure reported.
+    // Storing the token's record fails without a majority. A token without a record is still valid
+    // unless "revoke all" was ever used, so report the failure only in that case.
     if shared.node.get(|state| TokenRecord::is_void(state, record.serial)) {
         stored?;
     }
@@ -187,8 +187,8 @@ async fn replace(
             "The secret is being replaced already; start or remove the members that it waits for",
         ));
     }
-    // Ignore a failure: the caller needs the new secret anyway, and the old tokens become invalid
-    // with the old CA.
+    // Ignore a failure to revoke the join tokens: the caller must still get the new secret, and the
+    // tokens become invalid anyway when the CA of the old secret is retired.
     let _ = shared.node.propose(TokenRecord::revoke_all(&state)).await;
     let answer = SecretState { secret: Some(secret), ..secret_state(&shared) };
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(answer))

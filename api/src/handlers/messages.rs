@@ -1,4 +1,4 @@
-//! `/publish`, `/publish/bulk`.
+//! `/publish` and `/publish/bulk`: publishing MQTT messages over REST.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +123,8 @@ async fn send(shared: &Shared, messages: Vec<Arc<Message>>) -> ApiResult<Outcome
     answered.ok().flatten().ok_or_else(late)
 }
 
+/// Validates a publish request and builds its MQTT message.
+///
 /// # Errors
 /// A message that names the invalid field and the problem.
 fn message(

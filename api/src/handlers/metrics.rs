@@ -107,7 +107,8 @@ fn sum(rows: Vec<NodeNumbers>) -> NodeNumbers {
     sum
 }
 
-/// Sizes of this node's copy of the replicated state.
+/// Gauges for the size of this node's replicated state: routes, sessions, retained messages and so
+/// on.
 pub(crate) fn replicated(node: &dyn Node) -> Numbers {
     let withheld = node.broker().withheld_route_count() as u64;
     node.get(|state| {

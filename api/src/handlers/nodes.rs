@@ -96,8 +96,8 @@ fn membership(table: &mut Table) {
     );
 }
 
-/// On a member, init is a no-op, so that installers can repeat it. The `waiting` module handles
-/// init on a node without a cluster.
+/// Handles `POST /cluster/init` on a node that already has a cluster: it does nothing, so that
+/// installers can repeat it. The `waiting` module handles it on a node without a cluster.
 async fn init(shared: web::Data<Shared>, _: Body<InitCluster>) -> HttpResponse {
     let cluster = shared.node.cluster_name().to_string();
     HttpResponse::Ok().json(InitClusterAnswer { cluster, founded: false })
@@ -166,8 +166,8 @@ async fn change_cluster(
     Ok(HttpResponse::Ok().json(info(&shared)))
 }
 
-/// Succeeds only for an existing member. Nodes cannot be invited; a new node must request to join,
-/// with a token.
+/// Handles EMQX's request to invite a node, which succeeds only if the node is already a member. In
+/// SpanMQ a new node must itself ask to join, with a token.
 async fn invite(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
     let view = shared.node.cluster();
     if member(&view, &name).is_ok() {

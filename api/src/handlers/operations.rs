@@ -1,4 +1,4 @@
-//! `/alarms`, `/audit`, `/features`.
+//! `/alarms`, `/audit` and `/features`: alarms, audit records and the features of this build.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{AlarmView, AlarmsQuery, AuditEntry, AuditQuery, Features};
@@ -50,7 +50,7 @@ async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> Ht
     }
     let mut rows: Vec<AlarmView> =
         shared.node.get(|state| state.alarms().history().map(|alarm| view(state, alarm)).collect());
-    // The history is stored oldest first.
+    // The alarm history is stored oldest first; list it newest first.
     rows.reverse();
     HttpResponse::Ok().json(rows)
 }
@@ -83,7 +83,8 @@ async fn clear_alarms(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Nodes that do not respond are omitted, and listed in the `x-spanmq-unreachable` header.
+/// Lists the audit records of the nodes. Nodes that do not respond are omitted, and listed in the
+/// `x-spanmq-unreachable` header.
 async fn audit(
     shared: web::Data<Shared>,
     query: web::Query<AuditQuery>,

@@ -1,4 +1,4 @@
-//! `/retainer/messages`.
+//! `/retainer/messages`: lists, shows and deletes retained messages.
 
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ async fn of_link(
     Ok((found, next))
 }
 
-/// Blocks if the payload is on disk.
+/// Converts a stored retained message to its REST form. Blocks if the payload is on disk.
 pub(super) fn view(
     retained: &spanmq_state::RetainedMessage,
     with_payload: bool,

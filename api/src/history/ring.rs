@@ -31,8 +31,8 @@ pub(crate) const OF_LINK: [Column; 7] = [
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reading {
     pub(crate) unix_ms: u64,
-    /// Rates are computed from this monotonic time, so that changes of the wall clock do not affect
-    /// them.
+    /// Monotonic time of the reading. Rates are computed from it, so that changes of the wall clock
+    /// do not affect them.
     pub(crate) uptime: Duration,
     pub(crate) published: u64,
     pub(crate) clients: usize,
@@ -46,8 +46,8 @@ pub(crate) struct LinkReading {
     pub(crate) buffered: u64,
     pub(crate) lag_ms: u64,
     pub(crate) latency_us: Option<[u64; 3]>,
-    /// Additional series by name. Names that end in `_per_s` hold counters, which are converted to
-    /// rates.
+    /// Further metrics of the link and its traffic classes, by series name. Names that end in
+    /// `_per_s` hold counters, which are converted to rates.
     pub(crate) named: BTreeMap<Arc<str>, u64>,
 }
 
@@ -58,7 +58,7 @@ struct LinkSample {
     buffered: f32,
     lag_ms: f32,
     latency_us: Option<[f32; 3]>,
-    /// Additional series by name, omitting zero values.
+    /// Further metrics of the link and its traffic classes, by series name. Zeros are omitted.
     named: Box<[(Arc<str>, f32)]>,
 }
 
@@ -131,7 +131,8 @@ impl Sample {
 pub(crate) struct Points {
     now_ms: u64,
     rows: Vec<(u64, Vec<f32>)>,
-    /// Times and values of additional series. A missing time means zero.
+    /// The (time, value) points of further link and traffic class metrics, by series name. The
+    /// value is zero at times that are not listed.
     #[serde(default)]
     named: BTreeMap<String, Vec<(u64, f32)>>,
 }
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_aligns_skewed_clocks_and_omits_partly_sampled_steps() {
+    fn merge_with_skewed_clocks_returns_only_times_that_all_nodes_have_sampled() {
         let here = ring([(1, 0), (2, 5), (3, 10), (4, 15)]).points(4_000, Some("eu"));
         let ahead = ring([(61, 0), (62, 1), (63, 2)]).points(64_000, Some("eu"));
         let view = merge([here, ahead].into_iter(), &OF_LINK, 4_000, 1_000, 10_000);
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn links_over_the_limit_show_a_gap_but_count_in_the_total() {
+    fn links_over_the_per_sample_limit_are_omitted_but_count_in_the_total() {
         let link =
             |sent: u64| (sent.to_string().into(), LinkReading { sent, ..LinkReading::default() });
         let (uptime, links) = (Duration::from_secs(1), (1..=100).map(link).collect());

@@ -23,10 +23,10 @@ pub(crate) struct ClientFilter {
     pub(crate) connected: Option<bool>,
     pub(crate) after: Option<String>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this field and the following ones.
+    /// Selects link connections or other clients. 0.1.0 nodes ignore this and all later fields.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
-    /// Version 0.2.0 ignores this field and the following ones.
+    /// The counter to rank clients by. 0.2.0 nodes ignore this and all later fields.
     pub(crate) sort: Option<ClientSort>,
     pub(crate) more: Option<MoreConditions>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct ClientFilter {
 /// results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoreConditions {
-    /// An empty list matches any client.
+    /// The client IDs to match. An empty list matches any client.
     pub(crate) client_ids: Vec<String>,
     pub(crate) usernames: Vec<String>,
     pub(crate) address: Option<IpAddr>,
@@ -74,9 +74,9 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) matches: Option<String>,
     pub(crate) after: Option<(String, String)>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this field.
+    /// Selects the subscriptions of links or of other clients. 0.1.0 nodes ignore this field.
     pub(crate) links: Option<bool>,
-    /// Version 0.2.0 ignores this field and the following ones.
+    /// Only subscriptions with this QoS. 0.2.0 nodes ignore this and all later fields.
     pub(crate) qos: Option<u8>,
     pub(crate) group: Option<String>,
 }

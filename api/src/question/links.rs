@@ -63,7 +63,8 @@ pub struct LinkValues {
     pub metrics: Option<String>,
 }
 
-/// The report for a node that knows the link but has not started its actors yet.
+/// The link status to report if this node has the link's configuration but has not started the link
+/// yet.
 fn starting() -> NodeReport {
     NodeReport {
         pool: PoolState::Connecting,
@@ -148,8 +149,8 @@ pub(super) fn local_files(node: &dyn Node, link: &str) -> Reply {
     let link = serde_json::from_str(link)
         .ok()
         .and_then(|link| parse_stored(&link, ParseContext { local_cluster: &local_cluster }).ok());
-    // A configuration that this build cannot parse comes from a newer node, which has already
-    // checked it.
+    // Report no problem for a configuration that this build cannot parse: it comes from a newer
+    // node, which has already checked it.
     let wrong = link.and_then(|link| Linking::check_tls(&link).err());
     Reply::rows(&wrong.map(|reason| reason.to_string()))
 }
@@ -177,8 +178,8 @@ pub(crate) async fn reset_link_metrics(node: &dyn Node, link: &str) -> Vec<Strin
     let running = node.cluster().members.into_iter().filter(|member| member.running);
     let running: Vec<_> = running.map(|member| member.name.to_string()).collect();
     let failed = replies.into_iter().filter(|(name, reply)| {
-        // Only running nodes can fail. A node without the link has nothing to reset and counts as
-        // done.
+        // Stopped nodes do not count as failures, and neither do nodes that reply that they do not
+        // have the link.
         running.contains(name) && !matches!(reply, Some(Reply::Done(_)))
     });
     failed.map(|(name, _)| name).collect()
@@ -201,7 +202,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
     }
     let view = status.view();
     let actors = view.replication.values().map(|(health, _)| health).chain(&view.fault);
-    // Prefer an actor that is not online, so that a healthy actor does not hide a failure.
+    // Report a route-announcing actor that is not online, if any, so that no failure is hidden.
     let replication = actors.clone().find(|of| of.state != Phase::Online).or(actors.clone().next());
     let pool = PoolState::of(view.connections.values().map(|(health, ..)| health.state));
     let phase = replication.map_or(Phase::Connecting, |health| health.state);
@@ -211,8 +212,8 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
     let refused = replication.filter(|_| phase != Phase::Online);
     let causes = refused.map(|health| &health.reason).into_iter();
     let causes = causes.chain(failing.clone().map(|health| &health.reason)).flatten();
-    // Prefer any reason over `Starting`, so that a part that is still starting does not hide
-    // another part's failure.
+    // Prefer any reason over `Starting`, so that a connection that is still starting does not hide
+    // the failure of another one.
     let specific = causes.clone().find(|reason| reason.word != ReasonWord::Starting);
     let reason = view
         .trouble
@@ -220,8 +221,8 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
         .or_else(|| specific.or(causes.clone().next()).cloned())
         .or(paused)
         .or(view.backlog.stalled.clone());
-    // For a failing link, the start of the outage, regardless of retries. Otherwise the time when
-    // it came up.
+    // The status dates from the start of the outage if the link is failing, not from the last
+    // retry. Otherwise it dates from when the link came up.
     let down = failing.map(|s| s.down_since).chain(refused.map(|s| s.down_since)).min();
     let since = down.or_else(|| replication.map(|s| s.since));
     Some(NodeReport {
@@ -288,7 +289,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
 }
 
 fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) -> ForwardingMetrics {
-    // Totals of all pools since the start or the last reset, not only of the current connections
+    // These totals cover all connections since the start or the last reset, including closed ones
     //
     let total = view.forwarded;
     let inflight: u64 = view.connections.values().map(|(_, _, inflight)| *inflight as u64).sum();

@@ -81,7 +81,7 @@ pub(crate) enum Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) version: String,
-    /// Absent in replies from nodes older than 0.3.0.
+    /// The commit that the node was built from. Absent in replies from nodes older than 0.3.0.
     #[serde(default)]
     pub(crate) commit: Option<String>,
     pub(crate) term: u64,

@@ -22,7 +22,8 @@ use crate::shared::Shared;
 #[folder = "../dashboard/dist"]
 struct Files;
 
-/// Forbids other origins, inline scripts and embedding in a frame.
+/// The web UI's content security policy. It forbids other origins, inline scripts and embedding in
+/// a frame.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'self'; \
     frame-ancestors 'none'";
@@ -78,8 +79,8 @@ fn file<'a>(path: &'a str, dir: Option<&Path>) -> Result<(&'a str, Cow<'static, 
     }
     let read = |name: &str| match dir {
         None => Files::get(name).map(|found| found.data),
-        // For development only: the read blocks the worker, and files outside `dir` are never
-        // served.
+        // Serving from a folder is only for UI development, so a blocking read is acceptable. Paths
+        // that lead outside `dir` are refused.
         Some(dir) => {
             let inside = Path::new(name).components().all(|c| matches!(c, Component::Normal(_)));
             std::fs::read(dir.join(name)).ok().filter(|_| inside).map(Cow::Owned)
@@ -115,7 +116,7 @@ mod tests {
     use actix_web::{App, test};
 
     #[actix_web::test]
-    async fn scripts_are_gzipped_on_request_and_revalidate_with_a_weak_etag() {
+    async fn script_is_gzipped_if_accepted_and_is_304_for_a_matching_weak_etag() {
         let app = test::init_service(App::new().default_service(web::to(page_or_unknown))).await;
         for (accepted, gzip) in [("br, GZIP;q=0.5", true), ("gzip; q=0", false), ("", false)] {
             let ask = || {
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn dashboard_dir_replaces_embedded_files_and_blocks_path_traversal() {
+    async fn dashboard_dir_setting_serves_only_files_inside_that_folder() {
         let outside = tempfile::tempdir().unwrap();
         let dir = outside.path().join("dist");
         std::fs::create_dir(&dir).unwrap();

@@ -34,8 +34,8 @@ pub(crate) async fn record(node: Weak<dyn Node>) {
     }
 }
 
-/// The additional series of a link and its traffic classes. `names` interns the series names, so
-/// that all samples share them.
+/// The metrics of a link and its traffic classes that have no fixed column in the history, by
+/// series name. `names` interns the series names, so that all samples share them.
 fn named(link: &LinkMetrics, names: &mut HashSet<Arc<str>>) -> BTreeMap<Arc<str>, u64> {
     let of_link = [
         ("line_bytes_per_s", link.line.sent),

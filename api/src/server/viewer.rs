@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_outside_the_viewer_are_not_matched() {
+    fn paths_outside_api_docs_return_no_viewer_file() {
         for path in ["/", "/api-docs-of-others", "/api-docs/nothing", "/cluster-linking"] {
             assert!(file(path).is_none(), "{path}");
         }

@@ -181,7 +181,7 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
-fn only_the_user_can_change_its_password_which_ends_its_logins() {
+fn password_change_is_limited_to_the_own_user_and_ends_its_logins() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     admin
@@ -198,7 +198,7 @@ fn only_the_user_can_change_its_password_which_ends_its_logins() {
 }
 
 #[test]
-fn invalid_user_fields_are_refused_by_name() {
+fn invalid_user_is_refused_with_an_error_that_names_the_field() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let good = json!({ "username": "bob", "password": "bobs secret" });
@@ -250,7 +250,7 @@ fn api_key_secret_is_shown_only_at_creation_a1() {
 }
 
 #[test]
-fn scopes_restrict_a_key_and_invalid_keys_are_refused_a4() {
+fn api_key_needs_valid_settings_and_works_only_within_its_scopes_a4() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let new = json!({ "name": "links", "scopes": ["cluster_operations"] });
@@ -375,7 +375,7 @@ fn access_rules_of_all_nodes_are_listed() {
 }
 
 #[test]
-fn backup_needs_an_admin_login_and_import_is_atomic() {
+fn backup_is_restored_only_by_a_logged_in_admin_and_all_or_nothing() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let bob = json!({ "username": "bob", "password": "bobs secret", "role": "viewer" });
@@ -409,7 +409,7 @@ fn backup_needs_an_admin_login_and_import_is_atomic() {
 }
 
 #[test]
-fn cluster_rules_can_be_replaced_and_removed_and_honour_if_match_r3() {
+fn replacing_or_removing_cluster_access_rules_honours_if_match_r3() {
     let rig = Rig::with(2, |_| {});
     let path = "/authorization/rules";
     rig.admin().delete(path).refused(404, "NOT_FOUND");

@@ -61,7 +61,7 @@ fn clients_of_all_nodes_form_one_paginated_list() {
 }
 
 #[test]
-fn unreachable_node_is_reported_and_its_clients_are_503_not_404() {
+fn client_on_an_unreachable_node_is_reported_as_503_not_404() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
     rig.nodes[1].running.store(false, std::sync::atomic::Ordering::SeqCst);

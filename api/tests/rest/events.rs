@@ -40,7 +40,7 @@ fn next(reader: &mut BufReader<TcpStream>, topic: &str) -> Value {
 }
 
 #[test]
-fn event_stream_needs_credentials_and_reports_changes() {
+fn event_stream_reports_state_changes_only_to_authenticated_callers() {
     let rig = Rig::start();
     let (_, refused) = open(&rig, "nobody:wrong");
     assert!(refused.starts_with("HTTP/1.1 401"), "{refused}");

@@ -11,7 +11,7 @@ use spanmq_api::HttpsConfig;
 use crate::rig::Rig;
 
 #[test]
-fn https_works_alongside_http_and_rejects_plain_text() {
+fn https_port_serves_only_tls_while_the_http_port_keeps_working() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let certificate = made.cert.der().clone();

@@ -1,4 +1,4 @@
-//! The link endpoints in both REST dialects (docs/dev/link-protocol.md#rest).
+//! The link endpoints, in EMQX's REST format and in SpanMQ's (docs/dev/link-protocol.md#rest).
 
 use std::thread;
 
@@ -24,7 +24,7 @@ fn without(mut value: Value, fields: &[&str]) -> Value {
 }
 
 #[test]
-fn both_dialects_create_show_change_and_delete_the_same_link() {
+fn emqx_and_spanmq_paths_create_show_change_and_delete_the_same_link() {
     let rig = Rig::with(2, |_| {});
     let (a, b) = (rig.admin(), rig.admin_of(1));
     let made = a.post(LIST, &link("eu")).expect(201).json();
@@ -94,7 +94,7 @@ fn put_of_an_array_replaces_all_links_atomically() {
 }
 
 #[test]
-fn a_link_called_link_is_reachable_in_both_dialects_r9() {
+fn link_whose_name_is_link_is_reachable_on_emqx_and_spanmq_paths_r9() {
     let rig = Rig::start();
     rig.admin().post(LIST, &link("link")).expect(201);
     for path in ["/cluster/links/link", "/cluster/links/link/link"] {
@@ -104,7 +104,7 @@ fn a_link_called_link_is_reachable_in_both_dialects_r9() {
 }
 
 #[test]
-fn status_values_follow_the_selected_dialect_r10() {
+fn link_status_uses_emqx_or_spanmq_values_as_selected_r10() {
     let rig = Rig::start();
     let http = rig.admin();
     let mut off = link("eu");
@@ -174,7 +174,7 @@ fn get_response_can_be_put_back_and_keeps_secrets_r2_r6() {
 }
 
 #[test]
-fn concurrent_creates_and_deletes_have_one_winner_r3() {
+fn only_one_of_concurrent_creates_or_deletes_of_a_link_succeeds_r3() {
     let rig = Rig::with(2, |_| {});
     let all = |call: fn(&Http) -> RestResponse| -> Vec<u16> {
         let callers: Vec<_> = (0..8).map(|n| rig.admin_of(n % 2)).collect();
@@ -230,7 +230,7 @@ fn paused_link_stays_paused_after_an_update_until_resumed() {
 }
 
 #[test]
-fn link_metrics_exist_in_both_dialects_and_can_be_reset_r7_r11() {
+fn link_metrics_can_be_read_in_emqx_and_spanmq_format_and_reset_r7_r11() {
     let rig = Rig::with(2, |_| {});
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -322,8 +322,8 @@ fn explain_reports_whether_and_why_a_topic_is_forwarded() {
         "because": "the remote asked for it; the link is down, so it is kept",
     });
     let mut explanation = explain("a/1");
-    // Nothing listens at the link's server, and the first connection attempt may still be in
-    // progress.
+    // Either status is possible: nothing listens at the link's server, but the first connection
+    // attempt may not have failed yet.
     let fields = explanation.as_object_mut().unwrap();
     let status = fields.remove("status").unwrap();
     assert!(status == "disconnected" || status == "connecting", "{status}");

@@ -112,7 +112,7 @@ fn assert_error(answer: &RestResponse, path: &str, expected: &Value) {
 }
 
 #[test]
-fn post_reports_each_violation_in_emqx_wording_r1() {
+fn post_reports_each_invalid_link_field_in_emqx_wording_r1() {
     let rig = Rig::start();
     for (body, path, expected) in table() {
         let answer = rig.admin().post(LIST, &body).refused(400, "BAD_REQUEST");
@@ -121,7 +121,7 @@ fn post_reports_each_violation_in_emqx_wording_r1() {
 }
 
 #[test]
-fn put_reports_each_violation_in_emqx_wording_r1() {
+fn put_reports_each_invalid_link_field_in_emqx_wording_r1() {
     let rig = Rig::start();
     rig.admin().post(LIST, &link("eu")).expect(201);
     for (body, path, expected) in table() {
@@ -136,7 +136,7 @@ fn put_reports_each_violation_in_emqx_wording_r1() {
 }
 
 #[test]
-fn missing_and_unknown_fields_are_named_r1_r2() {
+fn error_names_the_missing_or_unknown_link_field_r1_r2() {
     let rig = Rig::start();
     let http = rig.admin();
     for field in ["server", "topics"] {
@@ -221,7 +221,7 @@ fn validation_error_never_contains_a_secret_r6() {
     }
 }
 
-// Covers rule C-10.
+// A link's certificate files are checked when it is stored as enabled (C-10).
 #[test]
 fn enabled_link_with_unusable_certificates_is_refused() {
     let rig = Rig::start();
@@ -248,7 +248,7 @@ fn enabled_link_with_unusable_certificates_is_refused() {
 
 #[test]
 fn settings_that_an_older_member_would_ignore_are_refused() {
-    // The rig's members report feature level 0.
+    // The rig's members report feature level 0, so they count as running an old version.
     let rig = Rig::start();
     for (field, value) in
         [("protocol", "mqtt"), ("local_prefix", "p/"), ("retained", "sync"), ("transit", "true")]

@@ -14,7 +14,7 @@ fn receive(client: &mut Client) -> (String, Vec<u8>) {
 }
 
 #[test]
-fn publish_reaches_subscribers_and_is_202_without_any() {
+fn publish_reaches_subscribers_or_returns_202_if_there_are_none() {
     let rig = Rig::start();
     let mut client = connect_mqtt(rig.mqtt(0), "c", None);
     assert_eq!(client.try_subscribe("t/#", 0).unwrap(), 0);
@@ -53,7 +53,7 @@ fn bulk_publish_keeps_order_and_returns_a_result_per_message() {
 }
 
 #[test]
-fn invalid_publish_fields_are_refused_by_name() {
+fn invalid_publish_is_refused_with_an_error_that_names_the_field() {
     let rig = Rig::start();
     let table = [
         (json!({ "payload": "x" }), "topic"),

@@ -1,4 +1,4 @@
-//! Health, nodes, metrics, alarms.
+//! Tests of the health, cluster, node, metrics and alarm endpoints.
 
 use serde_json::{Value, json};
 use spanmq_api::ports::LocalAlarm;
@@ -37,7 +37,7 @@ fn health_cluster_and_node_endpoints_report_the_current_state() {
 }
 
 #[test]
-fn cluster_description_is_replicated_and_name_cannot_change() {
+fn cluster_update_replicates_the_description_but_refuses_a_new_name() {
     let rig = Rig::with(2, |_| {});
     let (one, other) = (rig.admin_of(0), rig.admin_of(1));
     assert_eq!(one.get("/cluster").expect(200).json()["description"], "");
@@ -89,7 +89,7 @@ fn membership_endpoints_validate_input_and_pass_on_cluster_errors() {
 }
 
 #[test]
-fn metrics_and_stats_are_per_node_or_summed() {
+fn metrics_and_stats_are_listed_per_node_or_summed_on_request() {
     let rig = Rig::with(2, |_| {});
     let _clients = [connect_mqtt(rig.mqtt(0), "a", None), connect_mqtt(rig.mqtt(1), "b", None)];
     let http = rig.admin();

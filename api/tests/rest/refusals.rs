@@ -152,7 +152,7 @@ fn every_endpoint_refuses_oversized_malformed_and_non_json_bodies() {
 }
 
 #[test]
-fn unknown_fields_are_refused_by_name_on_every_endpoint() {
+fn every_endpoint_refuses_an_unknown_field_and_names_it() {
     let rig = Rig::start();
     let (key, user) = (rig.admin(), with_admin(&rig));
     let link = json!({ "name": "x", "server": "127.0.0.1:1", "topics": [], "enable": false });

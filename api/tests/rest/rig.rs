@@ -49,7 +49,8 @@ impl TestNode {
         self.peers.get().into_iter().flatten().filter_map(Weak::upgrade)
     }
 
-    /// Passes the stored links to linking, as the real node does after each link change.
+    /// Passes the stored link configurations to the linking subsystem, as a real node does after
+    /// each link change.
     fn follow_links(&self) {
         let context = ParseContext { local_cluster: CLUSTER };
         let entries = self.replicated.look(|state| {

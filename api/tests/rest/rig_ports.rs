@@ -1,4 +1,5 @@
-//! Test implementations of the ports that the broker and linking need, backed by the shared state.
+//! Test implementations of the interfaces (ports) through which the broker and the linking
+//! subsystem reach the cluster. They use the rig's shared state instead of Raft.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -55,7 +56,7 @@ impl Replicated {
     }
 }
 
-/// Implements all of the broker's ports.
+/// Implements every interface through which the broker reaches the cluster.
 pub struct BrokerPort(pub Arc<Replicated>);
 
 impl Directory for BrokerPort {
@@ -190,8 +191,8 @@ impl Authorize for BrokerPort {
     }
 }
 
-/// Implements linking's ports for a cluster without subscribers. These tests cover only the API's
-/// requests and responses.
+/// Implements the cluster interfaces of the linking subsystem, as if there were no subscribers.
+/// That suffices, because these tests cover only the API's requests and responses.
 pub struct LinkingPort(pub Arc<Replicated>);
 
 impl LinkingPort {

@@ -228,7 +228,7 @@ fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
     let mut now = message.received;
-    // The first 3,000 rounds make the group count as busy. They cost the same in every run.
+    // 3,000 warm-up rounds make the group count as busy. They add only a constant to the cost.
     for round in 0..3_000 + rounds as u64 {
         now += Duration::from_micros(50);
         let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);

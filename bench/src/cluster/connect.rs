@@ -1,4 +1,4 @@
-//! xconn: clients with clean sessions connect to three nodes.
+//! The xconn workload: measures how fast clients with clean sessions connect to three nodes.
 
 use std::time::Instant;
 

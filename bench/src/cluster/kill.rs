@@ -1,5 +1,5 @@
-//! xkill: checks numbered messages while a node is killed and restarted. xlost and xdrain use the
-//! same load.
+//! The xkill workload: publishes numbered messages while a node is killed and restarted, and checks
+//! their delivery. The xlost and xdrain workloads use the same load.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -181,7 +181,7 @@ impl Scenario for KillLoad {
     }
 }
 
-/// Connects all clients, and publishes for a while.
+/// Connects all clients, and runs the load for the period before the fault.
 fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, KillLoad)> {
     let mut net = Net::new()?;
     let names = [names("p", PAIRS), names("s", PAIRS)].concat();

@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Time for the node to finish a snapshot and to return freed memory.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// Connection 0 stores all messages.
+/// The first phase: one client (connection 0) publishes all retained messages.
 struct Storing {
     version: Version,
     sent: usize,
@@ -58,9 +58,9 @@ impl Scenario for Storing {
     }
 }
 
-/// Connection 0 subscribes, and receives all messages.
+/// The second phase: one client (connection 0) subscribes and receives all retained messages.
 struct Replaying {
-    /// Taken when the SUBSCRIBE is sent.
+    /// The MQTT version for the SUBSCRIBE; `None` once that packet has been sent.
     version: Option<Version>,
     received: usize,
 }

@@ -28,7 +28,8 @@ pub(super) struct Reconnecting {
 }
 
 impl Reconnecting {
-    /// Assumes that `Net::connect` has spread the clients over `servers` round-robin.
+    /// Creates the reconnect state. Assumes that `Net::connect` has spread the clients over
+    /// `servers` round-robin.
     pub(super) fn new(
         version: Version,
         servers: Vec<SocketAddr>,

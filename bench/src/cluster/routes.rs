@@ -11,7 +11,7 @@ use crate::scenario::Subscribing;
 use crate::wire::Version;
 
 const CLIENTS: usize = 100;
-/// Timeout, long enough for a million routes on a busy machine.
+/// Timeout for routes to reach all nodes, long enough for a million routes on a busy machine.
 const LIMIT: Duration = Duration::from_secs(600);
 
 pub(super) fn run(binary: &str, count: usize, version: Version) -> anyhow::Result<Numbers> {
@@ -27,7 +27,7 @@ pub(super) fn run(binary: &str, count: usize, version: Version) -> anyhow::Resul
     let all = each * CLIENTS;
     fleet.wait_for_routes(all, LIMIT)?;
     let (took, cpu) = (start.elapsed(), fleet.cpu()?.saturating_sub(cpu));
-    // Each node holds all routes of the cluster, plus the subscriptions of its own clients.
+    // Bytes per route and node. This includes each node's share of the subscriptions.
     let memory = fleet.memory()?.saturating_sub(before) as f64 / (all * nodes) as f64;
     let joining = Instant::now();
     fleet.grow(binary)?;

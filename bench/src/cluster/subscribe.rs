@@ -12,8 +12,8 @@ use crate::process::Monitored as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
-/// Each client has one SUBSCRIBE in flight. With fewer than 200 clients, 20,000 subscriptions per
-/// second would need a SUBACK latency below the 10 ms that the target allows.
+/// The number of subscribing clients, each with one SUBSCRIBE in flight. 200 are needed to reach
+/// the target of 20,000 subscriptions per second at the allowed SUBACK latency of 10 ms.
 const CLIENTS: usize = 200;
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -18,18 +18,18 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 type SetReadTimeout<S> = fn(&S, Option<Duration>) -> io::Result<()>;
 
-/// What the stream yields next.
+/// The result of reading from the stream: a packet, an orderly close, or an I/O error.
 enum Input {
     Frame(Frame),
     Closed,
     Broken(io::Error),
 }
 
-/// An open client connection. Packets that arrive while it waits for a different one are queued in
-/// order.
+/// An open client connection. While it waits for a particular packet, it queues other incoming
+/// packets in order.
 pub struct Client<S = TcpStream> {
     stream: S,
-    /// `None` if the stream keeps the read timeout that it came with.
+    /// Sets the stream's read timeout. `None` if the client must leave that timeout unchanged.
     set_read_timeout: Option<SetReadTimeout<S>>,
     version: Version,
     input: Vec<u8>,

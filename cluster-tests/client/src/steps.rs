@@ -175,7 +175,7 @@ impl<S: Read + Write> Client<S> {
     }
 
     /// Reads until the server closes or resets the connection, and returns the reason code of its
-    /// DISCONNECT, if any. Nothing else is decoded, so it need not be MQTT.
+    /// DISCONNECT, if any. Other data is not decoded, so it need not be valid MQTT.
     ///
     /// # Errors
     /// When the connection stays open.

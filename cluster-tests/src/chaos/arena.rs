@@ -18,7 +18,8 @@ struct FaultActivity {
     cleared: Option<Instant>,
 }
 
-/// The plan, nodes, history recorder and current phase of a run.
+/// The state that all threads of a chaos run share: fault schedule, nodes, history recorder and
+/// current phase.
 pub struct Arena {
     pub plan: Plan,
     pub grid: Grid,
@@ -53,9 +54,9 @@ impl Arena {
         }
     }
 
-    /// Whether sessions may change nodes now. Messages that other nodes have queued for a session's
-    /// old node are lost (docs/guarantees.md, known gaps), so short plans move sessions only
-    /// between faults.
+    /// Whether the test clients may reconnect to another node now, which can move their sessions. A
+    /// move loses the messages that peers have queued for the old node (docs/guarantees.md, known
+    /// gaps), so short chaos runs allow it only between faults.
     ///
     /// # Panics
     /// See [`Arena::fault`].

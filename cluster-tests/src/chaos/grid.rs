@@ -23,13 +23,14 @@ use crate::harness::{Fault, FaultProxy, Node, NodeOptions, Rest, free_port, with
 
 /// Timeout for a cluster to elect a leader and make all its nodes voters.
 const FORMATION_LIMIT: Duration = Duration::from_secs(60);
-/// Timeout for a state request. A healthy node responds sooner.
+/// Timeout for fetching a node's Raft state. A healthy node responds sooner.
 const ASK_LIMIT: Duration = Duration::from_millis(1_500);
 
 /// Maximum number of attempts to start a node whose chosen port turns out to be in use.
 const PORTS_TRIED: u32 = 5;
 
-/// The error for a plan that enables a planted bug in a binary built without them.
+/// The error when a run enables a deliberate bug (a mutant), but the binary was built without the
+/// `mutants` feature.
 pub const NO_PLANTED_BUGS: &str = "the spanmq binary has no planted bugs; build it with `cargo build -p spanmq --features mutants`";
 
 /// The traffic that a proxy carries. `from` and `to` are indexes into [`Grid::places`].
@@ -54,7 +55,7 @@ pub enum Hop {
 struct Proxied {
     hop: Hop,
     proxy: FaultProxy,
-    /// The active faults, each with the number of its plan step.
+    /// The faults that are active on this proxy, each with its step number in the fault schedule.
     faults: Mutex<Vec<(usize, Fault)>>,
 }
 
@@ -188,7 +189,7 @@ impl Grid {
                 _ => {}
             }
         }
-        // Large socket buffers would hide a bandwidth limit from the sender.
+        // Limited runs need a proxy with small socket buffers, or the sender would not notice.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
         self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
@@ -203,8 +204,8 @@ impl Grid {
         let mut tried = 0;
         loop {
             let port = free_port()?;
-            // Point the proxies at the port first: the leader dials a joining node before it is
-            // ready.
+            // Point the proxies at the new port before starting the node, because the leader
+            // connects to a joining node before that node reports ready.
             let to_me = |p: &&Proxied| matches!(p.hop, Hop::Peer { to, .. } if to == me);
             self.proxies.iter().filter(to_me).for_each(|proxied| proxied.proxy.set_target(port));
             let options = NodeOptions { listen_cluster: Some(port), ..options.clone() };

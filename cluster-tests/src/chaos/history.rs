@@ -43,7 +43,7 @@ pub enum Op {
     LinkUpdate,
     LinkDelete,
     LinkRead,
-    /// A link opened a connection to `node`, at most `value.within_us` ago.
+    /// A link opened a connection to `node`, at most `value.within_us` before this event.
     LinkDialed,
     /// A fault begins. `key` is its step number, and `value` names it and the affected nodes.
     Fault,

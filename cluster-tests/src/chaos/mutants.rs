@@ -26,7 +26,8 @@ pub struct Mutant {
 
 /// The test that must detect a mutant.
 pub(super) enum FoundBy {
-    /// A plan, adjusted by the function, must violate one of these guarantees.
+    /// A chaos run whose fault schedule is set up by the function must violate one of these
+    /// guarantees.
     Plan(&'static [Promise], fn(&mut Plan)),
     /// The fixed scenario of this name must fail.
     Scenario(&'static str),
@@ -95,7 +96,7 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P6], |plan| {
-            // Use lag, because a partitioned node detects its isolation and a lagging one does not.
+            // Delay the followers instead of partitioning them: a partition would be detected.
             plan.workloads.push(Workload::Config);
             plan.faults_ms = 9_000;
             for (at_ms, follower) in [(0, 0), (4_500, 1)] {
@@ -200,7 +201,7 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P3], |plan| {
-            // Messages queued while the connection is down are then sent in a single frame.
+            // The reset makes messages queue up, so that several are sent in one frame afterwards.
             fault(plan, 2_500, Fault::Reset { target: Target::Follower(0) })
         }),
     },

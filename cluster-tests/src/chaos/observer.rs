@@ -14,13 +14,15 @@ use super::workload::ping;
 use crate::client::Client;
 use crate::client::Packet;
 
-/// Interval between Raft state samples of a node. Ten per second would cost too much on two cores.
+/// Interval between Raft state samples of a node. Sampling twice as often would use too much CPU on
+/// a two-core machine.
 const SAMPLE: Duration = Duration::from_millis(200);
 const ASK: Duration = Duration::from_millis(700);
 /// How often the connection counts of the link proxies are read.
 const DIAL_SAMPLE: Duration = Duration::from_millis(20);
 
-/// Samples Raft's state, one thread per node, and the connections of links until the run ends.
+/// Until the run ends, samples each node's Raft state in its own thread, and records new link
+/// connections.
 pub(crate) fn sample(arena: &Arena) {
     thread::scope(|scope| {
         scope.spawn(|| dials(arena));
@@ -102,7 +104,7 @@ fn clients_served(arena: &Arena) -> bool {
         .all(|place| ping(arena.grid.mqtt_port(place), &format!("observer-{place}")))
 }
 
-/// Whether every node of every dialing cluster reports its link as running.
+/// Whether each link is reported as running on every node of the cluster that configures it.
 pub(crate) fn links_run(arena: &Arena) -> bool {
     arena.plan.link.halves().iter().all(|(cluster, link)| {
         let Some(place) = arena.grid.in_cluster(cluster).first().copied() else { return false };

@@ -93,6 +93,8 @@ pub(super) fn commands(messages: Vec<BackupMessage>) -> ApiResult<Vec<Command>> 
     messages.into_iter().enumerate().map(command).collect()
 }
 
+/// Checks that the replicated state stored every restored retained message.
+///
 /// # Errors
 /// 409 if the cluster's limits on retained messages rejected some of the messages.
 pub(super) fn all_kept(replies: &[Reply]) -> ApiResult<()> {

@@ -72,7 +72,7 @@ pub async fn bootstrap_admin(
         match super::create(node, AccessKind::User, name.clone(), record.clone()).await {
             Ok(()) => break,
             Err(ApiError { status: 409, .. }) => {
-                // An earlier attempt whose reply was lost may have created the user.
+                // The existing user may be ours, from an earlier attempt whose reply was lost.
                 wait_until_current(node).await;
                 if is_stored(node, &name, &record) {
                     break;

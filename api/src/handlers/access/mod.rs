@@ -35,7 +35,8 @@ pub(crate) fn endpoints(table: &mut Table) {
     backup::endpoints(table);
 }
 
-/// Adds or replaces a record; `expected` is the revision that was read.
+/// Adds or replaces an access record. With `expected`, it fails unless the stored record still has
+/// that revision.
 async fn put(
     node: &dyn Node,
     kind: AccessKind,

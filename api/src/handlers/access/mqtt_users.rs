@@ -116,7 +116,8 @@ async fn add(
     Ok(HttpResponse::Created().json(view(&user)))
 }
 
-/// Checks only the length, not the strength, because devices often have fixed passwords.
+/// Validates an MQTT user's password by length only. Its strength is not checked, because devices
+/// often have fixed passwords.
 fn check_password(password: &str) -> ApiResult<()> {
     match password.len() {
         1..=1_024 => Ok(()),

@@ -51,7 +51,8 @@ pub(super) fn endpoints(table: &mut Table) {
     );
 }
 
-/// Nodes that do not respond are omitted, and listed in the `x-spanmq-unreachable` header.
+/// Lists the access rules of each node. Nodes that do not respond are omitted, and listed in the
+/// `x-spanmq-unreachable` header.
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
     let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
     rules_response(&shared, rows, &unreachable)

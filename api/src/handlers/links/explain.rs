@@ -58,7 +58,7 @@ fn sorted(filters: impl Iterator<Item = String>) -> Vec<String> {
     filters
 }
 
-/// Whether no responding node has a connected pool to the remote.
+/// Whether the link's forwarding connections to the remote are down on every responding node.
 fn is_down(nodes: &[NodeLinkState]) -> bool {
     nodes.iter().flat_map(|node| &node.report).all(|report| report.pool != PoolState::Connected)
 }

@@ -22,7 +22,8 @@ use crate::shared::Shared;
 use crate::table::{Op, Table, op};
 
 const LIST: &str = "/cluster/links";
-/// This path always uses the EMQX dialect, and is matched before the document dialect's path.
+/// The link path that always responds in EMQX's format. It must be matched before
+/// `/cluster/links/{name}`.
 const EMQX: &str = "/cluster/links/link/{name}";
 const DOCUMENT: &str = "/cluster/links/{name}";
 
@@ -152,8 +153,8 @@ fn reset_op() -> Op {
         .fails(&[404, 500])
 }
 
-/// The dialect of a response on the list or document path: from `?style`, or else from the
-/// configuration (R-10, D-3).
+/// Whether `/cluster/links` and `/cluster/links/{name}` respond with EMQX's status values or
+/// SpanMQ's. `?style` decides, or else the configuration (R-10, D-3).
 fn dialect(options: &LinkOptions, shared: &Shared) -> Dialect {
     let emqx = match options.style.as_deref() {
         Some(style) => style == "emqx",

@@ -138,9 +138,9 @@ async fn update(
 ) -> ApiResult<HttpResponse> {
     let wanted = if_match(request)?;
     shared.node.barrier().await?;
-    // `******` means the secret of the revision that was read, so the update is conditional
-    // on that revision. On a conflict, retry with the newer revision, unless the caller sent
-    // `If-Match`.
+    // A masked secret (`******`) is filled in from the stored link, so the update must apply
+    // only to the revision that was read. If the link has changed meanwhile, retry with its new
+    // revision, unless the caller sent `If-Match`.
     for _ in 0..ATTEMPTS_MAX {
         let stored = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
         let (link, base) = parse_change(shared, name, body)?;
@@ -201,7 +201,7 @@ async fn set_paused(
     Ok(HttpResponse::Ok().json(show(shared, name, Dialect::Emqx).await?))
 }
 
-/// Zeroes the counters on all running nodes.
+/// Resets a link's counters on all running nodes.
 pub(super) async fn reset_metrics(
     shared: web::Data<Shared>,
     name: web::Path<String>,

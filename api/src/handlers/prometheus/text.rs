@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_grouped_by_metric_and_labels_are_escaped() {
+    fn samples_are_written_grouped_by_metric_with_escaped_labels() {
         let mut text = Text::default();
         text.add(Kind::Counter, "b_total", "B.", &[("l", "x\"\\\n")], 1.0);
         text.add(Kind::Gauge, "a", "A.", &[], 0.5);

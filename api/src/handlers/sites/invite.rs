@@ -1,4 +1,5 @@
-//! `POST /sites`: adds the hub's addresses and CA to the invitation's terms, and issues the token.
+//! `POST /sites`: invites a site. It completes the requested settings with the hub's addresses and
+//! CA certificates, and issues the invitation token.
 
 use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
@@ -126,8 +127,8 @@ fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
     }
 }
 
-/// The root CAs of this node's listener certificates that are valid for at least one address in
-/// `server`. The other addresses may belong to other members.
+/// The root CAs that an invited site must trust: those of this node's listener certificates that
+/// are valid for at least one address in `server`. The other addresses may belong to other members.
 async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<CertificateDer<'static>>> {
     let servers = Servers::parse(server)
         .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;

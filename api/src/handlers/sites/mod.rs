@@ -119,8 +119,9 @@ async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Disconnects a site, so that a change takes effect before the response is sent. A node that
-/// misses this request acts on the replicated record instead.
+/// Disconnects a site, so that replacing or revoking its invitation takes effect before the
+/// response is sent. A node that misses this request learns of the change from the replicated
+/// state.
 async fn disconnect(shared: &Shared, site: &str, purge: bool) {
     ask_all(&*shared.node, &Question::Kick { client_id: login_name(site), purge }).await;
 }

@@ -5,9 +5,10 @@
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
 
-/// Minimum number of publishes for the success rate to be checked.
+/// Minimum number of publishes in a run. With fewer, their success rate is not checked.
 const PUBLISHES_MIN: usize = 50;
-/// Grace period after a fault starts or ends, on top of the lease time. It allows for an election.
+/// How long after a fault starts or ends publishes may be slow or fail, in addition to the lease
+/// time. It allows for a leader election.
 const AFTER_US: u64 = 2_000_000;
 const IN_TIME_US: u64 = 1_000_000;
 
@@ -46,7 +47,7 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
     let until = phase(history, "drain").unwrap_or(u64::MAX);
     let excused = |o: &Operation<'_>| {
         let (start, node) = (o.start_us(), o.invoke.node.as_str());
-        // While two faults overlap, the majority side cannot be determined, so exempt the publish.
+        // Exempt publishes during overlapping faults: it is unknown which nodes have a majority.
         let active = faults.iter().filter(|(begun, ended, _)| (*begun..*ended).contains(&start));
         if active.count() > 1 {
             return true;
@@ -106,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn refusals_without_a_fault_are_a_violation() {
+    fn refused_publishes_without_a_fault_violate_availability() {
         assert_eq!(check(&publishes(5_000), 3_000, 1.0), []);
         assert_eq!(check(&publishes(900), 3_000, 1.0).len(), 1);
         assert_eq!(longest_pause_ms(&publishes(5_000)), 10);
     }
 
     #[test]
-    fn refusals_near_a_fault_are_exempt() {
+    fn refused_publishes_around_the_time_of_a_fault_are_allowed() {
         let mut history = publishes(900);
         history.push(event(880, Kind::Nemesis, "n", Op::Fault, "1", json!({})));
         assert_eq!(check(&history, 3_000, 1.0), []);

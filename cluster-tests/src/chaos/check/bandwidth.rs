@@ -1,5 +1,6 @@
-//! P7 under a bandwidth limit: the limit alone must not make a link reconnect or lose a QoS 0
-//! message. Other checkers cover loss at QoS 1 and 2, duplicates and order.
+//! Checks link delivery (P7) under a bandwidth limit: the limit alone must not make a link
+//! reconnect or lose a QoS 0 message. Other checkers cover loss at QoS 1 and 2, duplicates and
+//! order.
 
 use std::collections::HashSet;
 
@@ -7,7 +8,8 @@ use super::sessions::{Overview, Receipt};
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, dials};
 
-/// Another fault may cause a reconnect up to this long after it ends. Exceeds every link timeout.
+/// How long after the end of another fault a link reconnect is still attributed to that fault. It
+/// exceeds every link timeout.
 const AFTERMATH_US: u64 = 60_000_000;
 /// Time that a link gets to send its backlog after the bandwidth limit is lifted.
 const CATCH_UP_US: u64 = 3_000_000;

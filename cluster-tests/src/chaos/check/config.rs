@@ -50,7 +50,7 @@ fn revisions(name: &str, operations: &[Operation<'_>]) -> Vec<Violation> {
         ended.push((end.t_us, revision));
     }
     ended.sort_unstable();
-    // Turn each revision into the running maximum over all operations completed by that time.
+    // Replace each revision by the highest one returned up to that time.
     let mut highest = 0;
     for (_, revision) in &mut ended {
         highest = highest.max(*revision);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_found_by_its_revision_and_by_the_search() {
+    fn stale_read_fails_both_the_revision_check_and_the_linearizability_search() {
         let history = sorted(&[
             done(1, 2, "p", Op::LinkCreate, 1, 10),
             done(3, 4, "p", Op::LinkUpdate, 2, 11),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn two_creates_cannot_both_succeed() {
+    fn two_successful_creates_of_the_same_link_are_a_violation() {
         let history = sorted(&[
             done(1, 5, "p", Op::LinkCreate, 1, 10),
             done(2, 6, "q", Op::LinkCreate, 2, 11),

@@ -1,5 +1,5 @@
-//! Checks that the run exercised its plan: each fault happened and had an effect, and operations
-//! succeeded in every phase. A coverage gap makes the verdict unknown.
+//! Checks that a chaos run did what was planned: each fault happened and had an effect, and
+//! operations succeeded in every phase. A coverage gap makes the verdict unknown.
 
 use serde::Serialize;
 
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn run_that_exercised_its_plan_has_no_coverage_gaps() {
+    fn run_with_all_planned_faults_and_traffic_has_no_coverage_gaps() {
         assert_eq!(check(&run(true), &plan()), []);
     }
 

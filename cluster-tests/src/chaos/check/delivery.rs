@@ -14,11 +14,12 @@ const AROUND_RESTART_US: u64 = 2_000_000;
 /// Maximum delay between a delivery and its acknowledgement over a link. A message delivered longer
 /// than this before a fault was not in flight when the connection broke.
 const IN_FLIGHT_US: u64 = 4_000_000;
-/// How long both the old and the new owner of a session may receive messages for it (P5's bound).
+/// How long after a takeover both the old and the new owner of a session may receive messages for
+/// it. This is the time that stale routes may last (P5).
 const TAKE_OVER_US: u64 = 15_000_000;
 /// Maximum age of a node's state sample by the time the observer records it.
 const OBSERVED_US: u64 = 200_000;
-/// The PUBACK reason code of MQTT 5.0 §3.4.2.1.
+/// The PUBACK reason code "No matching subscribers" (MQTT 5.0 §3.4.2.1).
 const NO_MATCHING_SUBSCRIBERS: u64 = 0x10;
 /// Maximum number of violations listed per session. The counts include all of them.
 const EXAMPLES: usize = 3;
@@ -89,7 +90,7 @@ fn lost(
         let crosses = crosses(message.topic())
             && begun >= linked_from
             && !overview.unlinked.iter().any(unlinked);
-        // A message that clears a retained value has no payload that could identify it.
+        // Skip publishes that clear a retained value: their empty payload cannot identify them.
         message.acknowledged()
             && !message.operation.invoke.flag("clear")
             && (local || crosses)
@@ -152,7 +153,7 @@ fn repeated(
         if qos == 2 && local && earlier.epoch == receipt.epoch {
             found.push(Violation::new(Promise::P2, at, what));
         } else if qos == 0 && local {
-            // QoS 0 is never resent, so it looped back over a link or took two paths.
+            // QoS 0 is never resent, so a duplicate has looped over a link or taken two paths.
             found.push(Violation::new(Promise::P8, at, what));
         } else if !explained(earlier.event.t_us, at, session, message, overview) {
             let promise = if local { Promise::P1 } else { Promise::P7 };
@@ -162,8 +163,8 @@ fn repeated(
     found
 }
 
-/// Describes the event around a duplicate that a plan may exempt. The result is appended to the
-/// violation text, which the plan's exemptions match against.
+/// Names the event that may have caused a duplicate, such as a takeover or a restart. The text is
+/// appended to the violation, so that a run's list of tolerated violations can match it.
 fn circumstance(
     session: &Session<'_>,
     overview: &Overview<'_>,
@@ -178,8 +179,8 @@ fn circumstance(
     let died = |(from, until): &(u64, u64)| {
         *from <= again && first.saturating_sub(AROUND_RESTART_US) <= *until
     };
-    // Whether the publish was unacknowledged while a home moved. The new primary acknowledges after
-    // the move, but possibly before the observer has seen it.
+    // Whether the publish awaited its acknowledgement while a home moved. Allow for sampling delay:
+    // the new primary may acknowledge before the observer has recorded the move.
     let was_open = |(cluster, from, until): &(&str, u64, u64)| {
         *cluster == session.cluster
             && begun <= *until
@@ -207,7 +208,7 @@ fn explained(
     message: &Message<'_>,
     overview: &Overview<'_>,
 ) -> bool {
-    // The subscriber's acknowledgement of the first delivery was lost in a disconnect.
+    // A disconnect soon after the first delivery may have lost the subscriber's acknowledgement.
     let unacknowledged = |at: &u64| (first..=again.min(first + AROUND_US)).contains(at);
     let repeated = |at: &u64| (message.operation.start_us()..=again).contains(at);
     let publisher = message.operation.invoke.proc.as_str();
@@ -219,7 +220,7 @@ fn explained(
             && first.saturating_add(IN_FLIGHT_US) >= *from
             && first <= until.saturating_add(AROUND_US)
     };
-    // A message that a failing disk rejected stays in memory, and is offered again after the fault.
+    // After a disk fault, the node retries messages that it failed to store, which may repeat them.
     let refused = |(from, until): &(u64, u64)| {
         *from <= again && first <= *until && message.operation.start_us() <= *until
     };

@@ -5,8 +5,8 @@ use super::sessions::Overview;
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, faults};
 
-/// A node must answer a status request during any disk fault longer than this. It is polled five
-/// times a second.
+/// During any disk fault longer than this, the node must answer at least one status request. The
+/// observer sends five a second.
 const SILENT_US: u64 = 2_500_000;
 const EXAMPLES: usize = 5;
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn session_that_may_have_left_the_full_node_is_ignored() {
+    fn ack_during_a_full_disk_is_allowed_if_the_session_may_be_on_another_node() {
         let mut elsewhere = history(150, Kind::Ok);
         let again = json!({"persistent": true, "present": true});
         elsewhere.push(event(20, Kind::Info, "sub", Op::Connect, "", again).on("a/n2"));

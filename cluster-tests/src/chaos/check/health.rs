@@ -7,7 +7,8 @@ use crate::chaos::history::{Event, Op};
 
 /// Maximum number of errors per minute that a node may log during the faults.
 const ERRORS_PER_MINUTE: u64 = 600;
-/// Allowed growth of each resource from before the load to after the drain, on top of 20 %.
+/// For each resource, how much a node's usage may grow between the start and the end of a run, in
+/// addition to 20 %, before it counts as a leak.
 const SLACK: [(&str, u64); 3] = [("descriptors", 64), ("threads", 8), ("rss_kib", 96 * 1024)];
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {

@@ -62,7 +62,7 @@ impl Verdict {
 pub struct Findings {
     pub verdict: Verdict,
     pub violations: Vec<Violation>,
-    /// Violations that the plan exempts. They are reported but do not fail the run.
+    /// Violations that this run is configured to tolerate. They are reported but do not fail it.
     pub not_claimed: Vec<Violation>,
     pub gaps: Vec<Gap>,
     pub counts: Counts,
@@ -85,7 +85,7 @@ pub struct Counts {
     pub recovered_ms: Vec<(String, u64)>,
 }
 
-/// Runs every checker. Violations that the plan exempts are reported but do not affect the verdict.
+/// Runs every checker. Violations that `plan` tolerates are reported but do not affect the verdict.
 #[must_use]
 pub fn all(history: &[Event], plan: &Plan) -> Findings {
     if plan.is_external() {

@@ -57,9 +57,9 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// Whether a link reconnect explains that `message` arrived late. It does if the message entered
-/// `cluster` at QoS 0, and the later one received at `overtaken_us` may have used a new connection
-/// to another node.
+/// Whether a link reconnect explains that a newer message, received at `overtaken_us`, overtook
+/// `message`. It does if `message` crossed the link into `cluster` at QoS 0, and the link may have
+/// connected to another node of `cluster` in between.
 fn may_have_been_overtaken(
     history: &[Event],
     message: &Message<'_>,

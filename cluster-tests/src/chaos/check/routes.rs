@@ -42,7 +42,7 @@ pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
         }
         let own = |node: &str| node.split('/').next() == Some(event.cluster());
         let mut stale: Vec<_> = here.difference(&may).copied().collect();
-        // The session of an MQTT link is not in the history. Allow its one route, on any node.
+        // An MQTT link subscribes like a client but is not in the history, so allow its route.
         if link.session_cluster() == Some(event.cluster())
             && let Some(at) = stale.iter().position(|(filter, _)| *filter == LINKED_FILTER)
         {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn mqtt_link_may_have_one_route_in_the_dialed_cluster() {
+    fn mqtt_link_may_have_one_route_in_the_cluster_it_connects_to() {
         let one = [table(json!({"x/#": ["a/n2"]}))];
         assert_eq!(super::check(&one, LinkKind::Site), []);
         assert_eq!(super::check(&one, LinkKind::Mqtt).len(), 1);

@@ -82,7 +82,7 @@ pub(crate) struct Overview<'a> {
     pub(crate) disks: Vec<(u64, u64)>,
     /// Start and end of each fault that disabled or deleted the link between the clusters.
     pub(crate) unlinked: Vec<(u64, u64)>,
-    /// Start and end of each bandwidth limit. A limit excuses no violation.
+    /// Start and end of each bandwidth limit. Unlike other faults, it excuses no loss or duplicate.
     pub(crate) slow_lines: Vec<(u64, u64)>,
     /// For each move of a home to a new primary: its cluster, and the interval in which it
     /// happened.

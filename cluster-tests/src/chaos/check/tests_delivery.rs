@@ -1,4 +1,4 @@
-//! Tests of the P1, P2, P3, P7 and P8 checkers on small synthetic histories.
+//! Tests of the delivery and order checkers (P1, P2, P3, P7, P8) on small synthetic histories.
 
 use serde_json::json;
 
@@ -127,7 +127,7 @@ fn qos_1_duplicate_is_allowed_only_after_a_disconnect() {
 }
 
 #[test]
-fn duplicate_is_attributed_to_a_home_move_only_during_the_publish() {
+fn duplicate_is_blamed_on_a_home_move_only_if_the_publish_overlapped_it() {
     let is_named = |published_at: u64, moves: u64| {
         let seen = |at, moves| {
             event(at, Kind::State, "observer", Op::Raft, "", json!({"home_moves": moves}))
@@ -148,7 +148,7 @@ fn duplicate_is_attributed_to_a_home_move_only_during_the_publish() {
 }
 
 #[test]
-fn qos_0_duplicate_violates_the_single_hop_guarantee() {
+fn qos_0_duplicate_is_reported_as_a_forwarding_loop() {
     let mut history = subscribed();
     history.extend(published(3, 1, 0, 0));
     history.extend([received(5, 1, 0), received(6, 1, 0)]);
@@ -211,7 +211,7 @@ fn order_check_reports_reordering_but_ignores_duplicates() {
 }
 
 #[test]
-fn takeover_from_a_dead_node_allows_only_one_late_batch() {
+fn takeover_from_a_dead_node_excuses_only_one_batch_of_reordered_messages() {
     let mut history = subscribed();
     for number in 1..=4 {
         history.extend(published(3 + 2 * number, number, 1, 0));
@@ -268,7 +268,7 @@ fn qos_0_may_be_reordered_by_a_new_link_connection() {
 }
 
 #[test]
-fn a_new_link_connection_excuses_no_other_reordering() {
+fn new_link_connection_excuses_only_reordering_of_qos_0_that_it_could_cause() {
     assert_eq!(reordered("b/n1", 0, 5, "a/n2"), [Promise::P7], "opened earlier");
     assert_eq!(reordered("b/n1", 0, 35, "a/n2"), [Promise::P7], "opened later");
     assert_eq!(reordered("b/n1", 1, 15, "a/n2"), [Promise::P7], "QoS 1");

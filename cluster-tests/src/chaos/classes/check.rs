@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn each_class_option_allows_only_its_own_kind_of_loss() {
+    fn message_loss_passes_only_where_the_options_of_its_class_permit_it() {
         let classes = [Small, Small, Small, Latest, Latest, Aging, Plain];
         assert_eq!(broken(&classes, 7, &[4, 6, 6, 1, 2]), "");
         for (received, fault) in [

@@ -170,14 +170,15 @@ impl Run {
         self.link_is(false)?;
         self.publish(sender, round, false, random)?;
         self.hit(hits[0], sender)?;
-        // Wait until the whole backlog is buffered. If the sender was lost, another node takes it
-        // over.
+        // Wait until the whole backlog is buffered. If the sending node was lost, that happens only
+        // once another node has recovered its messages.
         for (class, count, _) in COUNTS.into_iter().filter(|it| it.0.is_lossless()) {
             self.class_becomes(class, |it| {
                 it["buffer"]["messages"].as_u64() >= Some(count as u64)
             })?;
         }
-        // Wait until all messages count as backlog and those with a `max_age` have expired.
+        // Let the messages age: `max_age` ones expire, and `live_first` ones no longer count as
+        // new.
         std::thread::sleep(Duration::from_millis(1_500));
         self.line.set(Fault::bandwidth(20_000));
         self.link_is(true)?;

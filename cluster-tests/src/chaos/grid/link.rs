@@ -14,9 +14,9 @@ use crate::harness::{Rest, RestResponse, within};
 const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
 
-/// The link that link faults pause, edit, disable or recreate.
+/// The link between the two test clusters, which faults may pause, edit, disable or recreate.
 pub(in crate::chaos) struct Link {
-    /// REST path of the link, in the dialing cluster.
+    /// REST path of the link, in the cluster that opens the link's connections.
     pub(in crate::chaos) path: String,
     /// The link's initial settings.
     pub(in crate::chaos) settings: Value,

@@ -53,7 +53,7 @@ impl Act<'_> {
             self.begin(&[]);
             return self.end(false, json!("the plan has no remote cluster"));
         };
-        // An MQTT link has one connection, which may lead to any node.
+        // An MQTT link's single connection may lead to any node, so select all link proxies.
         let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
         let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if is_mqtt || to == remote);
         let path = &link.path;
@@ -91,9 +91,9 @@ impl Act<'_> {
         }
     }
 
-    /// Changes the link for the duration of the step, then reverts the change. If the change
-    /// `drops` buffered messages, this first waits for all earlier messages to arrive, and ends the
-    /// fault only when messages cross the link again.
+    /// Changes the link for the duration of the fault, then reverts the change. If the change
+    /// discards buffered messages (`drops`), this first waits for all earlier messages to arrive,
+    /// and ends the fault only when messages cross the link again.
     fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<RestResponse>) {
         self.begin(&[]);
         let begun = Instant::now();
@@ -133,8 +133,9 @@ impl Act<'_> {
         })
     }
 
-    /// Waits until `cluster` has received all messages that `remote` has acknowledged so far. They
-    /// are queued in the MQTT link's session, which is deleted with the link.
+    /// Waits until `cluster` has received all messages that `remote` has acknowledged to its
+    /// publishers so far. Until then they wait in the MQTT link's session at `remote`, which is
+    /// deleted with the link.
     fn fetched(&self, cluster: &str, remote: &str) -> anyhow::Result<()> {
         let (publishers, subscriber) = (format!("link-{remote}-"), format!("link-{cluster}-s0"));
         let history = self.arena.recorder.history();

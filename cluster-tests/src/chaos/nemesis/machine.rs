@@ -60,8 +60,8 @@ impl Act<'_> {
             self.set(place, "disk::write", writes)?;
             self.set(place, "disk::sync", syncs)
         };
-        // Block process faults, because a restart clears fail points. The history records only the
-        // interval in which the disk fault was certainly active.
+        // Keep other faults from restarting the node, which would clear its fail points. Record the
+        // fault only while the fail points are certainly set.
         let _turn = PROCESSES.lock();
         let begun = set(writes, syncs).map_err(|error| format!("{error:#}"));
         self.begin(&[place]);

@@ -69,7 +69,7 @@ impl Act<'_> {
             let rest = grid.direct(before, REST_LIMIT);
             rest.post("/cluster/transfer_leader", &json!({}))?.expect(204)
         });
-        // Only poll from here on: a second transfer request could move leadership back.
+        // Wait for the new leader without repeating the request, which could move leadership back.
         let moved = asked.and_then(|_| {
             within(BACK_LIMIT, || {
                 anyhow::ensure!(grid.leader().is_some_and(|now| now != before), "it still leads");

@@ -23,13 +23,13 @@ use crate::harness::{Fault, within};
 
 /// A node that was killed or paused must serve again within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(40);
-/// Pause after a killed node has restarted, before the next process fault of a short plan.
+/// In short chaos runs, the pause between a killed node's restart and the next kill or pause.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Timeout for the Raft log to be purged up to a snapshot.
 const PURGE_LIMIT: Duration = Duration::from_secs(12);
 
-/// Serialises faults that affect processes. Two dead members out of three are a separate fault
-/// (`KillMajority`).
+/// Allows only one fault at a time to kill or pause nodes, so that overlapping faults cannot take
+/// down a majority by accident. `KillMajority` does that on purpose.
 static PROCESSES: Mutex<()> = Mutex::new(());
 
 /// Performs all steps of the plan. Returns when all faults have ended and all nodes are serving
@@ -84,7 +84,7 @@ fn one(arena: &Arena, number: usize, step: &Step) {
     }
 }
 
-/// A plan step that is being performed.
+/// One fault of the schedule, while it is being injected.
 struct Act<'a> {
     arena: &'a Arena,
     number: usize,
@@ -286,8 +286,8 @@ impl Act<'_> {
         }
     }
 
-    /// In short plans, gives a restarted node time to receive the messages spooled for it. A second
-    /// crash during that transfer is a known gap (docs/guarantees.md).
+    /// In short chaos runs, gives a restarted node time to receive the messages spooled for it. A
+    /// second crash during that transfer is a known gap in the guarantees (docs/guarantees.md).
     fn settle(&self) {
         if self.arena.plan.mode == Mode::Short {
             thread::sleep(SETTLE);

@@ -1,4 +1,4 @@
-//! Picks random faults for a plan.
+//! Picks random faults for the fault schedule (plan) of a chaos run.
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -146,8 +146,8 @@ pub(super) fn draw(random: &mut StdRng, menu: Menu) -> Fault {
     }
 }
 
-/// The final fault of a long plan. These kinds are kept out of the random pick, because adding them
-/// would change the other steps of every seed.
+/// Picks the final fault of a long chaos run. These fault kinds are not in the general random
+/// selection, because adding them there would change the faults that existing seeds produce.
 pub(super) fn last_of(seed: u64) -> Fault {
     let target = Target::Follower(0);
     let link = |what| Fault::Link { what };

@@ -32,7 +32,7 @@ const CALLS_MAX: usize = 16;
 /// How long the provider's discovery document is cached.
 const DISCOVERY_TTL: Duration = Duration::from_secs(300);
 
-/// `None` if single sign-on is disabled.
+/// The OpenID Connect state that handlers receive; `None` if single sign-on is disabled.
 type MaybeOidc = web::Data<Option<Arc<Oidc>>>;
 
 /// The OpenID Connect relying party of one node.

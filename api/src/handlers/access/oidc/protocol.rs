@@ -104,7 +104,7 @@ impl Provider {
             methods.is_none_or(|all| all.iter().any(|one| one == "client_secret_basic"));
         let secret = config.client_secret.as_ref().map(|secret| secret.expose());
         if let Some(secret) = secret.filter(|_| takes_basic) {
-            // Both parts are form-encoded first (RFC 6749 §2.3.1).
+            // Basic auth needs the client ID and secret form-encoded first (RFC 6749 §2.3.1).
             let encoded = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
             let pair = format!("{}:{}", encoded(&config.client_id), encoded(secret));
             return (Some(format!("Basic {}", STANDARD.encode(pair))), form.finish());

@@ -10,7 +10,8 @@ use crate::ports::ProviderHttp;
 const ISSUER: &str = "https://id.example";
 const NOW_S: u64 = 1_000_000;
 
-/// A mock provider. Each field overrides parts of one of its three default responses.
+/// A mock OpenID provider. Each field overrides parts of its default discovery, token or user info
+/// response.
 #[derive(Debug, Default)]
 struct MockProvider {
     discovery: Value,
@@ -94,7 +95,7 @@ fn login_without_a_listed_group_is_refused() {
 }
 
 #[test]
-fn user_info_cannot_override_the_token_or_name_another_subject() {
+fn user_info_cannot_override_id_token_claims_or_describe_another_user() {
     let found = log_in(
         "groups",
         json!({ "groups": "staff" }),
@@ -136,7 +137,7 @@ fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
 }
 
 #[test]
-fn requests_keep_the_endpoint_query_and_use_a_supported_auth_method() {
+fn requests_follow_the_discovered_endpoint_url_and_client_auth_method() {
     let usual = relying_party("", MockProvider::default());
     let provider = usual.provider().unwrap();
     let url = provider.login_url(&usual.config, "r", "s", "v");
@@ -150,7 +151,7 @@ fn requests_keep_the_endpoint_query_and_use_a_supported_auth_method() {
 }
 
 #[test]
-fn proxy_error_page_is_a_provider_failure_not_a_refusal() {
+fn proxy_error_page_is_reported_as_provider_failure_not_as_refused_login() {
     let read = |status, body: &str| protocol::parse_response("u", status, body.as_bytes());
     assert!(matches!(read(200, "<html>"), Err(Failure::Provider(_))));
     assert!(matches!(read(400, r#"{"error":"invalid_grant"}"#), Err(Failure::Refused(_))));
