@@ -3,7 +3,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Version of everything this crate stores and sends.
+/// The format version byte that starts every value that this crate stores or sends.
 const VERSION: u8 = 1;
 /// Memory limit for decoding one value. Frames are limited to 16 MiB and log records to 32 MiB.
 const LIMIT_BYTES: usize = 64 << 20;

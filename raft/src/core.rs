@@ -1,5 +1,5 @@
-//! The parts of one node, and how they are connected. Each part holds the parts that it uses, and
-//! none refers back to [`Core`].
+//! The components of one Raft node, and how they are connected. Each component holds the ones that
+//! it uses, and none refers back to [`Core`].
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// Builds the remaining parts on top of a running Raft instance and its port.
+    /// Builds the node's other components on top of a running Raft instance and its cluster port.
     pub(crate) fn new(
         options: Arc<RaftOptions>,
         identity: Arc<Identity>,

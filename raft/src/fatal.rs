@@ -8,7 +8,8 @@ pub enum FatalCause {
     /// An invariant is broken: the log cannot be read back, or the state machine cannot continue.
     #[display("FATAL-INVARIANT {_0}")]
     Invariant(String),
-    /// A write or sync failed, and a retry could falsely report success.
+    /// A disk write or sync failed. It is not retried, because a retry could falsely report
+    /// success.
     #[display("FATAL-DISK {_0}")]
     Disk(String),
 }

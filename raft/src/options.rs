@@ -10,7 +10,7 @@ use crate::fatal::FatalHook;
 
 /// Default lease duration. This is how long the other nodes wait for an unresponsive lease holder.
 pub const LEASE: Duration = Duration::from_secs(3);
-/// How long a member may lag before its lease is no longer renewed.
+/// Default for how long a member may lag in applying the log before its lease is not renewed.
 pub const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How a node with an empty data directory gets a cluster. If the directory already belongs to a
@@ -110,13 +110,13 @@ impl Default for BatchLimits {
 pub struct RaftOptions {
     /// The node's data directory; Raft's files are in its folder `raft`.
     pub data_dir: PathBuf,
-    /// `NAME@HOST`.
+    /// The node's name, as `NAME@HOST`.
     pub node_name: String,
-    /// `cluster.name`.
+    /// The cluster's name, from the setting `cluster.name`.
     pub cluster_name: String,
     /// Where the cluster port listens; port 0 = any free one.
     pub listen: SocketAddr,
-    /// `host:port` given to other members; `None` = the address in use.
+    /// The `host:port` at which other members dial this node; `None`: the port's own address.
     pub advertise: Option<String>,
     pub start_mode: StartMode,
     pub security: PortSecurity,
@@ -138,7 +138,7 @@ pub struct RaftOptions {
     pub voters_max: usize,
     /// Length of a lease (docs/guarantees.md). Default: 3 s.
     pub lease: Duration,
-    /// How long a member may lag before its lease is no longer renewed. Default: 1 s.
+    /// How long a member may lag in applying the log before its lease is not renewed. Default: 1 s.
     pub lag_max: Duration,
     /// How long after a member's lease expires its routes are removed. Default: 2 s.
     pub gone_after: Duration,

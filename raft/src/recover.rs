@@ -98,7 +98,7 @@ impl Stopped {
         &self.identity.node_name
     }
 
-    /// `cluster.name`.
+    /// The name of the member's cluster (`cluster.name`).
     pub fn cluster(&self) -> &str {
         self.identity.cluster.as_ref().map_or("", |cluster| &cluster.name)
     }
@@ -159,8 +159,8 @@ impl Stopped {
 }
 
 impl Stopped {
-    /// Accepts a duplicate cluster as a regular one, because the operator abandons the older
-    /// cluster.
+    /// Lets a node that bootstrapped a duplicate cluster after losing its disk keep that cluster,
+    /// because the operator has given up the original one.
     fn keep_second(mut self) -> Result<(), RecoverError> {
         match &mut self.identity.cluster {
             Some(cluster) if cluster.stage == Stage::Second => {

@@ -1,5 +1,5 @@
-//! The long-running tasks of a member. Their state is in the parts of [`Core`], so they can be
-//! restarted.
+//! The long-running tasks of a member. They keep their state in [`Core`], so they can be restarted
+//! after a panic.
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ pub use spanmq_membership::NodeId;
 pub(crate) use spanmq_membership::NodeInfo;
 
 openraft::declare_raft_types!(
-    /// The types of our one control group.
+    /// The openraft type configuration of the cluster's single Raft group.
     pub(crate) TypeConfig:
         D = Batch,
         R = Applied,

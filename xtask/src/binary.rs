@@ -39,8 +39,8 @@ pub(crate) fn build(arch: Arch, options: &Options) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// The training command. Only the nodes are instrumented, so the load generator can safely inherit
-/// their profiling environment.
+/// The command that runs the training workload for profile-guided optimisation. Only the nodes are
+/// instrumented, so the load generator can safely inherit their profiling environment.
 fn training(binary: &Path) -> Command {
     let mut bench = child("cargo");
     bench.args(["run", "--release", "--locked", "--package", "spanmq-bench", "--"]);

@@ -12,9 +12,9 @@ use crate::{cargo, root};
 
 const BASELINE: &str = "bench/cost/baseline.txt";
 const PROGRAM: &str = "target/cost/spanmq-cost";
-/// How far a step may exceed its baseline, in percent.
+/// How far a benchmark step's instruction count may exceed its baseline, in percent.
 const TOLERANCE_PERCENT: f64 = 5.0;
-/// Each step runs with both round counts. Taking the difference cancels out startup and setup.
+/// Two iteration counts for each benchmark step. The difference of the runs cancels out the setup.
 const ROUNDS: [u64; 2] = [200, 1_200];
 
 /// Measures all steps and compares them with the baseline. With `update`, replaces the baseline
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_steps_above_the_tolerance_are_reported() {
+    fn only_steps_exceeding_their_baseline_by_over_the_tolerance_are_reported() {
         let before = costs(&[("a", 1_000), ("b", 1_000), ("c", 1_000)]);
         let now = costs(&[("a", 1_049), ("b", 1_051), ("c", 500)]);
         assert_eq!(compare(&before, &now), ["b: 1051 instead of 1000 (+5.1 %)"]);

@@ -23,7 +23,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-topic", 0),
     ("spanmq-reason-code", 0),
     ("spanmq-compress", 0),
-    // In the lowest layer, so that it cannot share a codec, and its bugs, with the broker.
+    // The test client is in the lowest layer, so that it cannot share codec bugs with the broker.
     ("spanmq-test-client", 0),
     ("spanmq-queue", 1),
     ("spanmq-session", 2),

@@ -20,7 +20,7 @@ const FILES: [(&str, &str); 8] = [
     ("deploy/spanmq.conf", "usr/share/spanmq/example.conf"),
     ("docs/operations.md", "usr/share/doc/spanmq/operations.md"),
     ("LICENSE", "usr/share/doc/spanmq/LICENSE"),
-    // Slim images leave out /usr/share/doc when they install a package.
+    // Not in /usr/share/doc, which slim container images omit when they install a package.
     ("LICENSE", "usr/share/licenses/spanmq/LICENSE"),
     (notices::FILE, "usr/share/licenses/spanmq/THIRD-PARTY-NOTICES"),
 ];

@@ -9,8 +9,8 @@ use anyhow::{Context, ensure};
 
 use crate::tools::{self, output};
 
-/// Training kills its nodes, so the counters live in a mapped file (`%c`) instead of being written at
-/// exit. Processes share eight such files.
+/// File name pattern of the raw profiles. Training kills its nodes, so the counters live in a
+/// mapped file (`%c`) instead of being written at exit. Processes share eight such files.
 const RAW_FILE: &str = "%8m%c.profraw";
 /// The LLVM options that memory-mapped counters need: relocatable counters, and no value profiling.
 const MAPPED_COUNTERS: &str = "-Cllvm-args=-runtime-counter-relocation";
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn profile_survives_a_kill_and_untrained_code_is_not_cold() -> anyhow::Result<()> {
+    fn killed_training_run_marks_trained_code_hot_and_no_other_code_cold() -> anyhow::Result<()> {
         let folder = tempfile::Builder::new().prefix("with space").tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         let training = |binary: &Path| {

@@ -8,7 +8,7 @@ use anyhow::bail;
 use syn::visit::Visit;
 
 const MODEL: &str = "node/config/src/model/";
-/// The source folders, one of which must read each setting.
+/// The source folders that are searched for uses of each configuration setting.
 const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 /// Keys that are exempt from the check. They group other settings, allow only one value, or are
 /// used within the configuration crate, such as a name that is only validated or a switch that the
@@ -16,6 +16,8 @@ const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 const EXEMPT: [&str; 7] =
     ["algorithm", "insecure", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
 
+/// Checks that the node's source reads every configuration setting.
+///
 /// # Errors
 /// When the node never reads some settings. The error lists them.
 pub(crate) fn check(root: &Path, files: &[String]) -> anyhow::Result<()> {

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ratchet_entries_may_shrink_but_not_grow() {
+    fn listed_oversized_files_and_functions_may_shrink_but_not_grow() {
         let allowed = parse("600 a.rs\n");
         assert!(compare(&parse("590 a.rs\n"), &allowed).is_ok());
         assert!(compare(&parse("601 a.rs\n"), &allowed).is_err());

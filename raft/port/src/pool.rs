@@ -142,7 +142,7 @@ async fn ask(
     let answer = tokio::select! {
         answer = &mut request => answer,
         _ = connection::run(io, outbox, context.tuning(), context.counters(), &mut sink) => {
-            // The response may have arrived just before the connection closed.
+            // Fail the request, unless its response arrived just before the connection closed.
             client.close();
             request.await
         }

@@ -25,8 +25,8 @@ pub struct Refused {
 }
 
 impl Meaning {
-    /// The byte appended to the reason. It is a control character, so older versions strip it from
-    /// the text.
+    /// The code byte that follows the reason text in a `Refused` frame. It is a control character,
+    /// so older versions strip it from the text.
     const fn code(self) -> u8 {
         match self {
             Self::Final => 1,
@@ -35,7 +35,7 @@ impl Meaning {
         }
     }
 
-    /// Infers the meaning from the text, because version 0.1.0 sends no code.
+    /// Infers the meaning of a refusal from its reason text, because version 0.1.0 sends no code.
     fn of_text(sentence: &str) -> Self {
         if sentence == Refusal::NotReady.to_string() || sentence.starts_with("this node has") {
             Self::Later

@@ -38,7 +38,8 @@ pub(crate) struct TlsSettings {
     /// this node has the CA key.
     pub(crate) enrol: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// Only sent as SNI; the verifier checks the expected name on its own.
+    /// The server name sent as TLS SNI when dialling. It plays no part in verifying the
+    /// certificate.
     pub(crate) dial_name: ServerName<'static>,
 }
 

@@ -26,12 +26,12 @@ pub struct WireFrame {
     pub body: Bytes,
 }
 
-/// An acknowledgement on a wire. By convention the receiver has all frames up to `seq`.
+/// An acknowledgement on a wire. By convention it confirms all frames up to `seq`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireAck {
     pub seq: u64,
-    /// A payload defined by the two ends, such as refused messages or an applied index. Usually
-    /// empty.
+    /// Extra data of the acknowledgement, defined by the wire's user, such as a list of refused
+    /// messages or an applied index. Usually empty.
     pub body: Bytes,
 }
 
@@ -254,7 +254,7 @@ pub struct WireInbound {
     acker: WireAcker,
 }
 
-/// Sends acknowledgements; a cheap handle.
+/// Sends acknowledgements back to the sending end of a wire. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WireAcker(Numbered);
 
@@ -285,7 +285,7 @@ impl WireInbound {
 }
 
 impl WireAcker {
-    /// Acknowledges; waits while the queue is full.
+    /// Queues an acknowledgement for `seq`; waits while the queue is full.
     ///
     /// # Errors
     /// [`WireSendError`]; `Full` does not occur.

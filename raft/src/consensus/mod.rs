@@ -39,7 +39,7 @@ pub(crate) struct Consensus {
 }
 
 impl Consensus {
-    /// Takes over a Raft instance that has just started on the given storage.
+    /// Wraps a newly started openraft instance and its storage. A sole voter elects itself at once.
     pub(crate) async fn start(
         me: NodeId,
         raft: Raft,
@@ -148,7 +148,7 @@ impl Consensus {
         }
     }
 
-    /// Whether all members support numbered batches.
+    /// Whether all members support numbered proposal batches, which are deduplicated on a retry.
     pub(crate) fn numbers_batches(&self) -> bool {
         self.level() >= NUMBERED_LEVEL
     }
@@ -158,7 +158,7 @@ impl Consensus {
         self.replica.applied().wait_for(|next| *next > index).await.is_ok()
     }
 
-    /// Whether something is committed that this node has not applied yet.
+    /// Whether the log has committed entries that this node has not applied yet.
     pub(crate) fn is_behind(&self) -> bool {
         self.log.committed().is_some_and(|last| last.index >= *self.replica.applied().borrow())
     }

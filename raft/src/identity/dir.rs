@@ -125,7 +125,7 @@ impl DataDir {
         &self.path
     }
 
-    /// A file or folder in [`FOLDER`].
+    /// The path of the file or folder `name` inside [`FOLDER`].
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(FOLDER).join(name)
     }
@@ -142,8 +142,7 @@ impl DataDir {
                 return Err(IdentityError::Lost(self.path.clone()));
             }
             None => NodeIdentity {
-                // 32 bits: small enough for a JSON number, large enough to make collisions
-                // unlikely.
+                // The node ID has 32 bits: it fits a JSON number, and collisions are unlikely.
                 node_id: u64::from(rand::random_range(1..=u32::MAX)),
                 instance: rand::random(),
                 node_name: node_name.to_owned(),

@@ -18,12 +18,12 @@ pub(crate) use dir::{DataDir, FOLDER, NodeIdentity};
 pub(crate) struct Identity {
     dir: DataDir,
     id: NodeId,
-    /// Hold this lock only briefly: threads on the publish path also take it.
+    /// The identity in memory. Hold the lock only briefly: the publish path also takes it.
     current: Mutex<NodeIdentity>,
     /// Held while the identity is written to disk.
     writing: Mutex<()>,
-    /// Set once this run's incarnation is final. True if the data directory is older than the
-    /// node's previous run.
+    /// Whether the data directory is an old copy, such as a restored backup. Unset until this run's
+    /// incarnation is final.
     restored: OnceCell<bool>,
 }
 
@@ -97,9 +97,9 @@ impl Identity {
         self.current.lock().incarnation
     }
 
-    /// Raises this run's incarnation above the last `announced` one, because another copy of the
-    /// data directory may have run, and passes the result to `publish`. Only the first call has an
-    /// effect.
+    /// Raises this run's incarnation above `announced`, the highest that the cluster knows, because
+    /// another copy of the data directory may have run. Passes the final incarnation to `publish`.
+    /// Only the first call has an effect.
     pub(crate) async fn finalize_incarnation(
         &self,
         announced: impl FnOnce() -> u64,
@@ -123,8 +123,8 @@ impl Identity {
         self.restored.initialized()
     }
 
-    /// Whether the cluster knows a run that the data directory did not, which means that the
-    /// directory is an older copy.
+    /// Whether the data directory is an old copy, such as a restored backup: the cluster knows a
+    /// later incarnation of this node than the directory did.
     pub(crate) fn was_restored(&self) -> bool {
         self.restored.get() == Some(&true)
     }

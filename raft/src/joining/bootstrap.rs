@@ -138,7 +138,7 @@ impl Joiner {
 
     fn second(&self, by: &Hello) -> Option<JoinError> {
         let sought = by.additions.seeks.as_ref()?;
-        // A peer that is not listening yet sends no address. It will dial again.
+        // Ignore a peer that sent no address because it is not listening yet. It will dial again.
         let address = by.additions.address.clone().filter(|address| !address.is_empty())?;
         self.identity.read(|identity| {
             let (node, name) = (self.consensus.me(), identity.node_name.as_str());

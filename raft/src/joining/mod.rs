@@ -118,8 +118,8 @@ impl Joiner {
     async fn announce(self: Arc<Self>, asked: Vec<String>) {
         // Wait for the first log entry. From then on this node's vote may count.
         while !self.consensus.metrics_until(LOG_TIMEOUT, |now| now.last_log_index.is_some()).await {
-            // A node that is removed before its first entry is never notified, so repeat the join
-            // request, as after a restart.
+            // A node that is removed before it receives a log entry is never told so. Repeat the
+            // join request, as after a restart.
             let asked = self.ask_seeds(&asked, Some(LOG_TIMEOUT)).await;
             if let Err(error @ JoinError::NotJoined(NotJoined::Refused { .. })) = asked {
                 return self.lifecycle.fail(&error);

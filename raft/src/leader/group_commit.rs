@@ -27,8 +27,8 @@ struct CommitGroup {
 impl Leadership {
     /// Task that turns queued batches into log entries, for as long as the node runs.
     pub(crate) async fn write_entries(&self) {
-        // A panic of this task releases the lock for the restart. Callers whose batches it held see
-        // their reply channel close.
+        // If this task panics, the lock is released and the restarted task takes over the receiver.
+        // Callers whose batches were already dequeued see their reply channel close.
         let mut incoming = self.write_queue.receiver.lock().await;
         let (mut queue, mut in_flight) = (VecDeque::new(), JoinSet::new());
         let mut started = Instant::now();
@@ -45,8 +45,8 @@ impl Leadership {
                 fail::fail_point!("raft::entries");
                 started = now;
                 if let Ok(written) = self.consensus.raft().client_write_ff(batch).await {
-                    // openraft never answers for an entry that a snapshot of the next leader
-                    // covers, so time out. The callers have given up by then.
+                    // Time out, because openraft never reports the result of an entry that is
+                    // replaced by a new leader's snapshot. The callers have given up by then.
                     let written = tokio::time::timeout(self.options.propose_timeout, written);
                     in_flight.spawn(async move {
                         match written.await {
@@ -68,8 +68,8 @@ impl Leadership {
     }
 }
 
-/// Minimum delay between the last entry and the next. `None`: wait until an entry in flight
-/// completes.
+/// Minimum delay between submitting one log entry and the next. `None`: wait until an entry in
+/// flight completes.
 fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
     match in_flight {
         0 => Some(Duration::ZERO),

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 
 use crate::types::NodeId;
 
-/// How long a batch waits for its predecessor. After that it is refused, and its member retries.
+/// How long a batch waits for the same member's previous batch before it is refused and retried.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// Interval for polling the state, which shows batches written by an earlier leader but sends no
-/// notification.
+/// How often a waiting batch checks the replicated state for its predecessor. An earlier leader may
+/// have written the predecessor, and applying it sends no notification.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 /// Tracks the last batch of each member that this leader has written. Only batches written in the

@@ -11,7 +11,7 @@ use crate::types::{Metrics, NodeId};
 
 /// How often a leadership transfer asks the target to start an election before it gives up.
 const TRANSFER_ATTEMPTS: usize = 3;
-/// Time allowed for in-flight entries to complete after the leader stops accepting writes.
+/// Time for in-flight entries to commit after a leadership transfer has stopped new writes.
 const SETTLE: Duration = Duration::from_millis(100);
 
 impl Leadership {

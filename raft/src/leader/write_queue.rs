@@ -3,7 +3,8 @@
 use spanmq_state::{Applied, Batch};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-/// Sends the result of a batch. An error means that the outcome is unknown, and gives the reason.
+/// Sends a batch's result to its proposer. `Err` says why it is unknown whether the batch
+/// committed.
 pub(super) type Reply = oneshot::Sender<Result<Applied, String>>;
 /// Receives the result of a batch. The channel closes if Raft stops.
 pub(crate) type Written = oneshot::Receiver<Result<Applied, String>>;

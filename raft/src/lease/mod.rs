@@ -1,5 +1,5 @@
-//! Leases: each member renews its lease with the leader, and the leader tracks the grants and
-//! collects the routes of members without one. The decisions are in `rules`.
+//! Leases: each member renews its lease with the leader. The leader tracks the grants and removes
+//! the routes of members whose lease has expired. The decisions are in `rules`.
 
 mod route_gc;
 mod rules;
@@ -23,7 +23,7 @@ use rules::{Grantor, Visibility, held_for};
 
 pub use rules::HeldLease;
 
-/// Minimum interval between progress reports to the leader for entries that change no route.
+/// Minimum interval between reports of the applied index to the leader, unless a route changed.
 const REPORT_GAP: Duration = Duration::from_millis(20);
 
 /// A member's lease renewal request, which also reports its applied index.
@@ -40,11 +40,11 @@ struct LeaseAnswer {
     granted_ms: Option<u64>,
 }
 
-/// This node lost its leadership during the wait.
+/// This node lost its leadership while waiting for the lease holders to apply a change.
 #[derive(Debug)]
 pub(crate) struct NotLeader;
 
-/// State that the leader keeps for one term.
+/// The lease bookkeeping that the leader keeps for one Raft term.
 struct LeaderState {
     term: u64,
     grantor: Grantor,
@@ -151,7 +151,7 @@ impl Leases {
             (self.consensus.replica().applied(), self.consensus.replica().routed());
         let mut topology = self.consensus.watch_topology();
         loop {
-            // `routed` is updated before `applied`, so take the maximum of both.
+            // The index to report. `routed` is updated before `applied`, so take the maximum.
             let next = *routed.borrow_and_update();
             let next = next.max(*applied.borrow_and_update());
             let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
@@ -188,7 +188,7 @@ impl Leases {
         }
     }
 
-    /// Members that have been without a lease for at least `gone_after`. Empty except on the
+    /// Members whose lease expired at least `RaftOptions::gone_after` ago. Empty except on the
     /// leader.
     pub(crate) fn without_lease(&self) -> Vec<NodeId> {
         let leader_state = self.leader_state.lock();
@@ -218,8 +218,8 @@ impl Leases {
         Ok(codec::encode(&LeaseAnswer { granted_ms }).into())
     }
 
-    /// On the leader, waits until every lease holder has applied the change at `index`. The member
-    /// `without` is skipped once it is silent.
+    /// On the leader, waits until every lease holder has applied the change at `index`. Does not
+    /// wait for the member `without` if it has stopped sending lease requests.
     pub(crate) async fn await_visible(
         &self,
         index: u64,

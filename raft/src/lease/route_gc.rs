@@ -22,7 +22,7 @@ use super::Leases;
 use crate::lease_time::LeaseTime;
 use crate::types::NodeId;
 
-/// The time of the last collection for a dead member, and a digest of the routes that it kept.
+/// When a dead member's routes were last garbage-collected, and a digest of those that were kept.
 struct RemainingRoutes {
     incarnation: u64,
     at: LeaseTime,
@@ -30,8 +30,8 @@ struct RemainingRoutes {
 }
 
 impl Leases {
-    /// Task that collects the routes of members without a lease. It revisits them periodically,
-    /// because their sessions move to other nodes or expire.
+    /// Task that garbage-collects the routes of members without a lease. It repeats this
+    /// periodically, because their sessions move to other nodes or expire and then need no routes.
     pub(crate) async fn collect_routes(&self) {
         let mut known: HashMap<NodeId, RemainingRoutes> = HashMap::new();
         loop {
@@ -49,7 +49,7 @@ impl Leases {
 
     fn due_for_collection(&self, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
         let (now, after) = (LeaseTime::now(), self.options.gone_after);
-        // Revisit a member only rarely, because each visit scans the session directory.
+        // Repeat a member's route collection rarely: each one scans the session directory.
         let pause = self.options.lease * 2;
         let was_seen = |node, incarnation| {
             known.get(&node).is_some_and(|left: &RemainingRoutes| {
@@ -101,7 +101,7 @@ impl Leases {
         for command in commands(node, incarnation, needed) {
             let Ok(applied) = self.leadership.write(Batch::from(Command::Route(command))).await
             else {
-                // Retry at the next check.
+                // The write failed, so collect this member's routes again at the next check.
                 known.remove(&node);
                 break;
             };

@@ -30,8 +30,9 @@ pub(super) fn held_for(lease: Duration) -> Duration {
     lease * 4 / 5
 }
 
-/// Minimum time without a lease that counts as a lapse. It is shorter than
-/// `RaftOptions::gone_after` by more than the leader's response time.
+/// Minimum time without a lease after which a member announces its routes again. It is shorter than
+/// `RaftOptions::gone_after`, after which the leader removes them, by more than the leader's
+/// response time.
 const LAPSE: Duration = Duration::from_secs(1);
 
 /// A member that has sent no lease request for this long counts as dead or partitioned. Members
@@ -77,11 +78,11 @@ struct Granted {
     last_request: LeaseTime,
 }
 
-/// Whether a change is visible on every member that may acknowledge.
+/// Whether a change has been applied by every member that may acknowledge publishes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Visibility {
     Yes,
-    /// Not visible yet. Check again when a member reports progress, or at this time.
+    /// Some lease holder may lack the change. Check again on a member's report, or at this time.
     NotBefore(LeaseTime),
 }
 
@@ -98,22 +99,23 @@ pub(super) struct Grantor {
     holders: Option<BTreeSet<NodeId>>,
     /// Send time of the latest heartbeat that a quorum acknowledged.
     confirmed: Option<LeaseTime>,
-    /// Start of the current period of uninterrupted quorum contact. A suspended leader could not
-    /// receive lease requests.
+    /// Since when this leader has had uninterrupted contact with a quorum. Before that it may have
+    /// been suspended, and so have missed lease requests.
     in_contact_since: LeaseTime,
     granted: BTreeMap<NodeId, Granted>,
     /// Members whose routes are being garbage-collected. They get no lease until they have applied
     /// the removal.
     collecting: BTreeSet<NodeId>,
-    /// The highest log index that was reported as visible. A member must have applied it to get a
-    /// lease.
+    /// The highest log index that was reported as applied by all lease holders. A member must have
+    /// applied it to get a lease.
     released: u64,
-    /// Log indexes whose visibility is awaited, each with the time at which the wait began.
+    /// Log indexes that callers wait for all lease holders to apply, each with the wait's start
+    /// time.
     waiting: BTreeMap<u64, LeaseTime>,
 }
 
 impl Grantor {
-    /// For a leader that was elected, or restarted, at `now`.
+    /// Creates the lease bookkeeping of a leader that was elected, or restarted, at `now`.
     pub(super) fn new(
         me: NodeId,
         now: LeaseTime,
@@ -143,7 +145,7 @@ impl Grantor {
         Self { released: last, ..self }
     }
 
-    /// A quorum has answered a heartbeat that was sent at `sent`.
+    /// Records that a quorum has answered the heartbeat that was sent at `sent`.
     pub(super) fn confirm(&mut self, sent: LeaseTime) {
         if self.confirmed.is_some_and(|last| sent.since(last) > self.lease) {
             self.in_contact_since = sent;
@@ -211,7 +213,7 @@ impl Grantor {
     }
 
     /// Whether all lease holders have applied the change at `index`, which the leader has already
-    /// applied. The member `without` is skipped once it is silent.
+    /// applied. The member `without` is ignored if it has stopped sending lease requests.
     pub(super) fn visible(
         &mut self,
         now: LeaseTime,

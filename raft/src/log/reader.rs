@@ -49,7 +49,7 @@ impl LogReader {
             .await
             .map_err(|panic| storage_error(from, &panic))??;
         if found.is_empty() {
-            // The log never held these first indexes, so it starts with the cached entries.
+            // The requested range starts before the first entry on disk; return the cached part.
             let view = self.view.lock();
             return Ok(view.cached(view.cached_from().max(from), to, bytes_max));
         }

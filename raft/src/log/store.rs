@@ -36,7 +36,7 @@ pub(crate) struct LogStore {
     /// The newest snapshot on disk; entries after it are never purged. `None`: purges are not
     /// limited.
     snapshot: Option<watch::Receiver<Option<Snapshot>>>,
-    /// A deferred purge, to be done once the snapshot covers this log ID.
+    /// The last log ID of a purge that is deferred until a snapshot on disk covers it.
     deferred_purge: Arc<Mutex<Option<LogId>>>,
 }
 
@@ -95,12 +95,12 @@ impl LogStore {
         self.committed.lock().last
     }
 
-    /// Whether there is an entry, or was one before it was purged.
+    /// Whether the log has ever held an entry, including purged ones.
     pub(crate) fn has_begun(&self) -> bool {
         self.reader.view.lock().last.is_some()
     }
 
-    /// Whether nothing was ever stored here.
+    /// Whether the log has never stored an entry or a vote.
     pub(crate) fn is_pristine(&self) -> bool {
         self.vote.lock().is_none() && !self.has_begun()
     }
@@ -120,7 +120,8 @@ impl LogStore {
         thread.join();
     }
 
-    /// Removes the entries from `from` on from the in-memory view, and returns the new last log ID.
+    /// Removes entry `from` and all later ones from the in-memory view; returns the new last log
+    /// ID.
     async fn truncate_view(&mut self, from: u64) -> Result<Option<LogId>, StorageError> {
         if from >= self.reader.view.lock().next() {
             return Ok(self.reader.view.lock().last);

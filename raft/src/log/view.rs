@@ -26,12 +26,12 @@ impl View {
         self.last.map_or(0, |id| id.index + 1)
     }
 
-    /// The oldest index that is kept.
+    /// The index of the oldest entry that has not been purged.
     pub(super) fn first(&self) -> u64 {
         self.purged.map_or(0, |id| id.index + 1)
     }
 
-    /// Indexes from here on are in the cache.
+    /// The index of the oldest cached entry. All later entries are cached too.
     pub(super) fn cached_from(&self) -> u64 {
         self.cache.front().map_or(u64::MAX, |(entry, _)| entry.log_id.index)
     }

@@ -36,7 +36,7 @@ const GROUP_MAX: usize = 64;
 /// Pause before a write is retried on a full disk.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 
-/// Interval at which the commit hint file is rewritten while the commit index keeps advancing.
+/// Interval at which the last committed log ID is written to its file while it keeps advancing.
 const HINT_PERIOD: Duration = Duration::from_millis(10);
 
 /// The last entry that openraft said was committed.
@@ -56,7 +56,8 @@ pub(super) enum Job {
         vote: Vote,
         done: Done,
     },
-    /// [`Committed`] has advanced, so the hint file needs an update. This job has no reply.
+    /// [`Committed`] has advanced, so the file that stores it needs an update. This job has no
+    /// reply.
     Committed,
     /// Removes `from` and everything after it; `last` is then the last entry.
     Truncate {
@@ -148,7 +149,7 @@ struct Running {
     full: Arc<AtomicBool>,
     /// The first write failure. Once it is set, all further writes fail.
     failed: Option<String>,
-    /// The commit ID last written to the hint file. `hint_due` is when to check it again.
+    /// The committed log ID last written to the `committed` file. `hint_due` is the next check.
     hinted: Option<LogId>,
     hint_due: Option<Instant>,
 }
@@ -177,7 +178,8 @@ impl Running {
         }
     }
 
-    /// Writes the commit hint if it is out of date, and in that case schedules another check.
+    /// Writes the last committed log ID to its file if it changed, and then schedules another
+    /// check.
     fn hint_commit(&mut self) {
         let mut committed = self.writer.committed.lock();
         let is_behind = std::mem::replace(&mut self.hinted, committed.last) != committed.last;
@@ -312,8 +314,8 @@ impl Writer {
     }
 
     fn truncate(&mut self, from: u64, last: Option<LogId>) -> Result<(), SegmentError> {
-        // Lower the synced mark first, so that a power loss in between does not look like a lost
-        // entry.
+        // Lower the recorded last synced entry before truncating. Otherwise, after a power loss
+        // between the two steps, the log would seem to have lost synced entries.
         if let Some(last) = last {
             self.files.synced.write_synced(&last)
         } else {

@@ -23,9 +23,9 @@ use file::PayloadFile;
 
 /// Payload bytes that one transaction writes at most, plus one payload.
 const TRANSACTION_BYTES: usize = 2 << 20;
-/// Number of obsolete payloads that are worth a transaction of their own.
+/// Number of obsolete payloads at which they are deleted without waiting for the next write.
 const OBSOLETE_MAX: usize = 1_024;
-/// With less free disk space, payloads stay in memory, so that the logs keep what is left.
+/// Below this much free disk space, payloads stay in memory, to leave the space to the logs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// How often the free space is checked while it is too low.
 const RETRY: Duration = Duration::from_secs(1);
@@ -39,21 +39,22 @@ pub struct PayloadStore {
     budget_bytes: usize,
     free_bytes_min: AtomicU64,
     fatal: FatalHook,
-    /// Created with the first payload that is moved.
+    /// The payload database, created when the first payload is moved to disk.
     file: OnceLock<PayloadFile>,
     recent: Mutex<Recent>,
-    /// Keys of stored payloads that no handle refers to.
+    /// Keys of payloads on disk that are no longer referenced and can be deleted.
     obsolete: Mutex<Vec<u64>>,
-    /// The key of the next payload. Locked for a whole transaction.
+    /// The database key for the next payload. The lock is held for a whole write transaction.
     next_key: Mutex<u64>,
     stored_bytes: AtomicU64,
     is_short_of_space: AtomicBool,
     wake_writer: mpsc::SyncSender<()>,
-    /// Holds at most one job for each session.
+    /// Queue of the reader thread. It needs no bound, because each session queues at most one job.
     reads: mpsc::Sender<ReadJob>,
 }
 
-/// The payloads that have not been moved yet, oldest first. Replaced ones count until their turn.
+/// The payloads not yet moved to disk, oldest first. A payload that has been replaced still counts
+/// in `bytes` until it is dequeued.
 #[derive(Default)]
 struct Recent {
     payloads: VecDeque<MovablePayload>,
@@ -91,7 +92,7 @@ impl PayloadStore {
         Ok(store)
     }
 
-    /// Starts a thread whose panic stops the node, because replays would wait for it forever.
+    /// Starts a store thread. Its panic stops the node, or retained replays would wait forever.
     fn spawn(
         &self,
         name: &'static str,
@@ -114,13 +115,14 @@ impl PayloadStore {
         let mut recent = self.recent.lock();
         recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
         recent.payloads.extend(payloads);
-        // Wait for an eighth more than the budget, so that one transaction writes many payloads.
+        // Wake the writer only at an eighth over the memory budget, so that it writes in bulk.
         if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
             let _ = self.wake_writer.try_send(());
         }
     }
 
-    /// Like [`Self::add`], but waits for the disk, so that loading a snapshot takes little memory.
+    /// Like [`Self::add`], but waits until the payloads over the memory budget are on disk, so that
+    /// loading a snapshot takes little memory.
     pub(crate) fn add_and_wait(self: &Arc<Self>, payloads: Vec<MovablePayload>) {
         self.add(payloads);
         if self.recent.lock().bytes > self.budget_bytes.saturating_add(2 * TRANSACTION_BYTES) {
@@ -138,7 +140,8 @@ impl PayloadStore {
         self.stored_bytes.load(Ordering::Relaxed)
     }
 
-    /// Moves the oldest payloads until the rest fit the budget, and deletes obsolete ones.
+    /// Moves the oldest payloads to disk until the rest fit the memory budget; deletes obsolete
+    /// ones.
     fn write_excess(self: &Arc<Self>) {
         while self.check_space() {
             let mut next_key = self.next_key.lock();
@@ -161,7 +164,7 @@ impl PayloadStore {
         }
     }
 
-    /// Takes the payloads for one transaction.
+    /// Dequeues the oldest payloads that exceed the memory budget, up to one transaction's worth.
     fn take_excess(&self) -> Vec<(MovablePayload, Bytes)> {
         let (mut recent, mut batch, mut batch_bytes) = (self.recent.lock(), Vec::new(), 0);
         while recent.bytes > self.budget_bytes
@@ -177,8 +180,8 @@ impl PayloadStore {
         batch
     }
 
-    /// Whether the disk has enough free space. If not, forgets the replaced payloads, which would
-    /// otherwise pile up.
+    /// Whether the disk has enough free space. If not, drops the queue entries of payloads that
+    /// have been replaced, because they would pile up while nothing is written.
     fn check_space(&self) -> bool {
         let is_short = file::free_bytes(&self.path) < self.free_bytes_min.load(Ordering::Relaxed);
         if self.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short && is_short {
@@ -204,7 +207,8 @@ impl PayloadStore {
         }
     }
 
-    /// Stops the node, because the database is unusable after an I/O error. Nothing is lost.
+    /// Stops the node after an I/O error of the payload database. A restart rebuilds the database
+    /// from the snapshot and the Raft log.
     fn fail(&self, verb: &str, error: &redb::Error) {
         self.fatal.stop(&FatalCause::Disk(format!(
             "{} cannot be {verb}: {error}; check the disk and start the node again, which rebuilds \

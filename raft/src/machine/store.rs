@@ -25,9 +25,9 @@ use crate::types::{
 /// Maximum size of a snapshot (C3).
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 
-/// Number of buffered view changes at which they are published to readers. One entry may exceed it,
-/// because readers see an entry atomically. The limit matters because the buffers keep their peak
-/// capacity.
+/// Number of buffered route view changes at which they are published to readers. One entry may
+/// exceed it, because readers see an entry atomically. The limit bounds memory use, because the
+/// buffers keep their peak capacity.
 const BUFFERED_CHANGES_MAX: usize = 4_096;
 
 /// The state and snapshot loaded from disk at startup.
@@ -101,7 +101,7 @@ fn read_state(
 /// Applies log entries. It is the only writer of the replicated state.
 pub(crate) struct StateMachine {
     replica: Arc<Replica>,
-    /// Only ever used through `get_mut`; openraft wants its state machine `Sync`.
+    /// Writer of the route view. The mutex is never locked; it makes the type `Sync` for openraft.
     view: Mutex<ViewWriter>,
     dir: SnapshotDir,
     payloads: Arc<PayloadStore>,

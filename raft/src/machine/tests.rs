@@ -30,7 +30,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
-/// Loads with a payload store that keeps nothing in memory.
+/// Loads the state from the snapshots in `dir`, with a payload store that caches nothing in memory.
 fn load(dir: &Path) -> Loaded {
     let payloads = PayloadStore::start(dir.join("retained.redb"), 0, FatalHook::default());
     load_newest(&dir.join("snapshots"), payloads.unwrap()).unwrap()
@@ -60,7 +60,7 @@ async fn snapshot_of(machine: &mut StateMachine) -> crate::types::Snapshot {
 }
 
 #[tokio::test]
-async fn a_restarted_machine_begins_with_its_newest_snapshot() {
+async fn restarted_state_machine_loads_its_newest_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let (mut first, replica) = machine(dir.path());
     first.apply([setting(1, "1")]).await.unwrap();
@@ -91,7 +91,7 @@ async fn damaged_snapshot_falls_back_to_an_older_one() {
 }
 
 #[tokio::test]
-async fn routed_index_advances_only_when_the_route_view_changes() {
+async fn last_route_change_index_ignores_entries_that_change_no_route() {
     let dir = tempfile::tempdir().unwrap();
     let (mut machine, replica) = machine(dir.path());
     let route = |index| {
@@ -109,7 +109,7 @@ async fn routed_index_advances_only_when_the_route_view_changes() {
 }
 
 #[tokio::test]
-async fn an_installed_snapshot_replaces_state_view_and_position() {
+async fn installing_a_snapshot_replaces_the_state_and_the_applied_index() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, leader_replica) = machine(leader_dir.path());
     leader.apply([setting(7, "seven")]).await.unwrap();

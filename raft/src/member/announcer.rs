@@ -66,7 +66,7 @@ impl Announcer {
         }
     }
 
-    /// Changes what the next [`Self::announce`] writes.
+    /// Edits the details of this node that the next [`Self::announce`] writes to the cluster.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Announcement)) {
         change(&mut self.announcement.lock());
     }
@@ -91,7 +91,8 @@ impl Announcer {
             Ok(LeaderAnswer::Applied(applied)) => {
                 match applied.replies.first() {
                     Some(Reply::Cluster(ClusterReply::Done { .. } | ClusterReply::Unchanged)) => {}
-                    // This build would halt at the first command that it does not support.
+                    // The cluster's feature level is above this build's, so give up before an
+                    // unsupported command halts the node.
                     Some(Reply::Cluster(ClusterReply::MemberTooOld { .. })) => {
                         let level = self.consensus.state().cluster().features();
                         self.lifecycle.fail(&JoinError::TooOld { level });
@@ -235,7 +236,7 @@ impl Announcer {
         }
     }
 
-    /// Whether a leader is heard of within the time that an election may take.
+    /// Whether this node knows a leader, or learns of one within two election timeouts.
     async fn has_leader(&self) -> bool {
         let limit = self.options.election * 2;
         self.consensus.metrics_until(limit, |now| now.current_leader.is_some()).await

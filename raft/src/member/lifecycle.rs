@@ -47,7 +47,7 @@ impl Lifecycle {
         self.phase.send_replace(phase);
     }
 
-    /// Logs `error`, and gives up.
+    /// Logs `error`, and moves the node to the `Failed` phase.
     pub(crate) fn fail(&self, error: &JoinError) {
         let text = with_causes(error);
         tracing::error!(reason = %text, "this node could not bootstrap or join its cluster");

@@ -61,7 +61,7 @@ async fn follow_replacement(
     client: &LeaderClient,
     announcer: &Announcer,
 ) -> Result<(), RotationError> {
-    // A node that replays its log must not repeat the steps of an earlier replacement.
+    // Catch up first: a node replaying its log must not redo an old replacement of the secret.
     if Replacement::find(&consensus.state()).is_none() || announcer.read_barrier().await.is_err() {
         return Ok(());
     }

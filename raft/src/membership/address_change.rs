@@ -47,7 +47,8 @@ impl Reconfigurer {
     pub(super) async fn former_holder(&self, request: &JoinRequest) -> Option<NodeId> {
         let (mut members, wanted) = (self.consensus.members(), request.info.addr.as_str());
         members.remove(&request.node)?;
-        // A dial map that redirects this address would cut the member off after its move.
+        // If the dial map redirects the address, the member would be unreachable after moving
+        // there.
         if self.options.dial_map.rewrite(None, None, wanted) != wanted {
             return None;
         }

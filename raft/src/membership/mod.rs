@@ -96,13 +96,14 @@ impl Reconfigurer {
         Ok(())
     }
 
-    /// Returns permission to withhold routes, if this node is the only member and the routes have
-    /// not been needed since it started.
+    /// Returns permission to keep routes out of the replicated state, if this node is the only
+    /// member and nothing has needed them there since it started.
     pub(crate) fn withhold_routes(&self) -> Option<Withholding> {
         self.withheld.permit(|| self.consensus.members().into_keys().eq([self.consensus.me()]))
     }
 
-    /// Ends the withholding of routes.
+    /// Requires all routes to be in the replicated state from now on, even in a single-node
+    /// cluster.
     pub(crate) fn need_routes(&self) {
         self.withheld.request();
     }

@@ -40,7 +40,7 @@ impl Reconfigurer {
                 continue;
             }
             let _one = self.changing.lock().await;
-            // Check again under the lock: the goal may have belonged to a change in progress.
+            // Check again under the lock: a concurrent change may have finished the work meanwhile.
             let Some(goal) = self.goal() else { continue };
             let settled = async {
                 self.leadership.read_index().await?;
@@ -75,8 +75,8 @@ impl Reconfigurer {
     }
 
     fn removed_but_announced(&self) -> Option<NodeId> {
-        // Read the announcements before the membership, because a node is a member before it
-        // announces itself.
+        // Read the announcements before the membership. In the other order, a node that joins and
+        // announces itself in between would look removed.
         let announced: Vec<_> =
             self.consensus.state().cluster().members().map(|member| member.id).collect();
         let members = member_set(&self.consensus.metrics());
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn announcement_arriving_after_removal_is_deleted() {
+    async fn member_record_written_after_the_members_removal_is_deleted() {
         let all = nodes(2, |_| ()).await;
         let (core, gone) = (all.nodes[0].core(), all.nodes[1].id());
         let announced = |node| core.consensus.state().cluster().member(node).cloned();

@@ -8,23 +8,23 @@ use tokio::sync::watch;
 pub struct Withholding(watch::Receiver<bool>);
 
 impl Withholding {
-    /// Waits until the withheld routes are needed. Drop `self` once they are in the replicated
-    /// state.
+    /// Waits until the routes are needed in the replicated state. Drop `self` once they are there.
     pub async fn needed(&mut self) {
         // An error means that the node has stopped.
         let _ = self.0.wait_for(|is_needed| *is_needed).await;
     }
 }
 
-/// Tracks the holders of withheld routes.
+/// Tracks the permissions that were given to keep routes out of the replicated state.
 #[derive(Default)]
 pub(super) struct WithheldRoutes {
-    /// True once all routes must be in the replicated state. Each holder has a receiver.
+    /// True once all routes must be in the replicated state. Each `Withholding` has a receiver.
     needed: watch::Sender<bool>,
 }
 
 impl WithheldRoutes {
-    /// Permits withholding if this node is the only member and the routes were never requested.
+    /// Permits keeping routes out of the replicated state, if this node is the only member and the
+    /// routes were never requested.
     pub(super) fn permit(&self, is_only_member: impl FnOnce() -> bool) -> Option<Withholding> {
         // Subscribe before checking the members, so that any later join waits for this receiver.
         let needed = self.needed.subscribe();
@@ -33,7 +33,7 @@ impl WithheldRoutes {
         (is_only_member && !is_needed).then_some(Withholding(needed))
     }
 
-    /// Asks the holders to put their routes into the replicated state.
+    /// Asks every owner of a `Withholding` to put its routes into the replicated state.
     pub(super) fn request(&self) {
         self.needed.send_replace(true);
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_single_member_may_withhold_until_routes_are_requested() {
+    fn routes_may_be_withheld_only_by_a_sole_member_and_only_until_requested() {
         let routes = WithheldRoutes::default();
         assert!(routes.permit(|| false).is_none());
         assert!(routes.permit(|| true).is_some());
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn release_waits_until_the_permission_is_dropped() {
+    fn waiting_for_withheld_routes_ends_when_the_withholding_guard_is_dropped() {
         let routes = WithheldRoutes::default();
         let mut holder = routes.permit(|| true).unwrap();
         assert!(holder.needed().now_or_never().is_none());

@@ -89,7 +89,8 @@ impl RaftNode {
         self.0.core.port.join_token(valid_for)
     }
 
-    /// Updates and republishes this node's announcement, such as newly bound addresses.
+    /// Changes the details that this node announces to the cluster, such as its listener addresses,
+    /// and announces them again.
     pub fn announce(&self, change: impl FnOnce(&mut Announcement)) {
         let core = self.0.core.clone();
         core.announcer.update(change);
@@ -110,7 +111,7 @@ impl RaftNode {
     /// [`MembershipError`].
     pub async fn leave(&self) -> Result<(), MembershipError> {
         if self.is_leader() && self.status().members.iter().filter(|m| m.voter).count() > 1 {
-            // Not needed for safety, but saves the other members an election timeout.
+            // Transfer leadership first. It is optional, but saves the others an election timeout.
             if let Err(error) = self.transfer_leader(None).await {
                 tracing::info!(%error, "leaving without a leadership transfer");
             }

@@ -66,7 +66,7 @@ impl RaftNode {
             .build()
             .map_err(StartError::Runtime)?;
         let handle = runtime.handle().clone();
-        // Not `block_on`: the caller may be inside of another runtime.
+        // Wait on a channel, because `block_on` panics if the caller is inside another runtime.
         let (sender, receiver) = std_mpsc::sync_channel(1);
         handle.spawn(async move {
             // The send cannot fail, because the caller is waiting on the receiver.

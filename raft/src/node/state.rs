@@ -109,13 +109,13 @@ impl RaftNode {
         self.0.core.consensus.replica().events(wants)
     }
 
-    /// Whether something is committed that this node has not applied yet.
+    /// Whether the log has committed entries that this node has not applied yet.
     pub fn is_behind(&self) -> bool {
         self.0.core.consensus.is_behind()
     }
 
-    /// Returns permission to withhold routes, if this node is the only member and the routes have
-    /// not been needed since it started.
+    /// Returns permission to keep routes out of the replicated state, if this node is the only
+    /// member and nothing has needed them there since it started.
     pub fn withhold_routes(&self) -> Option<Withholding> {
         self.0.core.reconfigurer.withhold_routes()
     }

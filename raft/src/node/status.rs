@@ -40,7 +40,7 @@ pub struct MemberStatus {
 pub struct Status {
     pub node_id: NodeId,
     pub cluster_name: String,
-    /// 32 hexadecimal digits, once the node belongs to a cluster.
+    /// The cluster ID as 32 hexadecimal digits; `None` until the node belongs to a cluster.
     pub cluster_id: Option<String>,
     pub incarnation: u64,
     pub role: Role,

@@ -22,15 +22,15 @@ impl ClusterPort {
         matches!(self.options.security, PortSecurity::ClusterCa)
     }
 
-    /// Presents the stored certificate. Returns false if there is none.
+    /// Loads the stored certificate for use in TLS handshakes. Returns false if there is none.
     pub(crate) fn load_certificate(&self) -> Result<bool, CaError> {
         let Some(stored) = Credentials::load(&self.certificate_dir())? else { return Ok(false) };
         self.present_certificate(stored);
         Ok(true)
     }
 
-    /// Presents the stored certificate, which an interrupted start may have left, or else one
-    /// derived from the cluster secret. Returns false if there is neither.
+    /// Loads the stored certificate, which an interrupted start may have left, or else derives one
+    /// from the cluster secret. Returns false if there is neither a certificate nor a secret.
     pub(crate) fn load_or_derive_certificate(&self) -> Result<bool, CaError> {
         if self.load_certificate()? {
             return Ok(true);

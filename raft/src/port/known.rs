@@ -81,8 +81,9 @@ impl KnownMembers {
         self.sought.subscribe()
     }
 
-    /// Updates the current members. A rolled-back admission does not count as a removal: the node
-    /// may have joined under the next leader, and may be the one that has to bring us up to date.
+    /// Updates the current members. A node whose admission was rolled back is not marked as
+    /// removed: it may have joined again under the next leader, and this node may need it to catch
+    /// up.
     pub(super) fn set(&self, members: &MemberSet) {
         let fresh: BTreeMap<_, _> =
             members.nodes.iter().map(|(id, info)| (*id, info.instance)).collect();

@@ -109,7 +109,7 @@ impl ClusterPort {
         self.context.update_identity(|identity| identity.incarnation = incarnation);
     }
 
-    /// Accepts and dials `members` from now on.
+    /// Sets the members that the cluster port dials and accepts connections from.
     pub(crate) fn set_members(&self, members: &MemberSet) {
         self.known.set(members);
         let others = members.nodes.iter().filter(|(id, _)| **id != self.identity.id());
@@ -181,7 +181,7 @@ fn context(
     };
     let security = match &options.security {
         PortSecurity::Given(credentials) => Security::Tls(credentials.clone()),
-        // For `ClusterCa` this is a placeholder, replaced before the port listens or dials.
+        // `ClusterCa` starts as `Dev`, and gets its certificate before the port listens or dials.
         PortSecurity::ClusterCa | PortSecurity::Dev => Security::Dev,
     };
     let (dial_map, tuning) = (options.dial_map.clone(), options.port.clone());

@@ -32,7 +32,7 @@ const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
 type RpcError = RPCError<NodeId, NodeInfo, RaftError<NodeId>>;
 
-/// Makes a [`Network`] per target.
+/// Creates a [`Network`] client for each member that openraft sends to.
 #[derive(Clone)]
 pub(crate) struct Networks {
     pub(super) pool: PeerPool,

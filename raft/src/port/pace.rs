@@ -48,7 +48,8 @@ impl Pace {
         }
     }
 
-    /// Records that the member answered the probe that follows a timeout.
+    /// Records that, after a request timed out, the member has answered whether its entries
+    /// arrived.
     pub(crate) fn settled(&mut self) {
         self.unanswered = None;
     }

@@ -16,7 +16,7 @@ use crate::types::{NodeId, Raft, Snapshot, SnapshotFile, Vote};
 use crate::{codec, kinds};
 
 const PART_BYTES: usize = 512 << 10;
-/// How long the member may take to store a part that has arrived.
+/// How long the receiving member may take to store one snapshot part after it has arrived.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for installing a snapshot. Reading one with millions of routes takes seconds.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(110);

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn proposal_is_sent_immediately_when_idle() {
+    fn proposal_is_sent_immediately_if_no_batch_is_in_flight() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         assert_eq!(b.take(t0), Some(vec![1]));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_wait_for_the_gather_interval_while_a_batch_is_in_flight() {
+    fn proposals_wait_for_the_batching_interval_while_a_batch_is_in_flight() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_batch_delays_the_next_by_the_gather_interval_at_most() {
+    fn slow_batch_delays_the_next_by_at_most_the_batching_interval() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn full_batch_is_sent_immediately_without_the_excess() {
+    fn full_batch_is_sent_immediately_without_the_proposals_that_do_not_fit() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);

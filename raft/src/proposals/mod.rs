@@ -74,7 +74,7 @@ impl Proposal {
     }
 }
 
-/// The callers' end of a [`Pipeline`].
+/// The handle through which callers submit proposals to a [`Pipeline`].
 pub(crate) struct Proposer {
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
@@ -94,7 +94,8 @@ impl Proposer {
         }
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal { commands, reply };
-        // The first poll fixes the order, so it must not yield when the task's budget is used up.
+        // Proposals must be queued in call order, so the send must not yield when tokio's
+        // cooperative budget is used up.
         let sending = tokio::task::unconstrained(self.proposals.send(proposal));
         sending.await.map_err(|_| ProposeError::Stopping)?;
         answer.await.unwrap_or(Err(ProposeError::Stopping))

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mode_changes_only_while_no_batch_is_in_flight() {
+    fn switch_between_local_and_forwarded_writes_waits_for_batches_in_flight() {
         let mut order = Order::<&str>::new();
         assert_eq!(order.mode(true, true), Some(Mode::Direct));
         assert_eq!(order.mode(true, false), Some(Mode::Direct));

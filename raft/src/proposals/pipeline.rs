@@ -94,8 +94,8 @@ impl Pipeline {
 
     /// Task that batches proposals and submits them, until all node handles are dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        // A panic of this task releases the lock for the restart. Callers whose proposals it held
-        // see their reply channel close.
+        // If this task panics, the lock is released and the restarted task takes over the receiver.
+        // Callers whose proposals were already dequeued see their reply channel close.
         let mut proposals = self.proposals.lock().await;
         let mut batcher = Batcher::new(self.options.batch.clone(), Instant::now());
         let (done, mut finished) = mpsc::unbounded_channel();
@@ -212,8 +212,8 @@ impl Pipeline {
         self.end(sent, result, &done).await;
     }
 
-    /// Updates the batch's `awaited`, because an earlier batch may have been abandoned since the
-    /// last attempt.
+    /// Before a retry, updates the lowest batch number that this node still waits for in the
+    /// batch's header, because an earlier batch may have been abandoned since the last attempt.
     fn refresh_awaited(&self, request: &mut LeaderRequest) {
         let awaited = self.awaited.load(Ordering::Relaxed);
         if let LeaderRequest::Propose(batch) = request
@@ -264,8 +264,8 @@ fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     }
 }
 
-/// Strips the reply to the batch number from `applied`, and sets the index to the one at which the
-/// batch was first applied.
+/// Removes the reply to a numbered batch's header from `applied`, and sets the log index to the one
+/// at which the batch was first applied.
 fn answered(number: Option<u64>, mut applied: Applied) -> Result<Applied, ProposeError> {
     if number.is_none() {
         return Ok(applied);

@@ -29,8 +29,8 @@ pub(crate) enum LeaderRequest {
     Transfer {
         to: Option<NodeId>,
     },
-    /// Like `AwaitVisible`, but skips member `without` if it is silent. Requires feature level
-    /// [`WITHOUT_LEVEL`].
+    /// Like `AwaitVisible`, but does not wait for member `without` if it has stopped renewing its
+    /// lease. Requires feature level [`WITHOUT_LEVEL`].
     AwaitVisibleWithout {
         index: u64,
         without: NodeId,
@@ -43,8 +43,8 @@ pub(crate) enum LeaderRequest {
 const WITHOUT_LEVEL: u32 = 2;
 
 impl LeaderRequest {
-    /// Builds the request to wait until `index` is visible. If the cluster's feature level is too
-    /// low for `without`, the request waits for all members.
+    /// Builds the request to wait until all lease holders have applied `index`. If the cluster's
+    /// feature level is too low to skip the member `without`, the request waits for it too.
     pub(crate) fn visible(consensus: &Consensus, index: u64, without: Option<NodeId>) -> Self {
         match without.filter(|_| consensus.level() >= WITHOUT_LEVEL) {
             Some(without) => Self::AwaitVisibleWithout { index, without },

@@ -1,4 +1,4 @@
-//! The answers that the cluster port needs during a handshake.
+//! Looks up members and join tokens for the cluster port during a handshake.
 
 use std::sync::Arc;
 

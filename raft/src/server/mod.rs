@@ -128,9 +128,9 @@ impl RequestHandler for RaftRequests {
     }
 }
 
-/// Returns a copy of `request` without entries if its commit index covers entries that are not
-/// applied yet. Delivering the copy first keeps openraft from applying them only after it has
-/// synced the new entries. `applied` is the next index to apply.
+/// Returns a copy of `request` without entries if it commits entries that this node has stored but
+/// not applied. Delivering the copy first lets openraft apply those at once, instead of after
+/// syncing the new entries. `applied` is the next index to apply.
 fn commits_first(
     applied: u64,
     request: &AppendEntriesRequest<TypeConfig>,
@@ -270,7 +270,7 @@ mod tests {
     use crate::types::{Entry, LogId};
 
     #[test]
-    fn unapplied_commit_index_is_delivered_before_new_entries() {
+    fn append_is_split_so_that_committed_entries_apply_before_new_ones_sync() {
         let at = |index| LogId::new(CommittedLeaderId::new(1, 1), index);
         let request = |committed, entries: &[u64]| AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(1, 1),

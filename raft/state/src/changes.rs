@@ -68,7 +68,7 @@ pub enum Event {
         /// True if the subscription was added, false if it was removed.
         present: bool,
     },
-    /// A remote cluster's actors changed, or its routes were put on hold or released from it.
+    /// A remote cluster's actors changed, or all of them went silent or were heard from again.
     Remote {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -94,12 +94,12 @@ pub enum ViewOp {
     /// A remote cluster added or removed its interest in a filter.
     Learnt {
         filter: Arc<str>,
-        /// The remote's slot number in the view.
+        /// The number that identifies the remote's link in the view.
         slot: u16,
         /// True if the remote wants the filter, false if it no longer does.
         present: bool,
     },
-    /// Assigns a slot number to a link, and sets whether its routes are matched.
+    /// Assigns a link its number in the view, and sets whether messages are routed to it.
     Link {
         slot: u16,
         /// The link's name.
@@ -107,6 +107,6 @@ pub enum ViewOp {
         /// Whether messages are routed to the link; false while it is disabled.
         matched: bool,
     },
-    /// Frees a link's slot number. Earlier operations have removed its filters.
+    /// Frees a deleted link's number in the view. Earlier operations have removed its filters.
     LinkGone { slot: u16 },
 }

@@ -45,8 +45,8 @@ pub const RELAY_LEVEL: u32 = 4;
 /// The feature level that replicates session journals to other nodes.
 pub const HOMES_LEVEL: u32 = 5;
 
-/// The feature level that introduces MQTT links, prefixes, transit and timestamped retained
-/// messages.
+/// The feature level that introduces links to plain MQTT brokers, topic prefixes, forwarding from
+/// one link to another (transit), and timestamped retained messages.
 pub const CROSSING_LEVEL: u32 = 6;
 
 /// The feature level at which a node admits invited sites.

@@ -8,8 +8,8 @@ use crate::state::State;
 use crate::types::{AccessKind, NodeId, Revision, SecretText};
 
 const TOKEN: &str = "join.token.";
-/// If this setting exists, tokens without a record are refused. Older releases issued tokens
-/// without recording them.
+/// Key of a setting whose presence makes the cluster refuse join tokens that it has no record of.
+/// Older releases issued tokens without recording them.
 const ONLY_RECORDED: &str = "join.only_recorded";
 const STEP_DONE: &str = "join.secret.step_done.";
 const REPLACEMENT: &str = "cluster/secret";
@@ -135,7 +135,7 @@ impl Replacement {
         Self::put(Step::Trust, secret, None)
     }
 
-    /// Whether `node` has completed the current step.
+    /// Whether `node` has completed the current step of replacing the cluster secret.
     #[must_use]
     pub fn is_done_by(&self, state: &State, node: NodeId) -> bool {
         let done = state.cluster().setting(&format!("{STEP_DONE}{node}"));

@@ -1,7 +1,8 @@
 //! The member counts of a shared group on one node, packed into the single number that a route
 //! stores.
 
-/// Flag bit of a number that packs both the total and the online count. Requires feature level 8.
+/// Flag bit that marks a stored member count as packing both the total and the online count.
+/// Requires feature level 8.
 const HAS_OFFLINE: u32 = 1 << 31;
 
 /// The members of a shared group on one node.

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_that_is_no_longer_awaited_is_skipped() {
+    fn batch_is_skipped_if_its_proposer_no_longer_waits_for_it() {
         let (mut state, changes) = (state(), &mut Changes::default());
         let late = setting(1, 1, 1, "a");
         state.apply(2, &late, changes);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_of_a_non_member_is_applied_but_not_recorded() {
+    fn batch_of_a_non_member_is_applied_without_keeping_dedup_state() {
         let (mut state, changes) = (State::default(), &mut Changes::default());
         let batch = setting(1, 1, 1, "a");
         assert_eq!(state.apply(2, &batch, changes), done(2));

@@ -102,8 +102,8 @@ impl RouteEntry {
         plain + shared.count() as u64
     }
 
-    /// The sum of the hashes of the entry's routes, so that one node's change updates the digest
-    /// with one addition.
+    /// The entry's part of the state digest. It is the sum of its routes' hashes, so a change to
+    /// one route updates the digest with one addition.
     pub(crate) fn hash(&self, filter: &str) -> u64 {
         let base = EntryHash::new(20).text(filter);
         let plain = self.nodes.iter().map(|node| base.u64(*node).finish());

@@ -1,9 +1,10 @@
-//! A compact set of slot numbers, such as the actors of a route or the links of a filter. It takes
-//! 16 bytes and no allocation for up to six members, which is the usual case.
+//! A compact set of small numbers, such as those of the actors that announced a route or of the
+//! links that want a filter. It takes 16 bytes and no allocation for up to six members, which is
+//! the usual case.
 
 const FEW: usize = 6;
 
-/// A set of slot numbers, stored in ascending order.
+/// A set of the numbers that identify remote actors or links, stored in ascending order.
 #[derive(Clone, PartialEq, Eq, Hash, derive_more::Debug)]
 #[debug("{:?}", self.as_slice())]
 pub(crate) struct SlotSet(Repr);

@@ -1,4 +1,4 @@
-//! The state as a whole: one area per kind of command, applied in log order.
+//! The whole replicated state: one table per kind of command, changed in log order.
 
 use crate::access::Access;
 use crate::alarms::Alarms;

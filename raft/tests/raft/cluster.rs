@@ -38,7 +38,7 @@ async fn three_nodes_form_a_cluster_and_each_accepts_proposals() {
 }
 
 #[tokio::test]
-async fn visible_route_is_in_the_view_of_every_lease_holder() {
+async fn route_reported_as_visible_is_in_the_view_of_every_lease_holder() {
     let sites = sites();
     let nodes = three(&sites).await;
     holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
@@ -149,7 +149,7 @@ async fn lagging_member_catches_up_by_snapshot_without_new_writes() {
 }
 
 #[tokio::test]
-async fn all_nodes_restarted_at_once_serve_again() {
+async fn cluster_accepts_writes_after_all_nodes_restart_at_once() {
     let sites = sites();
     let nodes = three(&sites).await;
     put(&nodes[2], "a", "1").await;

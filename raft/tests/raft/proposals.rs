@@ -84,7 +84,7 @@ async fn propose_forever(node: &RaftNode, after: Duration) {
     }
 }
 
-/// The load is staggered, so there is always a batch in flight that overlapped its predecessor.
+/// Three proposers start 300 ms apart, so some batch is in flight throughout the loss of quorum.
 #[tokio::test]
 async fn timed_out_proposals_do_not_block_later_ones() {
     let short_timeout = |site| Site {

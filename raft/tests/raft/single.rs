@@ -46,7 +46,7 @@ async fn a_route_is_in_the_view_when_its_proposal_resolves() {
 }
 
 #[tokio::test]
-async fn many_callers_share_entries_and_each_gets_its_own_replies() {
+async fn proposals_batched_into_one_log_entry_each_get_their_own_replies() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
@@ -112,7 +112,7 @@ async fn state_is_restored_from_a_snapshot_after_restart() {
     let mut site = Site::tuned("n1", |options| options.snapshot_after = 20);
     let node = site.init();
     ready(&[&node]).await;
-    // The announcement and the new feature level are the node's last writes of its own.
+    // Wait for the node's last automatic write, so that none changes the digest later.
     holds("the feature level is raised", || node.level() == FEATURES).await;
     for n in 0..100 {
         put_once(&node, "n", &n.to_string()).await.unwrap();
@@ -122,8 +122,8 @@ async fn state_is_restored_from_a_snapshot_after_restart() {
     node.shutdown().await;
     drop(node);
 
-    // Announcing the new incarnation would change the digest. A node whose port is taken restores
-    // its state, but announces nothing.
+    // Occupy the port, so that the restarted node restores its state but cannot announce its new
+    // incarnation, which would change the digest.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let own_port = std::mem::replace(&mut site.port, taken.local_addr().unwrap().port());
     let node = site.restart(StartMode::Wait).await;
@@ -140,7 +140,7 @@ async fn state_is_restored_from_a_snapshot_after_restart() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_serves_without_waiting_for_an_election() {
+async fn restarted_single_node_serves_without_waiting_for_an_election_timeout() {
     let mut site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;

@@ -16,7 +16,7 @@ pub(super) enum Kind {
     Unit,
     InProcess,
     RealNodes,
-    /// Many short tests. They start last, to keep the cores busy while the last long tests finish.
+    /// The MQTT conformance tests. They are short and start last, to fill the cores at the end.
     Conformance,
 }
 
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_tests_sort_first_and_non_test_binaries_are_skipped() {
+    fn cargo_output_yields_only_test_binaries_with_unit_tests_first() {
         let mut binaries = Vec::from_iter(
             [
                 parse("cluster-tests", "test", "conformance", true),

@@ -15,7 +15,7 @@ use self::runner::Runner;
 
 /// Tests with real nodes are idle for about two thirds of their time, so three can share a core.
 const JOBS_PER_CORE: usize = 3;
-/// Each job may start six nodes, so a large machine runs out of memory before it runs out of cores.
+/// Maximum default number of parallel tests. Each may start six nodes, so memory is the limit.
 const JOBS_MAX: usize = 24;
 /// The timeout of one test. It is well above the tests' own timeouts, which give better error
 /// messages.
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = args.jobs.map_or((cores * JOBS_PER_CORE).min(JOBS_MAX), usize::from);
-    // Not in `target`, whose path may be too long for a Unix socket.
+    // The tests' folder is outside `target`, whose path may be too long for a Unix socket.
     let folder = std::env::temp_dir().join(format!("spanmq-tests-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
     let runner = Runner { jobs, time_max: TEST_TIME_MAX, folder };

@@ -18,7 +18,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Runner {
     pub(super) jobs: usize,
-    /// A test that takes longer is killed and fails.
+    /// The time limit of one test. A test that exceeds it is killed and fails.
     pub(super) time_max: Duration,
     /// Holds a folder for each running or failed test, with its output and its temporary files.
     pub(super) folder: PathBuf,
@@ -33,7 +33,7 @@ struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        // The test has usually exited already. Its nodes exit when their standard input closes.
+        // Kill the test if it still runs. Its nodes exit when their standard input closes.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -7,8 +7,9 @@ use anyhow::bail;
 use super::imports::{Edge, Graph};
 
 pub(super) fn check(graph: &Graph) -> anyhow::Result<()> {
-    // Rank each module by its outgoing minus incoming imports. Edges from a high rank to a low one
-    // are accepted first, so that a cycle is blamed on an edge that points upwards.
+    // Rank each module by its outgoing minus incoming imports. Imports from a high rank to a low
+    // one are added first, so that a cycle is blamed on a low-level module importing a high-level
+    // one.
     let mut height = BTreeMap::<&String, i32>::new();
     for (from, to) in graph.keys() {
         *height.entry(from).or_default() += 1;
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn cycle_is_blamed_on_the_upward_import() {
+    fn cycle_is_blamed_on_the_import_from_the_lower_level_module() {
         let edges = graph(&[("top", "base"), ("top", "mid"), ("mid", "base"), ("base", "top")]);
         let error = check(&edges).expect_err("a cycle").to_string();
         assert!(error.ends_with(":\n  base.rs:1 uses top\n  top.rs:1 uses base\n"), "{error}");

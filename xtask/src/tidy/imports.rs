@@ -232,8 +232,8 @@ impl Resolver<'_> {
         }
         let module = self.modules.get(at)?;
         let alias = module.aliases.get(name);
-        // A sibling's re-export is attributed to that sibling. An ancestor's re-export is followed
-        // to its source.
+        // A name re-exported by a sibling module counts as that sibling's. One re-exported by an
+        // ancestor module is followed to its source.
         if module.items.contains(name) || (alias.is_some() && !self.user.starts_with(at)) {
             return Some(at.to_vec());
         }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_modules_are_compared_where_their_paths_fork() {
+    fn import_between_nested_modules_is_an_edge_between_their_sibling_ancestors() {
         let files = [
             ("main.rs", "mod a { mod x; mod y {} } mod b { mod z {} }"),
             ("a/x.rs", "use super::y::Y; use crate::b::z::Z;"),

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_with_and_without_a_dash_differ() {
+    fn rule_id_with_a_dash_is_not_defined_by_the_same_id_without_one() {
         assert_eq!(missing("// A7, A-7", "| A7 | x |"), ["f.rs:1: A-7"]);
     }
 
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn code_and_similar_words_are_not_citations() {
+    fn rule_id_lookalikes_in_code_strings_or_other_names_are_ignored() {
         let code = "f(Profile::P6, \"a // K9\");\n// SHA-1, [MQTT-3.1.0-1], P256, %C3, `L2` cache";
         assert!(missing(code, "").is_empty());
         assert!(missing("f(\"\\\" // K9\")", "").is_empty());

@@ -114,7 +114,7 @@ async fn second_enrolment_does_not_overwrite_certificates() {
 }
 
 #[test]
-fn init_writes_private_files_once() {
+fn init_creates_owner_only_certificate_files_and_never_overwrites_them() {
     let dir = tempfile::tempdir().unwrap();
     let tls = dir.path().join("tls");
     assert!(Credentials::load(&tls).unwrap().is_none());

@@ -1,5 +1,5 @@
-//! Wires run on the runtime of their user, so that message traffic and Raft do not delay each
-//! other.
+//! A wire runs on the tokio runtime of the code that uses it, not on that of the cluster port, so
+//! that message traffic and Raft do not delay each other.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ fn wire_keeps_working_while_the_port_runtime_is_stalled() {
     for security in [Security::Dev, tls] {
         let mut wired = wired(&security);
         wired.users.block_on(async {
-            // Larger than the socket's send buffer.
+            // The frame is larger than the socket's send buffer.
             let body = Bytes::from(vec![7; 4 << 20]);
             for seq in 1..=3 {
                 wired.session.tx().send(seq, body.clone()).await.unwrap();

@@ -51,7 +51,7 @@ fn request_frame() -> Frame {
     Frame::new(FrameKind::Request, body)
 }
 
-/// All frames up to the end of the connection.
+/// Reads all frames from `stream` until the connection ends.
 async fn rest_of(mut stream: impl AsyncRead + Unpin) -> (Vec<Frame>, Option<io::Error>) {
     let mut decoder = FrameDecoder::new(1_000_000);
     let error = loop {
@@ -310,7 +310,7 @@ async fn oversized_frame_closes_the_connection_before_and_after_handshake() {
 }
 
 #[tokio::test]
-async fn silent_handshakes_time_out_and_a_flood_evicts_the_oldest() {
+async fn unfinished_handshakes_are_dropped_on_timeout_or_over_the_pending_limit() {
     let tuning =
         PortTuning { handshake_timeout: Duration::from_millis(300), pending_max: 8, ..quick() };
     let node = start(NodeOptions { tuning: tuning.clone(), ..options(1) }).await;
@@ -403,7 +403,7 @@ async fn connection_over_the_limit_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn dev_listens_and_dials_on_loopback_only() {
+async fn dev_mode_listens_and_dials_on_loopback_only() {
     let node = dev_node(1).await;
     let anywhere = SocketAddr::from(([0, 0, 0, 0], 0));
     let refused = Port::listen(anywhere, node.context.clone(), spanmq_port::Acceptor::new()).await;

@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::common::*;
 
-/// Forwards `slice_bytes` bytes every 100 ms, and stops forwarding once that is 0.
+/// Forwards `slice_bytes` bytes every 100 ms, and stops forwarding once `slice_bytes` is 0.
 async fn forward_throttled(
     mut from: tcp::OwnedReadHalf,
     mut to: tcp::OwnedWriteHalf,
@@ -61,7 +61,7 @@ async fn pair(dir: &std::path::Path) -> ([Node; 2], Peer, watch::Sender<usize>) 
     ([near, far], peer, rate)
 }
 
-/// The body is a single TLS record and takes 4 s in each direction.
+/// The request body is a single TLS record, which takes 4 s to cross the proxy in each direction.
 #[tokio::test]
 async fn slow_transfer_does_not_time_out_while_bytes_arrive() {
     let dir = tempfile::tempdir().unwrap();

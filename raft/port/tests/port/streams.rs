@@ -20,7 +20,7 @@ async fn pair() -> (Node, Node, spanmq_port::Peer) {
 }
 
 #[tokio::test]
-async fn requests_are_answered_on_raft_and_query() {
+async fn requests_are_answered_on_both_raft_and_query_connections() {
     let (_a, b, peer) = pair().await;
     let body = Bytes::from_static(b"hello");
     assert_eq!(peer.raft(ECHO, body.clone(), TIMEOUT).await, Ok(body.clone()));
@@ -143,7 +143,7 @@ async fn stalled_receiver_blocks_the_sender_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flooded_wire_delays_neither_raft_nor_query() {
+async fn flooded_wire_does_not_delay_raft_or_query_requests() {
     let (_a, mut b, peer) = pair().await;
     let session = soon(peer.wire(0).connect()).await.unwrap();
     // The inbound end is never read, so the wire's socket buffers fill up.
@@ -357,7 +357,7 @@ async fn joining_node_can_send_a_request_outside_the_pool() {
 }
 
 #[test]
-fn requests_may_come_from_other_runtimes() {
+fn request_sent_from_another_tokio_runtime_is_answered() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (a, b, peer) = runtime.block_on(pair());

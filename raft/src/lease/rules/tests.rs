@@ -17,7 +17,7 @@ fn settled() -> Grantor {
 }
 
 #[test]
-fn new_leader_reports_nothing_visible_for_one_lease() {
+fn new_leader_waits_one_lease_period_before_reporting_a_change_visible() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None);
     grantor.confirm(T0);
     assert_eq!(grantor.visible(at(2_999), 5, None), Visibility::NotBefore(at(3_000)));
@@ -40,7 +40,7 @@ fn new_leader_stops_waiting_once_all_members_report_progress() {
 }
 
 #[test]
-fn visibility_wait_skips_the_excluded_member_once_it_is_silent() {
+fn visibility_wait_skips_a_suspected_dead_member_once_it_stops_renewing() {
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.renew(at(3_000), 3, 5);
@@ -50,7 +50,7 @@ fn visibility_wait_skips_the_excluded_member_once_it_is_silent() {
 }
 
 #[test]
-fn new_leader_skips_the_excluded_member_but_waits_for_the_rest() {
+fn new_leader_waits_for_all_but_a_suspected_dead_member_to_apply_a_change() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, Some(BTreeSet::from([2, 3])));
     assert_eq!(grantor.visible(at(600), 5, Some(3)), Visibility::NotBefore(at(3_000)));
     grantor.renew(at(601), 2, 5);
@@ -67,7 +67,7 @@ fn a_change_is_visible_when_every_lease_holder_has_applied_it() {
 }
 
 #[test]
-fn lagging_member_is_renewed_for_a_second_then_its_lease_expires() {
+fn lease_is_not_renewed_once_a_member_has_lagged_for_a_second() {
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.visible(at(3_000), 5, None);
@@ -107,7 +107,7 @@ fn new_leader_denies_leases_to_members_missing_earlier_entries() {
 }
 
 #[test]
-fn lease_runs_from_the_request_and_a_late_grant_never_shortens_it() {
+fn delayed_grant_for_an_earlier_request_does_not_shorten_the_lease() {
     let lease = HeldLease::default();
     assert!(!lease.is_held(T0));
     lease.granted(at(100), LEASE);
@@ -128,7 +128,7 @@ fn lease_regained_after_a_long_gap_counts_as_a_lapse() {
 }
 
 #[test]
-fn route_gc_of_a_silent_member_starts_once_and_blocks_its_lease() {
+fn member_gets_no_lease_until_it_has_applied_the_removal_of_its_routes() {
     let after = Duration::from_secs(2);
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);

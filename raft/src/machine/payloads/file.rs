@@ -41,7 +41,8 @@ impl PayloadFile {
         Ok(transaction.commit()?)
     }
 
-    /// Reads a payload. redb verifies its own checksums only in a repair, so this checks ours.
+    /// Reads a payload and verifies the checksum stored with it, because redb verifies its own
+    /// checksums only during a repair.
     pub(super) fn get(&self, key: u64) -> Result<Bytes, redb::Error> {
         let entry = self.0.begin_read()?.open_table(TABLE)?.get_owned(key)?;
         match entry.as_ref().map(redb::OwnedAccessGuard::value) {
@@ -60,7 +61,8 @@ pub(super) fn free_bytes(file: &Path) -> u64 {
     disk.map_or(u64::MAX, |it| u64::from(it.blocks_available()) * u64::from(it.fragment_size()))
 }
 
-/// A file that is never synced. No later run reads it, and syncs would delay those of the Raft log.
+/// A database file that is never synced: it is discarded at a restart, and syncing it would delay
+/// the syncs of the Raft log.
 #[derive(Debug)]
 struct Unsynced(File);
 

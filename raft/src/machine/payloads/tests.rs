@@ -8,7 +8,7 @@ use super::*;
 
 const SIZE: usize = 1_000;
 
-/// A state whose retained payloads go to a store.
+/// Test fixture: a replicated state whose retained payloads are moved to an on-disk store.
 struct Rig {
     state: State,
     store: Arc<PayloadStore>,
@@ -40,7 +40,7 @@ impl Rig {
 }
 
 #[test]
-fn oldest_payloads_move_to_disk_and_leave_snapshots_unchanged() {
+fn moving_the_oldest_payloads_to_disk_does_not_change_the_snapshot() {
     let mut rig = Rig::new(10 * SIZE);
     rig.store.free_bytes_min.store(u64::MAX, Ordering::Relaxed);
     (0..100).for_each(|topic| rig.set(topic, topic as u8));
@@ -71,7 +71,7 @@ fn replaced_payload_stays_readable_until_its_last_handle_is_dropped() {
 }
 
 #[test]
-fn frequently_replaced_topic_is_never_written() {
+fn frequently_replaced_retained_payload_is_never_written_to_disk() {
     let mut rig = Rig::new(10 * SIZE);
     (0..=255).for_each(|value| rig.set(1, value));
     rig.store.write_excess();
@@ -107,7 +107,7 @@ fn payloads_stay_in_memory_while_space_is_short_and_move_afterwards() {
 
 #[test]
 fn damaged_payload_stops_the_node_instead_of_being_delivered() {
-    // More than redb's cache, so that the first payload is read from the file.
+    // Enough payloads to overflow redb's cache, so that the first one is read from the file.
     const TOPICS: usize = 12_000;
     let mut rig = Rig::new(usize::MAX);
     rig.set(0, 7);

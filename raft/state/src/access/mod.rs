@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_is_zero_after_deleting_the_last_record() {
+    fn digest_is_zero_after_deleting_the_last_access_record() {
         let mut access = Access::default();
         let delete =
             AccessCommand::Delete { kind: AccessKind::User, name: "u".into(), expected: None };

@@ -22,7 +22,8 @@ macro_rules! alarm_kinds {
                 match self { $(Self::$kind => $name,)* }
             }
 
-            /// The manual's placeholder for the link or site in the name, if the name has one.
+            /// The placeholder that the manual shows for the link or site in the alarm's name, if
+            /// any.
             pub fn subject(self) -> Option<&'static str> {
                 match self { $(Self::$kind => None$(.or(Some($subject)))?,)* }
             }
@@ -160,12 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique() {
+    fn alarm_names_are_unique() {
         let names: BTreeSet<_> = AlarmKind::ALL.iter().map(|kind| kind.name()).collect();
         assert_eq!(names.len(), AlarmKind::ALL.len());
     }
 
-    /// After a restart, the links find their active alarms by this prefix.
+    /// The prefix matters because, after a restart, links find their active alarms by it.
     #[test]
     fn only_link_and_site_alarms_have_the_link_prefix() {
         for kind in AlarmKind::ALL {

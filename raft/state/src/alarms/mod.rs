@@ -50,7 +50,8 @@ impl Alarms {
         self.history.iter()
     }
 
-    /// Hashes all alarms, so [`State`](crate::State) calls this only after an alarm command.
+    /// A hash of all alarms. It is costly, so [`State`](crate::State) caches it between alarm
+    /// commands.
     pub(crate) fn digest(&self) -> u64 {
         let hash = EntryHash::new(8).u64(self.standing.len() as u64);
         self.standing.values().chain(&self.history).fold(hash, |h, alarm| h.value(alarm)).finish()

@@ -12,12 +12,12 @@ use crate::types::{Incarnation, NodeId, Revision};
 pub struct Member {
     /// The Raft node ID.
     pub id: NodeId,
-    /// `NAME@HOST`; also the actor name towards remotes (W-10).
+    /// The node's name, `NAME@HOST`. Remote clusters see it as the name of a remote actor (W-10).
     pub name: Arc<str>,
-    /// Generated once when the data directory is created. A node with the same `id` but a different
-    /// value is a wiped or copied node and is refused (C2, J4).
+    /// A random ID of the node's data directory. A node with the same `id` but a different
+    /// `disk_id` was wiped or copied, and is refused (C2, J4).
     pub disk_id: u128,
-    /// Grows with each start of the node.
+    /// The node's incarnation, which increases with each start.
     pub incarnation: Incarnation,
     /// `host:port` of the cluster port.
     pub cluster_addr: Arc<str>,

@@ -12,8 +12,8 @@ use crate::types::NodeId;
 pub struct Replica {
     /// The node that stores this copy.
     pub node: NodeId,
-    /// A random ID, regenerated each time the journal files are opened, because they may have lost
-    /// data while closed.
+    /// A random ID of this copy, regenerated each time its journal files are opened, because they
+    /// may have lost data while closed.
     pub run: u64,
 }
 

@@ -20,8 +20,8 @@ pub struct LinkSpec {
     pub enable: bool,
     /// The whole configuration as JSON text, secrets included.
     pub config: SecretText,
-    /// A change counter imported from a file or backup. It is used if it is higher than the stored
-    /// one (C-12).
+    /// The link's count of configuration changes, as imported from a file or backup. It is used if
+    /// it is higher than the stored count (C-12).
     pub counter: u64,
 }
 
@@ -64,7 +64,7 @@ pub enum LinkReply {
     Done {
         /// The revision of the link, or of the list after a delete or replacement.
         revision: Revision,
-        /// The link's internal change counter; 0 after a delete or replacement.
+        /// The link's count of configuration changes; 0 after a delete or replacement.
         counter: u64,
     },
     /// The configuration already had this value; revision and counter are unchanged (C-15).

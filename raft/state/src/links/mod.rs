@@ -31,7 +31,8 @@ pub struct Link {
     pub config: SecretText,
     /// Raft index of the last change; unique per change.
     pub revision: Revision,
-    /// The change counter, used as the incarnation of the persistent-session actor (W-12, C-12).
+    /// Counts the link's configuration changes. The remote sees it as the incarnation of the actor
+    /// that announces the routes of persistent sessions (W-12, C-12).
     pub counter: u64,
 }
 
@@ -69,7 +70,8 @@ impl Links {
         self.revision
     }
 
-    /// Hashes all links, so [`State`](crate::State) calls this only after a link command.
+    /// A hash of all links. It is costly, so [`State`](crate::State) caches it between link
+    /// commands.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(4).u64(self.revision).value(&self.counters);
         for link in &self.list {
@@ -226,8 +228,8 @@ impl Links {
         Ok(LinkReply::Done { revision, counter })
     }
 
-    /// Pausing is not a configuration change (C-12): the actors keep running, so the counter stays
-    /// the same.
+    /// Pauses or resumes a link. This does not count as a configuration change (C-12), because the
+    /// link's actors keep running.
     fn set_paused(
         &mut self,
         context: &LinkContext<'_>,

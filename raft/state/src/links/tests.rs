@@ -25,7 +25,7 @@ fn delete(name: &str) -> LinkCommand {
 }
 
 #[test]
-fn duplicate_create_or_delete_succeeds_only_once_r3() {
+fn creating_or_deleting_a_link_a_second_time_is_refused_r3() {
     let mut l = Links::default();
     assert_eq!(create(&mut l, 5, "eu"), LinkReply::Done { revision: 5, counter: 0 });
     assert_eq!(create(&mut l, 6, "eu"), LinkReply::AlreadyExists { name: "eu".into() });
@@ -115,7 +115,7 @@ fn replace_all_is_atomic_and_keeps_unchanged_links() {
 }
 
 #[test]
-fn secrets_are_not_printed_security_a9() {
+fn link_secrets_are_redacted_in_debug_output_security_a9() {
     let mut l = Links::default();
     create(&mut l, 1, "a");
     assert!(!format!("{l:?} {:?}", LinkCommand::Create(spec("a", "h"))).contains("hush"));

@@ -60,8 +60,8 @@ pub enum RemoteCommand {
         /// The operations, applied in order.
         ops: Vec<RemoteOp>,
     },
-    /// Removes the routes of earlier incarnations that the actor has not added again. Proposed when
-    /// its route bootstrap has gone quiet.
+    /// Removes the routes of an actor's earlier incarnations that it has not announced again.
+    /// Proposed once the actor has stopped sending its initial full route set.
     Sweep {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -70,7 +70,8 @@ pub enum RemoteCommand {
         /// The incarnation whose bootstrap has ended.
         incarnation: Incarnation,
     },
-    /// Records the heartbeats that the leader has collected, and ends a `Hold`.
+    /// Records the actors' heartbeats that the leader has collected, which ends the remote's
+    /// `Hold`.
     ActorsSeen {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -91,7 +92,7 @@ pub enum RemoteCommand {
     Hold {
         /// The remote cluster's name.
         peer: Arc<str>,
-        /// The start of the hold, by the leader's clock.
+        /// Since when all actors have been silent, by the leader's clock.
         since_ms: Millis,
     },
     /// Removes all actors and routes of the remote, after `links.route_hold` has passed or on an
@@ -100,7 +101,8 @@ pub enum RemoteCommand {
         /// The remote cluster's name.
         peer: Arc<str>,
     },
-    /// Like `ActorInit`, but refused while a different principal has live actors for this remote.
+    /// Like `ActorInit`, but refused while another authenticated identity has live actors for this
+    /// remote.
     ActorInitBy {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -149,9 +151,9 @@ pub enum RemoteReply {
     },
     /// No such remote, actor or incarnation; nothing changed.
     Unknown,
-    /// A different principal has live actors for this remote.
+    /// Another authenticated identity has live actors for this remote.
     HeldBy {
-        /// The principal that currently acts as the remote.
+        /// The authenticated identity that is currently connected as the remote.
         principal: Arc<str>,
     },
 }

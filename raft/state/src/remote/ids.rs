@@ -1,5 +1,6 @@
-//! The route IDs of one learnt filter, each with the slots of the actors that announced it. Most
-//! filters have a single ID, which equals the filter (docs/dev/link-protocol.md#routes).
+//! The route IDs that a remote has announced for one filter, each with the numbers (slots) of the
+//! actors that announced it. Most filters have a single ID, which equals the filter
+//! (docs/dev/link-protocol.md#routes).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,8 +47,8 @@ impl Ids {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// Applies `change` to the slots of `id`. Returns 1 if the route was created, -1 if it was
-    /// removed, and otherwise 0.
+    /// Applies `change` to the set of actors that announced route `id`. Returns 1 if the route was
+    /// created, -1 if it was removed, and otherwise 0.
     pub(crate) fn change(
         &mut self,
         filter: &Arc<str>,

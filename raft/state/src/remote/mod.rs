@@ -354,7 +354,8 @@ impl Remotes {
     }
 }
 
-/// Hard limit on the actors per remote (K6). Each actor may use two slot numbers.
+/// Hard limit on the actors per remote (K6). Each may use two numbers: one for its current routes,
+/// one for those of its earlier incarnations.
 const ACTORS_MAX: u32 = 256;
 
 /// Switches an actor to a higher incarnation and marks its existing routes as stale (W-13).

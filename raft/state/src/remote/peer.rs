@@ -45,8 +45,8 @@ pub struct RemoteCluster {
     pub(crate) held_since_ms: Option<Millis>,
     pub(crate) shards: Shards<RemoteShard>,
     routes: u64,
-    /// The principal that last completed a handshake as this remote. Set only if no rule defines
-    /// who may.
+    /// The authenticated identity that last completed a handshake as this remote. Recorded only if
+    /// no access rule says who may connect as the remote.
     pub(crate) principal: Option<Arc<str>>,
 }
 
@@ -96,7 +96,7 @@ impl RemoteCluster {
         self.held_since_ms
     }
 
-    /// The principal that currently acts as this remote; `None` if no actor is alive.
+    /// The authenticated identity that is connected as this remote; `None` if no actor is alive.
     #[must_use]
     pub fn holder(&self) -> Option<&Arc<str>> {
         self.principal.as_ref().filter(|_| self.is_alive())
@@ -169,7 +169,8 @@ impl RemoteCluster {
         lowest_free(self.actors.values().flat_map(both).flatten())
     }
 
-    /// Adds the slot `edit.add` to a route and removes the slots `edit.remove` from it.
+    /// Adds the actor number `edit.add` to a route's announcers, and removes those in
+    /// `edit.remove`.
     pub(crate) fn edit(
         &mut self,
         filter: &Arc<str>,
@@ -226,8 +227,8 @@ impl RemoteCluster {
         adds.filter(unknown).collect::<std::collections::HashSet<_>>().len() as u64
     }
 
-    /// Removes `slots` from all routes, replacing them with `into` if given. Scans the remote's
-    /// whole table and returns the number of routes removed.
+    /// Removes the actor numbers `slots` from all routes, replacing them with `into` if given.
+    /// Scans the remote's whole table and returns the number of routes removed.
     pub(crate) fn clear_slots(
         &mut self,
         slots: &[u16],
@@ -262,8 +263,8 @@ impl RemoteCluster {
             .flat_map(|(filter, ids)| ids.iter(filter).map(move |(id, slots)| (filter, id, slots)))
     }
 
-    /// Restores a route from a snapshot. The route must be new, and its slots must belong to known
-    /// actors.
+    /// Restores a route from a snapshot. The route must be new, and all actors that it lists must
+    /// be known.
     pub(crate) fn restore(
         &mut self,
         filter: &Arc<str>,
@@ -291,7 +292,7 @@ impl RemoteCluster {
     }
 }
 
-/// The actor slots to add to and remove from one route.
+/// The numbers of the actors to add to and remove from one route's announcers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Edit {
     pub(crate) add: Option<u16>,

@@ -98,7 +98,7 @@ fn handshake_reply_depends_on_the_stored_incarnation_w13() {
 }
 
 #[test]
-fn second_principal_is_refused_while_the_first_has_live_actors() {
+fn second_identity_cannot_act_as_a_remote_while_the_first_has_live_actors() {
     let mut rig = Rig::new();
     let init = |rig: &mut Rig, actor: &str, incarnation, principal: &str| {
         rig.remote(RemoteCommand::ActorInitBy {
@@ -200,7 +200,7 @@ fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
 }
 
 #[test]
-fn actor_restarts_before_a_sweep_merge_their_stale_routes() {
+fn repeated_actor_restarts_accumulate_stale_routes_until_the_sweep() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("one", "one"), add("both", "both")]);
@@ -216,7 +216,7 @@ fn actor_restarts_before_a_sweep_merge_their_stale_routes() {
 }
 
 #[test]
-fn limits_refuse_an_extra_actor_and_a_whole_route_batch_k6() {
+fn actor_or_route_batch_over_the_per_link_limit_is_refused_k6() {
     let mut rig = Rig::new();
     let limits = Limits { remote_routes_max: 2, remote_actors_max: 2, ..Limits::default() };
     rig.apply(Command::Cluster(crate::command::ClusterCommand::PutLimits(limits)));
@@ -233,7 +233,7 @@ fn limits_refuse_an_extra_actor_and_a_whole_route_batch_k6() {
 }
 
 #[test]
-fn expiry_for_another_incarnation_is_ignored() {
+fn expiring_an_old_incarnation_of_an_actor_is_ignored() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 2);
     let actors = vec![ActorRef { actor: "a".into(), incarnation: 1 }];
@@ -242,7 +242,7 @@ fn expiry_for_another_incarnation_is_ignored() {
 }
 
 #[test]
-fn silent_remote_stays_on_hold_until_the_next_heartbeat_0_1() {
+fn routes_of_a_silent_remote_are_kept_as_stale_until_a_heartbeat_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("t", "t")]);

@@ -44,8 +44,8 @@ pub enum RetainedCommand {
         expiry_at_ms: Option<Millis>,
         /// The time and origin of the write.
         stamp: Stamp,
-        /// The write comes from another cluster, and is ignored if a later write or deletion is
-        /// already stored.
+        /// Whether the write is ignored if a later write or deletion is already stored. Set for
+        /// writes that come from another cluster.
         yields: bool,
     },
 }
@@ -55,7 +55,7 @@ pub enum RetainedCommand {
 pub enum RetainedReply {
     /// The command was applied.
     Done {
-        /// The message's revision, or the raft index.
+        /// The Raft index of the command, which is the revision of a message that it stored.
         revision: Revision,
         /// Number of messages that were removed or replaced.
         replaced: u32,

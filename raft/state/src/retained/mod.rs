@@ -31,7 +31,8 @@ pub struct RetainedMessage {
     pub revision: Revision,
     /// The time and origin of the write.
     pub stamp: Stamp,
-    /// The hash of everything but the stamp, so that the digest never has to read the payload.
+    /// A hash of all fields except `stamp`, cached so that the digest never has to read the
+    /// payload.
     content_hash: u64,
 }
 
@@ -155,7 +156,7 @@ impl Retained {
             .map(|(topic, stamp)| (topic, *stamp))
     }
 
-    /// The stamp of a topic's last write or deletion, if it is still known.
+    /// The time and origin of a topic's last write or deletion, if they are still known.
     #[must_use]
     pub fn stamp(&self, topic: &str) -> Option<Stamp> {
         self.get(topic)
@@ -163,7 +164,7 @@ impl Retained {
             .or_else(|| self.tombstones.by_topic.get(topic).copied())
     }
 
-    /// Sets the stamp of a topic's message or, if there is no message, records a tombstone.
+    /// Sets the write time and origin of a topic's message, or records a tombstone if it has none.
     pub(crate) fn put_stamp(&mut self, topic: &Arc<str>, stamp: Stamp) {
         match self.get(topic).cloned() {
             Some(message) => drop(self.put(topic, RetainedMessage { stamp, ..message })),
@@ -312,8 +313,8 @@ impl Retained {
         RetainedReply::Done { revision, replaced }
     }
 
-    /// Whether a message fits the limits. The message that it replaces is looked up only near a
-    /// limit. A replacement that is no larger always fits.
+    /// Whether a message fits the count and byte limits. A replacement that is no larger than the
+    /// old message always fits; the old one is looked up only when a limit is near.
     fn has_space(&self, limits: &Limits, topic: &str, bytes: u64) -> bool {
         let fits = |freed: u64| self.bytes - freed + bytes <= limits.retained_bytes_max;
         let replaced = || self.get(topic).map(|old| size(topic, old));

@@ -1,8 +1,9 @@
 //! The encoded form of a retained message, in memory or in a node's payload store.
 //!
-//! Every payload starts in memory. The shell may move a large one to disk later, and all clones of
-//! its handle follow. The stored copy lives as long as any handle, so a reader can still read a
-//! value that has been replaced since. Where a payload is does not affect the replicated state.
+//! Every payload starts in memory. The `raft` crate may later move a large one to disk, and all
+//! clones of its handle then read from there. The copy on disk lives as long as any handle, so a
+//! reader can still read a value that has been replaced since. A payload's location does not affect
+//! the replicated state.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 
 use crate::types::Opaque;
 
-/// Smaller payloads stay in memory, because a handle to a stored one would save little.
+/// Minimum size of a payload that may be moved to disk. A smaller one would free too little memory.
 const MOVABLE_BYTES_MIN: usize = 256;
 
 /// A payload's copy on disk. Dropping it deletes the copy.
@@ -91,7 +92,7 @@ impl Payload {
         matches!(&self.0, Repr::Movable(it) if matches!(*it.location(), Location::Disk(_)))
     }
 
-    /// Whether both are handles to the same movable payload.
+    /// Whether both handles refer to the same payload. Always false if it can never move to disk.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         matches!((&self.0, &other.0), (Repr::Movable(a), Repr::Movable(b)) if Arc::ptr_eq(a, b))
@@ -110,8 +111,8 @@ impl Payload {
         }
     }
 
-    /// A payload with the result of `convert`. For one on disk, that is computed when it is read,
-    /// and [`Self::len`] stays that of the input.
+    /// Transforms the bytes with `convert`. For a payload on disk, the conversion is deferred until
+    /// it is read, and [`Self::len`] still returns the original size.
     #[must_use]
     pub fn map(self, convert: impl Fn(Bytes) -> Bytes + Send + Sync + 'static) -> Self {
         if self.is_on_disk() {
@@ -144,7 +145,8 @@ impl PartialEq for Payload {
 
 impl Eq for Payload {}
 
-/// A store's handle to a new payload. It does not keep a replaced or deleted payload alive.
+/// A weak handle with which the payload store moves a payload to disk. It does not keep a replaced
+/// or deleted payload alive.
 #[derive(Clone, derive_more::Debug)]
 #[debug("{len} bytes")]
 pub struct MovablePayload {
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn clones_follow_a_move_and_keep_the_stored_copy_alive() {
+    fn clone_of_a_payload_moved_to_disk_stays_readable_until_dropped() {
         let payload = large();
         let (reader, movable) = (payload.clone(), payload.downgrade().unwrap());
         let stored: Arc<dyn StoredPayload> = Arc::new(|| Bytes::from_static(b"from disk"));
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn small_and_dropped_payloads_are_not_moved() {
+    fn small_or_dropped_payloads_are_not_moved_to_disk() {
         let small = Payload::movable(Opaque::new(vec![1; MOVABLE_BYTES_MIN - 1]));
         assert!(small.downgrade().is_none());
         let replaced = large().downgrade().unwrap();
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn mapping_a_stored_payload_defers_the_read() {
+    fn converting_a_payload_on_disk_does_not_read_it_until_needed() {
         let payload = large();
         payload.downgrade().unwrap().move_to(Arc::new(|| Bytes::from_static(b"from disk")));
         let mapped = payload.map(|bytes| bytes.slice(5..));

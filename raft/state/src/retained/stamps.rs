@@ -29,7 +29,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The stamp of one write.
+    /// Records the time of a retained write, with checksums of its link, client ID and payload.
     #[must_use]
     pub fn new(at_ms: Millis, link: Option<&str>, client: &str, payload: &[u8]) -> Self {
         let hash = crc32fast::hash;
@@ -72,7 +72,7 @@ impl Stamp {
     }
 }
 
-/// The stamps of the most recently deleted retained messages.
+/// The time and origin of the most recent deletions of retained messages, by topic.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Tombstones {
     pub(super) by_topic: BTreeMap<Arc<str>, Stamp>,

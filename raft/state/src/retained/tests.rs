@@ -50,7 +50,7 @@ fn write_over_a_limit_keeps_the_old_retained_value_l8() {
 }
 
 #[test]
-fn expire_does_not_remove_a_newer_write() {
+fn expire_command_keeps_a_message_that_was_rewritten_meanwhile() {
     let mut r = Retained::default();
     apply(&mut r, 1, set("a", 1, Some(100)));
     apply(&mut r, 2, set("b", 1, Some(100)));

@@ -57,7 +57,7 @@ impl Rig {
 }
 
 #[test]
-fn there_is_one_entry_per_node_and_filter() {
+fn adding_or_removing_the_same_route_twice_has_no_further_effect() {
     let mut rig = Rig::new();
     assert_eq!(rig.batch(2, 10, vec![add("a/+"), add("a/+")]), done(1, 0, 0));
     assert_eq!(rig.batch(1, 10, vec![add("a/+")]), done(1, 0, 0));
@@ -102,7 +102,7 @@ fn batches_after_node_gone_are_refused_until_a_full_replace_p5() {
 }
 
 #[test]
-fn route_batch_of_an_unknown_node_gets_need_replace() {
+fn route_batch_of_an_unknown_node_is_refused_until_it_sends_its_full_set() {
     assert_eq!(Rig::new().batch(7, 1, vec![add("a")]), RouteReply::NeedReplace);
 }
 
@@ -133,7 +133,7 @@ fn replacement_removes_unlisted_routes_only_with_the_last_part() {
 }
 
 #[test]
-fn replacement_parts_must_be_in_order_and_part_0_restarts() {
+fn out_of_order_part_of_a_route_replacement_is_refused_unless_it_is_part_0() {
     let mut rig = Rig::new();
     rig.replace(1, 10, 0, false, vec![add("a")]);
     let order = |expected| RouteReply::PartOutOfOrder { expected };
@@ -163,7 +163,7 @@ fn equal_node_sets_and_filter_strings_share_allocations() {
 }
 
 #[test]
-fn digest_is_restored_after_removing_all_routes() {
+fn digest_returns_to_its_initial_value_after_removing_all_routes() {
     let mut rig = Rig::new();
     let empty = rig.0.digest();
     rig.batch(1, 10, vec![add("a"), add("b"), shared("g", "a", 2), shared("g", "a", 1)]);

@@ -52,9 +52,9 @@ pub enum SubscriptionChange {
 pub enum Handover {
     /// The previous owner transferred the full state and may delete its copy.
     Complete,
-    /// Only the directory's data was available, because the previous owner is unreachable. That
-    /// node sends its queued messages later in one batch, so the directory records it as an orphan
-    /// until [`SessionCommand::OrphanDrained`].
+    /// The previous owner was unreachable, so only the data in the session directory was available.
+    /// The directory lists that node as an orphan until it has sent its queued messages to the new
+    /// owner ([`SessionCommand::OrphanDrained`]).
     WithoutOwner,
 }
 
@@ -90,8 +90,8 @@ pub enum SessionCommand {
         /// Whether the previous owner transferred the state.
         handover: Handover,
     },
-    /// Cancels a claim before step 2, because the claimant gave up or died. The current owner keeps
-    /// the session.
+    /// Cancels a pending takeover, because the claiming node gave up or died. The current owner
+    /// keeps the session.
     Abandon {
         client_id: Arc<str>,
         /// The claim's epoch.
@@ -177,6 +177,6 @@ pub enum SessionReply {
         /// The newest epoch: that of a pending claim, or else the owner's.
         current: Epoch,
     },
-    /// No such session, will or orphan; nothing changed.
+    /// No such session, pending will or former owner; nothing changed.
     Unknown,
 }

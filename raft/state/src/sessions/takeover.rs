@@ -34,7 +34,7 @@ impl Sessions {
         }
         let previous = before.map(|session| session.owner);
         // A non-persistent session ends with its connection, which this claim closes (MQTT 5.0
-        // §4.1). So the client gets a new session in that case too.
+        // §4.1). So it is never resumed, even without Clean Start.
         let session_present = !clean_start && before.is_some_and(|session| session.persistent);
         let epoch = self.shards.of_mut(client_id).next_epoch();
         let holder = Holder { node: *node, epoch };
@@ -135,8 +135,8 @@ impl Sessions {
         self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will });
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
-            // This compares the clocks of two nodes, so require a delay: clock skew must not cancel
-            // an immediate will.
+            // Cancel only wills that have a delay. The two times come from different nodes' clocks,
+            // and skew must not cancel an immediate will.
             let waits = |w: &PendingWill| w.will.delay_s > 0 && w.due_at_ms > claim.at_ms;
             if shard.wills.get(&(client_id.clone(), epoch)).is_some_and(waits) {
                 shard.take_will(client_id, epoch);

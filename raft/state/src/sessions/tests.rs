@@ -105,7 +105,7 @@ fn claim_of_a_new_client_id_takes_effect_immediately() {
 }
 
 #[test]
-fn owner_is_frozen_between_the_two_steps_of_a_takeover() {
+fn owner_cannot_change_a_session_while_a_takeover_is_pending() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     rig.subscribe(e1, "a");
@@ -294,7 +294,7 @@ fn undelayed_will_is_published_at_takeover_despite_clock_skew() {
 }
 
 #[test]
-fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
+fn will_becomes_due_only_after_an_unclean_disconnect() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), ..Connect::to(1) });
     rig.detach(e1, 10, 60, WillAction::Discard);
@@ -306,7 +306,7 @@ fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
 }
 
 #[test]
-fn disconnect_with_expiry_0_ends_the_session_unless_claimed() {
+fn disconnect_with_expiry_0_ends_the_session_unless_a_takeover_is_pending() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -338,7 +338,7 @@ fn all_sessions_of_a_dead_node_are_found() {
 }
 
 #[test]
-fn digest_is_restored_after_removing_added_subscriptions() {
+fn digest_returns_to_its_earlier_value_after_removing_added_subscriptions() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let before = rig.sessions.digest();

@@ -229,10 +229,10 @@ impl SnapshotDecoder {
 /// A chunk's kind, its body, and the remaining bytes of the stream.
 type Chunk<'a> = (u8, &'a [u8], &'a [u8]);
 
-/// Decodes the first record of `body` and returns it with its length. The higher memory limit
-/// applies only to a large body.
+/// Decodes the first record of a chunk's `body` and returns it with its length. A large chunk is
+/// decoded with a higher memory limit than a small one.
 fn record(body: &[u8]) -> Result<(Record, usize), CodecError> {
-    /// bincode's limit counts an integer at its in-memory size, even if it is encoded in one byte.
+    /// Worst-case growth on decoding: bincode counts an integer encoded in one byte as eight.
     const GROWTH: usize = size_of::<u64>();
     if body.len() <= ENCODED_MAX / GROWTH {
         codec::decode_prefix::<_, ENCODED_MAX>(body)

@@ -27,7 +27,8 @@ pub(crate) const MAGIC: &[u8; 8] = b"SPANMQST";
 pub(crate) const CHUNK_HEAD: usize = 9;
 /// A chunk is finished once its body reaches this size.
 pub(crate) const BODY_TARGET: usize = 256 << 10;
-/// The largest chunk that can be read. A snapshot with a larger one must not replace the log.
+/// Maximum size of a chunk that can be decoded. A snapshot with a larger chunk is unreadable, so
+/// the log entries that it covers must not be purged.
 pub const SNAPSHOT_CHUNK_MAX: usize = 1 << 30;
 
 pub(crate) const KIND_HEADER: u8 = 1;

@@ -29,7 +29,7 @@ pub(crate) enum Record {
         key: Arc<str>,
         setting: Setting,
     },
-    /// A node of the route table. It precedes the routes, because they are counted per node.
+    /// One node's record in the route table. It precedes the routes, which are counted per node.
     Node {
         node: NodeId,
         incarnation: Incarnation,
@@ -37,7 +37,7 @@ pub(crate) enum Record {
         /// The next expected part number, if a route replacement is in progress.
         replacing: Option<u32>,
     },
-    /// A route already listed in the replacement of the preceding `Node`.
+    /// A route that the preceding `Node` has already sent in its ongoing route set replacement.
     Seen {
         group: Option<Arc<str>>,
         filter: Arc<str>,
@@ -107,7 +107,7 @@ pub(crate) enum Record {
     },
     /// An active or past alarm. Past alarms appear in history order.
     Alarm(Alarm),
-    /// The principal that acts as the preceding `RemoteCluster`. It comes before that remote's routes.
+    /// The authenticated identity connected as the preceding `RemoteCluster`. Precedes its routes.
     Speaker {
         principal: Arc<str>,
     },
@@ -126,7 +126,8 @@ pub(crate) enum Record {
     /// size limit and a batch's replies do not.
     Reply(Reply),
     Home(crate::Home),
-    /// The stamp of a topic's earlier `Retained` record, or a tombstone if the topic has none.
+    /// The write time and origin of a topic's earlier `Retained` record, or a tombstone if the
+    /// topic has none.
     Stamp {
         topic: Arc<str>,
         stamp: crate::Stamp,

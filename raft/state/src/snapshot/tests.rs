@@ -53,7 +53,7 @@ fn large_state_is_split_into_chunks_of_the_target_size() {
 #[test]
 fn route_record_larger_than_a_frame_round_trips() {
     let mut state = state(0);
-    // A few very long group names are faster to apply than the 300 that real clients would need.
+    // Three huge group names exceed a frame, and apply faster than 300 of the maximum MQTT length.
     let shared = |name: &str| RouteChange::Shared {
         group: name.repeat(6 << 20).into(),
         filter: "t".into(),

@@ -29,7 +29,7 @@ pub struct Targets {
     pub groups: Vec<Arc<SharedGroup>>,
     /// The links whose remote wants the message, without duplicates.
     pub links: Vec<Arc<str>>,
-    /// The view's Raft index at the time of the match, which the lease and SUBACK checks compare.
+    /// The Raft index up to which the view was updated at the time of the match.
     pub index: u64,
     slots: Vec<u16>,
 }

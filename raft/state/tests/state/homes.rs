@@ -1,4 +1,4 @@
-//! The records of homes, and the commands that they block.
+//! Tests of the replicated records of homes, and of the session and route commands that they block.
 
 use spanmq_state::command::{
     ClusterCommand, ClusterReply, Numbered, RouteChange, RouteCommand, SessionCommand, SessionReply,
@@ -43,7 +43,7 @@ fn claims(state: &mut State, by: NodeId, home: NodeId, clean_start: bool) -> boo
 }
 
 #[test]
-fn concurrent_failover_and_duplicate_home_number_are_conflicts() {
+fn home_update_with_a_stale_version_or_duplicate_number_is_a_conflict() {
     let mut state = State::default();
     let lost = [put(1, 1, 1), put(1, 2, 2), put(1, 2, 3), put(2, 1, 2)]
         .map(|command| apply(&mut state, 1, command) == Reply::Cluster(ClusterReply::Conflict));

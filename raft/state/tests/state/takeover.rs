@@ -116,7 +116,8 @@ impl World {
                             node.pending = Some(Pending { epoch: claim.epoch, from });
                         }
                     } else if mine {
-                        // A new session, or one that this node already has.
+                        // This node is the owner at once: the session is new, or it is already
+                        // here.
                         let held = node.held.get_or_insert_default();
                         (held.epoch, held.frozen) = (claim.epoch, false);
                         node.pending = None;
@@ -177,7 +178,8 @@ impl World {
         }
     }
 
-    /// Sends an orphaned queue to the current owner, if that node is alive and not frozen.
+    /// Sends a former owner's leftover messages to the current owner, if that is alive and not
+    /// frozen.
     fn drain(&mut self, at: usize) {
         let Some((&epoch, _)) = self.nodes[at].orphans.first_key_value() else { return };
         let serves = |node: &Node| node.alive && node.held.as_ref().is_some_and(|h| !h.frozen);

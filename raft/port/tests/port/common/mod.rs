@@ -84,8 +84,8 @@ impl Membership for Members {
     }
 }
 
-/// Tuning with short intervals. `dead_after` stays long, because a busy machine can stall for
-/// seconds.
+/// Port settings with short intervals for tests. The dead-connection timeout stays long, because a
+/// busy machine can stall for seconds.
 pub fn quick() -> PortTuning {
     PortTuning {
         ping_every: Duration::from_millis(100),
