@@ -26,7 +26,7 @@ pub struct ClientRules {
     /// Session expiry in seconds for 3.1.1 clients without clean session. Default: 2 h.
     pub session_expiry_v3_s: u32,
     /// Whether a 3.1.1 client receives its own messages. Default: yes, as only 5.0 has an option
-    /// against it, No Local [MQTT-3.3.1-9].
+    /// against it, No Local [MQTT-3.8.3-3].
     pub echo_v3: bool,
     /// Expiry in seconds for messages whose publisher set none. `None`: they never expire.
     pub message_expiry_s: Option<u32>,

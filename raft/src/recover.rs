@@ -70,7 +70,8 @@ impl Stopped {
         let dir = DataDir::lock(path)?;
         let identity = dir.read()?.filter(|identity| identity.cluster.is_some());
         let identity = identity.ok_or_else(|| RecoverError::NotAMember(path.to_owned()))?;
-        let (mut log, loaded) = start::open_files(&dir, usize::MAX, &FatalHook::default())?;
+        let (mut log, loaded) =
+            start::open_files(&dir, crate::machine::discard, &FatalHook::default())?;
         match start::check_raft_data(&dir, &identity, &log) {
             Ok(()) | Err(IdentityError::IsSecond { .. }) => {}
             Err(error) => return Err(error.into()),

@@ -55,10 +55,14 @@ pub(crate) async fn open(
     identity: Arc<Identity>,
 ) -> Result<(Arc<Core>, ViewReaderFactory), StartError> {
     let (me, dir) = (identity.id(), identity.dir());
-    let (log, loaded) = open_files(dir, options.retained_cache_bytes, &options.on_fatal)?;
+    let (cache_bytes, fatal) = (options.retained_cache_bytes, &options.on_fatal);
+    let payloads = PayloadStore::start(dir.join("retained.redb"), cache_bytes, fatal.clone());
+    let payloads = payloads.map_err(StartError::Runtime)?;
+    let (log, loaded) = open_files(dir, |new| payloads.add_and_wait(new), fatal)?;
     identity.read(|identity| check_raft_data(dir, identity, &log))?;
-    let (snapshots, payloads) = (loaded.dir.clone(), loaded.payloads.clone());
-    let (state_machine, replica, views) = StateMachine::new(loaded, options.on_fatal.clone());
+    let snapshots = loaded.dir.clone();
+    let (state_machine, replica, views) =
+        StateMachine::new(loaded, payloads.clone(), fatal.clone());
     let log = log.limit_purges_to(state_machine.snapshot());
     let known = Arc::new(KnownMembers::new());
     let lease = Arc::new(HeldLease::default());
@@ -79,15 +83,12 @@ pub(crate) async fn open(
 /// Opens the log and the newest intact snapshot, and checks that there is no gap between them.
 pub(crate) fn open_files(
     dir: &DataDir,
-    retained_cache_bytes: usize,
+    store_payloads: impl Fn(Vec<spanmq_state::MovablePayload>),
     fatal: &FatalHook,
 ) -> Result<(LogStore, Loaded), StartError> {
     let log_options = LogOptions { fatal: fatal.clone(), ..LogOptions::default() };
     let log = LogStore::open(&dir.join("raft"), &log_options)?;
-    let payloads =
-        PayloadStore::start(dir.join("retained.redb"), retained_cache_bytes, fatal.clone());
-    let loaded =
-        machine::load_newest(&dir.join("snapshots"), payloads.map_err(StartError::Runtime)?)?;
+    let loaded = machine::load_newest(&dir.join("snapshots"), store_payloads)?;
     let reached = loaded.last().map(|id| id.index);
     match log.purged().map(|id| id.index) {
         Some(purged) if Some(purged) > reached => Err(StartError::SnapshotLost { purged }),

@@ -1,6 +1,7 @@
 //! Writes retained messages to the replicated state through Raft, and carries out what `replay`
 //! decides for new subscriptions.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -145,6 +146,29 @@ impl Worker {
         if let Some((message, options)) = actions.deliver {
             self.deliver_one(key.index, &message, &options, None);
         }
+    }
+
+    /// Sends an UNSUBACK, after the retained messages that are being read from disk. Retained sync
+    /// takes an UNSUBACK without messages before it as proof that there are none.
+    pub(super) fn send_unsuback(&mut self, key: SlotKey, id: NonZeroU16, codes: Vec<ReasonCode>) {
+        let is_reading = self.slots.replays(key).is_some_and(|replays| replays.is_reading());
+        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+        let Some(conn) = conn.filter(|_| is_reading) else {
+            return self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
+        };
+        conn.subacks_pending += codes.len();
+        let connection = conn.number;
+        let send = move |worker: &mut Self| {
+            let Some(conn) = worker.conn(key, connection) else { return };
+            conn.subacks_pending -= codes.len();
+            conn.resume_reading();
+            worker.guarded(key, |worker| worker.pump(key));
+            worker.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
+        };
+        // The reader thread and the mailbox both keep the order, so this follows the read.
+        let mailbox = self.mailbox().clone();
+        let job = move || mailbox.send(Mail::Task(Box::new(send)));
+        self.shared.ports.retained.read_in_background(Box::new(job));
     }
 
     /// Reads payloads on another thread, and then continues the session's replay.

@@ -133,7 +133,7 @@ pub(crate) struct Conn {
     pub(crate) stalled_since: Option<Instant>,
     /// Whether the next PUBLISH or SUBSCRIBE stays unread until an earlier one is answered.
     pub(crate) is_backpressured: bool,
-    /// Number of filters whose SUBACK has not been sent.
+    /// Number of filters whose SUBACK or UNSUBACK has not been sent.
     pub(crate) subacks_pending: usize,
     /// Total size of the connection's uncommitted Raft commands, for throttling.
     pub(super) proposed: usize,

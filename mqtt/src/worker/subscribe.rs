@@ -377,7 +377,7 @@ impl Worker {
     ) -> Result<(), Close> {
         let codes = self.unsubscribe(key, filters);
         // The route removal is proposed at the end of this tick, before the UNSUBACK is written.
-        self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
+        self.send_unsuback(key, id, codes);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ mod mqtt31_and_bridges;
 mod routes;
 mod rules;
 mod single_node;
+mod slow_disk;
 mod streams;
 mod support;
 mod transports;

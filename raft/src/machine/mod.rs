@@ -19,7 +19,7 @@ pub(crate) use file::{SnapshotError, create_private};
 pub use payloads::PayloadStore;
 pub(crate) use replica::Replica;
 pub use replica::StateRef;
-pub(crate) use store::{Loaded, SNAPSHOT_BYTES_MAX, StateMachine, load_newest, verify};
+pub(crate) use store::{Loaded, SNAPSHOT_BYTES_MAX, StateMachine, discard, load_newest, verify};
 
 #[cfg(test)]
 mod tests;

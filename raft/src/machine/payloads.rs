@@ -4,6 +4,7 @@
 //! for every change. The database is filled anew in every run: the snapshots and the Raft log are
 //! what makes retained messages durable.
 
+mod backend;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,8 @@ use file::PayloadFile;
 const TRANSACTION_BYTES: usize = 2 << 20;
 /// Number of obsolete payloads at which they are deleted without waiting for the next write.
 const OBSOLETE_MAX: usize = 1_024;
+/// A shorter queue of recent payloads is not pruned.
+const PRUNE_FROM: usize = if cfg!(test) { 1_000 } else { 100_000 };
 /// Below this much free disk space, payloads stay in memory, to leave the space to the logs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// How often the free space is checked while it is too low.
@@ -49,7 +52,8 @@ pub struct PayloadStore {
     stored_bytes: AtomicU64,
     is_short_of_space: AtomicBool,
     wake_writer: mpsc::SyncSender<()>,
-    /// Queue of the reader thread. It needs no bound, because each session queues at most one job.
+    /// Queue of the reader thread. Connections bound it: each has one read in it at a time, and
+    /// stops reading packets when too many of its UNSUBACKs wait behind that read.
     reads: mpsc::Sender<ReadJob>,
 }
 
@@ -59,6 +63,20 @@ pub struct PayloadStore {
 struct Recent {
     payloads: VecDeque<MovablePayload>,
     bytes: usize,
+    /// The number of `payloads` that were left after the last pruning.
+    pruned_len: usize,
+}
+
+impl Recent {
+    /// Drops the entries of replaced payloads, which pile up while nothing can be written. It waits
+    /// until the queue has doubled, so the cost for each payload is constant.
+    fn prune(&mut self) {
+        if self.payloads.len() > PRUNE_FROM.max(2 * self.pruned_len) {
+            self.payloads.retain(|payload| payload.in_memory().is_some());
+            self.bytes = self.payloads.iter().map(MovablePayload::size).sum();
+            self.pruned_len = self.payloads.len();
+        }
+    }
 }
 
 impl PayloadStore {
@@ -69,7 +87,6 @@ impl PayloadStore {
         budget_bytes: usize,
         fatal: FatalHook,
     ) -> std::io::Result<Arc<Self>> {
-        // If this fails, creating the file truncates it.
         let _ = std::fs::remove_file(&path);
         let ((wake_writer, wakes), (reads, jobs)) = (mpsc::sync_channel(1), mpsc::channel());
         let store = Arc::new(Self {
@@ -115,6 +132,7 @@ impl PayloadStore {
         let mut recent = self.recent.lock();
         recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
         recent.payloads.extend(payloads);
+        recent.prune();
         // Wake the writer only at an eighth over the memory budget, so that it writes in bulk.
         if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
             let _ = self.wake_writer.try_send(());
@@ -143,25 +161,46 @@ impl PayloadStore {
     /// Moves the oldest payloads to disk until the rest fit the memory budget; deletes obsolete
     /// ones.
     fn write_excess(self: &Arc<Self>) {
-        while self.check_space() {
-            let mut next_key = self.next_key.lock();
-            let (batch, obsolete) =
-                (self.take_excess(), std::mem::take(&mut *self.obsolete.lock()));
-            if batch.is_empty() && obsolete.is_empty() {
-                return;
-            }
-            let keys = *next_key..;
-            *next_key += batch.len() as u64;
-            let added = keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..]));
-            if let Err(error) = self.file().and_then(|file| file.update(added, &obsolete)) {
-                return self.fail("written", &error);
-            }
-            for (key, (payload, bytes)) in keys.zip(batch) {
-                let len = bytes.len() as u64;
-                self.stored_bytes.fetch_add(len, Ordering::Relaxed);
-                payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+        loop {
+            match self.write_transaction() {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => return self.fail("written", &error),
             }
         }
+    }
+
+    /// Returns false if there is nothing to do, or no space for it.
+    fn write_transaction(self: &Arc<Self>) -> Result<bool, redb::Error> {
+        let mut next_key = self.next_key.lock();
+        let is_flushed = self.file.get().map_or(Ok(true), |file| file.backend.flush())?;
+        let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
+        let has_space = is_flushed && file::free_bytes(&self.path) >= free_bytes_min;
+        let batch = if has_space { self.take_excess() } else { Vec::new() };
+        // Deletions may use the last free space, because they make room in the file.
+        let obsolete =
+            if is_flushed { std::mem::take(&mut *self.obsolete.lock()) } else { Vec::new() };
+        if batch.is_empty() && obsolete.is_empty() {
+            self.note_space(has_space);
+            return Ok(false);
+        }
+        let file = match self.file() {
+            Err(redb::Error::Io(error)) if backend::is_no_space(&error) => {
+                self.add(batch.into_iter().map(|(payload, _)| payload).collect());
+                self.note_space(false);
+                return Ok(false);
+            }
+            file => file?,
+        };
+        let keys = *next_key..;
+        *next_key += batch.len() as u64;
+        file.update(keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..])), &obsolete)?;
+        for (key, (payload, bytes)) in keys.zip(batch) {
+            let len = bytes.len() as u64;
+            self.stored_bytes.fetch_add(len, Ordering::Relaxed);
+            payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+        }
+        Ok(true)
     }
 
     /// Dequeues the oldest payloads that exceed the memory budget, up to one transaction's worth.
@@ -180,23 +219,15 @@ impl PayloadStore {
         batch
     }
 
-    /// Whether the disk has enough free space. If not, drops the queue entries of payloads that
-    /// have been replaced, because they would pile up while nothing is written.
-    fn check_space(&self) -> bool {
-        let is_short = file::free_bytes(&self.path) < self.free_bytes_min.load(Ordering::Relaxed);
-        if self.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short && is_short {
+    /// Records whether the writer must try again later, and logs when a shortage begins.
+    fn note_space(&self, has_space: bool) {
+        if !self.is_short_of_space.swap(!has_space, Ordering::Relaxed) && !has_space {
             tracing::warn!(
                 file = %self.path.display(),
-                "less than 256 MB of disk space is free; retained payloads stay in memory until \
-                 there is more"
+                "the disk has less than 256 MB free, or its quota is used up; retained payloads \
+                 stay in memory until there is more space"
             );
         }
-        if is_short {
-            let mut recent = self.recent.lock();
-            recent.payloads.retain(|payload| payload.in_memory().is_some());
-            recent.bytes = recent.payloads.iter().map(MovablePayload::size).sum();
-        }
-        !is_short
     }
 
     /// The database. Only the holder of `next_key` may create it.

@@ -33,7 +33,6 @@ const BUFFERED_CHANGES_MAX: usize = 4_096;
 /// The state and snapshot loaded from disk at startup.
 pub(crate) struct Loaded {
     pub(crate) dir: SnapshotDir,
-    pub(crate) payloads: Arc<PayloadStore>,
     state: State,
     snapshot: Option<Snapshot>,
 }
@@ -51,32 +50,36 @@ impl Loaded {
 }
 
 /// Loads the newest intact snapshot. The caller must check that it reaches the start of the log.
+/// Its retained payloads are passed to `store` as they are read.
 pub(crate) fn load_newest(
     path: &Path,
-    payloads: Arc<PayloadStore>,
+    store: impl Fn(Vec<MovablePayload>),
 ) -> Result<Loaded, SnapshotError> {
     let dir = SnapshotDir::open(path)?;
     for file in dir.newest_first()? {
-        match read_state(&file, |new| payloads.add_and_wait(new)) {
+        match read_state(&file, &store) {
             Ok((meta, state)) => {
                 let snapshot =
                     Some(Snapshot { meta, snapshot: Box::new(SnapshotFile::open(&file)?) });
-                return Ok(Loaded { dir, payloads, state, snapshot });
+                return Ok(Loaded { dir, state, snapshot });
             }
             Err(error) => {
                 tracing::error!(%error, "a snapshot cannot be used; looking for an older one")
             }
         }
     }
-    Ok(Loaded { dir, payloads, state: State::default(), snapshot: None })
+    Ok(Loaded { dir, state: State::default(), snapshot: None })
 }
 
 /// Checks that a snapshot is intact, without keeping its retained payloads.
 pub(crate) fn verify(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
-    let discarded: Arc<dyn StoredPayload> = Arc::new(bytes::Bytes::new);
-    let discard =
-        |new: Vec<MovablePayload>| new.iter().for_each(|it| it.move_to(discarded.clone()));
     read_state(path, discard).map(|(meta, _)| meta)
+}
+
+/// Frees payloads that nobody will read.
+pub(crate) fn discard(payloads: Vec<MovablePayload>) {
+    let empty: Arc<dyn StoredPayload> = Arc::new(bytes::Bytes::new);
+    payloads.iter().for_each(|payload| payload.move_to(empty.clone()));
 }
 
 /// Reads a snapshot into a new state, and passes the retained payloads of each chunk to `store`.
@@ -114,7 +117,11 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     /// Returns the state machine, a read handle to its state, and a factory for readers of the
     /// route view.
-    pub(crate) fn new(loaded: Loaded, fatal: FatalHook) -> (Self, Arc<Replica>, ViewReaderFactory) {
+    pub(crate) fn new(
+        loaded: Loaded,
+        payloads: Arc<PayloadStore>,
+        fatal: FatalHook,
+    ) -> (Self, Arc<Replica>, ViewReaderFactory) {
         let (applied, membership) = match &loaded.snapshot {
             Some(snapshot) => (snapshot.meta.last_log_id, snapshot.meta.last_membership.clone()),
             None => (None, StoredMembership::default()),
@@ -127,7 +134,7 @@ impl StateMachine {
             replica: replica.clone(),
             view: Mutex::new(view),
             dir: loaded.dir,
-            payloads: loaded.payloads,
+            payloads,
             current: Arc::new(watch::Sender::new(loaded.snapshot)),
             fatal,
             changes: Changes::default(),

@@ -30,16 +30,16 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
-/// Loads the state from the snapshots in `dir`, with a payload store that caches nothing in memory.
-fn load(dir: &Path) -> Loaded {
-    let payloads = PayloadStore::start(dir.join("retained.redb"), 0, FatalHook::default());
-    load_newest(&dir.join("snapshots"), payloads.unwrap()).unwrap()
+/// Starts a state machine whose payload store keeps nothing in memory.
+fn start(dir: &Path, fatal: FatalHook) -> (StateMachine, Arc<Replica>) {
+    let payloads = PayloadStore::start(dir.join("retained.redb"), 0, fatal.clone()).unwrap();
+    let loaded = load_newest(&dir.join("snapshots"), |new| payloads.add_and_wait(new)).unwrap();
+    let (machine, replica, _) = StateMachine::new(loaded, payloads, fatal);
+    (machine, replica)
 }
 
 fn machine(dir: &Path) -> (StateMachine, Arc<Replica>) {
-    let loaded = load(dir);
-    let (machine, replica, _) = StateMachine::new(loaded, FatalHook::default());
-    (machine, replica)
+    start(dir, FatalHook::default())
 }
 
 #[test]
@@ -192,8 +192,7 @@ async fn entry_with_a_newer_version_stops_the_node_without_applying() {
         let stopped = stopped.clone();
         FatalHook::new(move |cause| *stopped.lock() = Some(cause.clone()))
     };
-    let loaded = load(dir.path());
-    let (mut machine, replica, _) = StateMachine::new(loaded, hook);
+    let (mut machine, replica) = start(dir.path(), hook);
     let batch = Batch { version: 99, ..Batch::new(vec![]) };
     let entry = Entry { log_id: log_id(1, 1, 1), payload: EntryPayload::Normal(batch) };
     assert!(machine.apply([entry]).await.is_err());

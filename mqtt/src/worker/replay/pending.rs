@@ -163,8 +163,7 @@ impl Replays {
 
     /// Whether the next replay may run, and the session has room for its messages.
     pub(crate) fn can_continue(&self, session: &Session) -> bool {
-        let due =
-            self.queue.front().filter(|it| it.is_due && self.disk_reads != DiskReads::Pending);
+        let due = self.queue.front().filter(|it| it.is_due && !self.is_reading());
         due.is_some_and(|replay| session.has_replay_room(replay.terms.options.qos))
     }
 
@@ -201,6 +200,11 @@ impl Replays {
     /// Notes that the session's queue has overflowed, which may have dropped replayed messages.
     pub(crate) fn note_overflow(&mut self) {
         self.has_lost |= !self.queue.is_empty();
+    }
+
+    /// Whether payloads are being read from disk on another thread.
+    pub(crate) fn is_reading(&self) -> bool {
+        self.disk_reads == DiskReads::Pending
     }
 
     /// Makes [`Self::step`] read payloads from disk on this thread, as the client is disconnecting.
@@ -367,8 +371,10 @@ impl Replays {
     /// Takes the stored value of a live message's topic, if replay number `at` has not reached that
     /// topic yet. A payload on disk is read here, because the live message cannot wait.
     fn take_early(&mut self, context: &Context<'_>, at: usize, live: &Message) -> Option<Actions> {
-        let replay = self.queue.get_mut(at).filter(|it| it.filter.matches(&live.topic))?;
-        if self.early_count >= REMEMBERED_MAX || !replay.early.insert(live.topic.clone().into()) {
+        let has_room = self.early_count < REMEMBERED_MAX;
+        let replay =
+            self.queue.get_mut(at).filter(|it| has_room && it.filter.matches(&live.topic))?;
+        if !replay.early.insert(live.topic.clone().into()) {
             return None;
         }
         self.early_count += 1;

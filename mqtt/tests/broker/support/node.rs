@@ -34,6 +34,8 @@ pub struct OneNode {
     pub alone: std::sync::atomic::AtomicBool,
     /// If set, the next retained lookup fails once, as if the state were being updated.
     pub changing: std::sync::atomic::AtomicBool,
+    /// If set, large retained payloads count as being on disk, and their reads are sent here.
+    pub disk: std::sync::OnceLock<std::sync::mpsc::Sender<Box<dyn FnOnce() + Send>>>,
     /// An injected failure: the next route update that reaches this step blocks until the channel's
     /// sender is dropped, and then fails.
     stalling: Mutex<Option<(Step, oneshot::Receiver<()>)>>,
@@ -56,7 +58,17 @@ impl OneNode {
         let alone = false.into();
         let changing = false.into();
         let stalling = Mutex::new(None);
-        Arc::new(Self { inner, readers, quorum, lease, dead: 0.into(), alone, changing, stalling })
+        Arc::new(Self {
+            inner,
+            readers,
+            quorum,
+            lease,
+            dead: 0.into(),
+            alone,
+            changing,
+            disk: Default::default(),
+            stalling,
+        })
     }
 
     /// Runs `cause` and waits until it triggers `step`. That call blocks until the returned sender
@@ -103,6 +115,10 @@ impl OneNode {
         let mut changes = Changes::default();
         let replies = state.apply(*index, &Batch::new(commands), &mut changes);
         writer.absorb(changes.view, *index);
+        for payload in changes.payloads.iter().filter(|_| self.disk.get().is_some()) {
+            let bytes = payload.in_memory().unwrap();
+            payload.move_to(Arc::new(move || bytes.clone()));
+        }
         Ok(replies)
     }
 
@@ -282,6 +298,10 @@ impl RoutesReader for Leased {
 pub(super) struct RetainedHere(pub(super) Arc<OneNode>);
 
 impl RetainedSource for RetainedHere {
+    fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
+        self.0.disk.get().unwrap().send(job).unwrap();
+    }
+
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
         if self.0.changing.swap(false, std::sync::atomic::Ordering::SeqCst) {
             return None;

@@ -200,7 +200,7 @@ settings! {
         /// Maximum number of retained messages in the cluster; 0 means no limit. Raise it if you
         /// retain more topics. Use the same value on all members.
         "max_retained_messages" => max_retained_messages: u64 = 1_000_000,
-        /// Maximum total size of retained messages. Every node needs about four times as much disk
+        /// Maximum total size of retained messages. Every node needs about five times as much disk
         /// space for them. Use the same value on all members.
         "max_retained_bytes" => max_retained_bytes: ByteSize = ByteSize(1 << 30),
         /// Size of the newest retained payloads that stay in memory; older ones of 256 bytes or

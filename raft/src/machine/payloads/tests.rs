@@ -93,10 +93,10 @@ fn rewriting_all_topics_reuses_the_space_in_the_file() {
 fn payloads_stay_in_memory_while_space_is_short_and_move_afterwards() {
     let mut rig = Rig::new(0);
     rig.store.free_bytes_min.store(u64::MAX, Ordering::Relaxed);
-    (0..50).for_each(|value| rig.set(1, value));
+    (0..5 * PRUNE_FROM).for_each(|value| rig.set(1, value as u8));
     rig.store.write_excess();
     assert!(!rig.get(1).is_on_disk());
-    assert_eq!(rig.store.recent.lock().payloads.len(), 1);
+    assert!(rig.store.recent.lock().payloads.len() <= PRUNE_FROM);
     rig.store.free_bytes_min.store(0, Ordering::Relaxed);
     let deadline = Instant::now() + Duration::from_secs(120);
     while !rig.get(1).is_on_disk() {
@@ -124,4 +124,27 @@ fn damaged_payload_stops_the_node_instead_of_being_delivered() {
     }
     assert!(rig.get(0).read().is_empty());
     assert!(rig.stops.lock()[0].contains("start the node again"));
+}
+
+#[test]
+fn disk_that_fills_during_a_transaction_loses_no_payload() {
+    const TOPICS: usize = 12_000;
+    let mut rig = Rig::new(0);
+    let read_all = |rig: &Rig| {
+        (0..TOPICS).for_each(|topic| assert_eq!(rig.get(topic).read(), vec![topic as u8; SIZE]));
+    };
+    (0..TOPICS - 500).for_each(|topic| rig.set(topic, topic as u8));
+    rig.store.write_excess();
+    let backend = rig.store.file().unwrap().backend.clone();
+    backend.set_full(true);
+    (TOPICS - 500..TOPICS).for_each(|topic| rig.set(topic, topic as u8));
+    rig.store.write_excess();
+    assert!(!backend.flush().unwrap());
+    // More than redb's cache, so the unwritten pages are read through the backend.
+    read_all(&rig);
+    backend.set_full(false);
+    rig.store.write_excess();
+    assert_eq!(rig.store.stored_bytes(), (TOPICS * SIZE) as u64);
+    read_all(&rig);
+    assert!(backend.flush().unwrap() && rig.stops.lock().is_empty());
 }

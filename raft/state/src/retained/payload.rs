@@ -101,11 +101,7 @@ impl Payload {
     /// The bytes. Blocks if they are on disk.
     #[must_use]
     pub fn read(&self) -> Bytes {
-        let location = match &self.0 {
-            Repr::InMemory(bytes) => return bytes.clone(),
-            Repr::Movable(movable) => movable.location().clone(),
-        };
-        match location {
+        match self.location() {
             Location::Memory(bytes) => bytes,
             Location::Disk(stored) => stored.read(),
         }
@@ -115,10 +111,18 @@ impl Payload {
     /// it is read, and [`Self::len`] still returns the original size.
     #[must_use]
     pub fn map(self, convert: impl Fn(Bytes) -> Bytes + Send + Sync + 'static) -> Self {
-        if self.is_on_disk() {
-            Self::at(self.len(), Location::Disk(Arc::new(move || convert(self.read()))))
-        } else {
-            convert(self.read()).into()
+        match self.location() {
+            Location::Memory(bytes) => convert(bytes).into(),
+            Location::Disk(stored) => {
+                Self::at(self.len(), Location::Disk(Arc::new(move || convert(stored.read()))))
+            }
+        }
+    }
+
+    fn location(&self) -> Location {
+        match &self.0 {
+            Repr::InMemory(bytes) => Location::Memory(bytes.clone()),
+            Repr::Movable(movable) => movable.location().clone(),
         }
     }
 
