@@ -102,7 +102,7 @@ impl Worker {
     /// Whether a packet must stay unread until an earlier one is answered, which wakes the reader.
     pub(super) fn is_backpressured(&mut self, key: SlotKey, frame: Frame) -> bool {
         let is_publish = is_acknowledged_publish(frame);
-        if !is_publish && frame.kind() != kind::SUBSCRIBE {
+        if !is_publish && !matches!(frame.kind(), kind::SUBSCRIBE | kind::UNSUBSCRIBE) {
             return false;
         }
         let Some(slot) = self.slots.get_mut(key) else { return false };

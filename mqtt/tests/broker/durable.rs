@@ -274,7 +274,7 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
         };
     });
     let text = format!("{:?}", refused.err().unwrap());
-    assert!(text.contains("TooMuch"), "{text}");
+    assert!(text.contains("TooLargeForMemory"), "{text}");
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
     assert_eq!(client.read_publish().unwrap().payload, [7; 1_000], "the journal is intact");

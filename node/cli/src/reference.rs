@@ -14,7 +14,7 @@ use crate::{Cli, Exit, link_token};
 const COMMANDS: &str = "\
 # Commands
 
-Every command of `spanmq`. This page is generated from the program; do not edit it. `spanmq COMMAND --help` lists a command's options, with examples.
+Every command of `spanmq`. This page is generated from the program; do not edit it. With `--help`, a command lists its options, with examples.
 
 | command | summary |
 |---|---|
@@ -22,7 +22,7 @@ Every command of `spanmq`. This page is generated from the program; do not edit 
 
 const OPTIONS: &str = "
 ## Global options
-Every command that calls the REST API takes these. `spanmq context add` saves an address with its credentials.
+Every command that calls the REST API takes these. The command `context add` saves an address with its credentials.
 
 | option | variable | meaning |
 |---|---|---|

@@ -98,7 +98,10 @@ fn invalid_sink_settings_are_refused_with_advice() {
         (json!({ "username": "me" }), "both username and password"),
         (json!({ "dead_letter_topic": "dead/#" }), "without wildcards"),
         (json!({ "kafka": {} }), "protocol = kafka"),
-        (json!({ "http": { "body": "${payload.temp}" } }), "There is no ${payload.temp}"),
+        (
+            json!({ "http": { "body": "${payload.temp}" } }),
+            "There is no placeholder ${payload.temp}",
+        ),
         (json!({ "http": { "body": "t=${topic}" } }), "JSON with placeholders"),
         (json!({ "http": { "body": r#"{"t":"\${topic}"}"# } }), "JSON with placeholders"),
         (json!({ "http": { "headers": { "Host": "${username}" } } }), "Remove the placeholders"),

@@ -99,7 +99,7 @@ alarm_kinds! {
     }
     RetainedFull = "retained_full" {
         meaning: "A retained message was refused, because it is too large or the store is full.",
-        remedy: "Delete values with `spanmq retained rm`, or raise `retainer.max_payload_size` or \
+        remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
             the limits in `retainer.backend`. A message above 8 MiB is never retained.",
     }
     AuthServiceFailing = "auth_service_failing" {
@@ -133,7 +133,7 @@ alarm_kinds! {
     LinkReplication = "cluster_link_replication" per "LINK" {
         meaning: "Route replication is refused or has been offline for 30 s, or the remote's half \
             of the link does not work.",
-        remedy: "Run `spanmq link show` in both clusters. Check that the remote's half exists, is \
+        remedy: "Run `spanmq link show LINK` in both clusters. Check that the remote's half exists, is \
             enabled, and admits this cluster.",
     }
     LinkBacklog = "cluster_link_backlog" per "LINK" {
