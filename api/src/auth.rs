@@ -50,7 +50,8 @@ pub(crate) async fn guard(
         Err(refusal.into())
     };
     let mut stale = false;
-    // The web UI's static files are public; all data that it shows comes from the API.
+    // Require credentials except on the open API paths and for the web UI's static files. Those
+    // files can be public, because all data that the UI shows comes from the API.
     if !OPEN.contains(&path.as_str()) && !paths::is_page(&full_path) {
         let identity = match identify(&shared, &request).await {
             Ok(identity) => identity,
@@ -260,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_has_its_specified_permissions_a4() {
+    fn each_api_role_may_use_only_its_permitted_methods_and_paths_a4() {
         let table = [
             (Role::Administrator, Method::DELETE, "/users/ann", true),
             (Role::Viewer, Method::GET, "/cluster/links", true),
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn scoped_key_is_limited_to_its_scopes_a4() {
+    fn api_key_with_scopes_may_use_only_the_paths_of_those_scopes_a4() {
         let secret = spanmq_access::ApiSecretHash::new(&"s".into(), [0; 16]);
         let scopes = Some(vec!["cluster_operations".to_owned()]);
         let key = ApiKey { key: "k".into(), secret, role: Role::Administrator, scopes };

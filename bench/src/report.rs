@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 use crate::broker::Recipe;
 use crate::workload::{Outcome, WORKLOADS};
 
-/// The named figures of one run. Ratios compare the first figure.
+/// The named measurements of one run. The reports compute ratios from the first one.
 pub(crate) type Numbers = Vec<(&'static str, f64)>;
 
-/// One run of one setup, as printed by `--json`.
+/// The result of running one workload once on one setup (benchmarked variant), as printed by
+/// `--json`.
 #[derive(Debug, Clone, serde::Serialize)]
 pub(crate) struct Run {
     pub(crate) workload: String,
@@ -21,8 +22,8 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// One Markdown row per workload and broker. Ratios compare CPU time with that of the second
-/// recipe.
+/// One Markdown row per workload and broker. Ratios compare a broker's CPU time with that of the
+/// second broker in `recipes`.
 pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
     let mut out = String::from(
         "| workload | broker | operations/s | CPU µs each | ratio | generator µs | memory | bytes each | p50 / p99 / p99.9 ms |\n|---|---|---|---|---|---|---|---|---|\n",
@@ -67,8 +68,8 @@ fn row(workload: &str, recipe: &Recipe, runs: &[&Outcome], cpu: f64, base: Optio
     )
 }
 
-/// One table per workload, with each setup's medians. The ratio compares a setup's first figure
-/// with that of the last setup.
+/// One table per workload, with the median measurements of each setup (benchmarked variant). The
+/// ratio column divides a setup's first measurement by that of the last setup.
 pub(crate) fn numbers(runs: &[Run]) -> String {
     let mut out = String::new();
     let mut workloads: Vec<&str> = runs.iter().map(|run| run.workload.as_str()).collect();
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn ratio_compares_the_first_figure_with_the_last_setup() {
+    fn report_ratio_compares_each_setup_with_the_last_by_their_first_measurement() {
         let runs = [run("ours", 5.0), run("peer", 20.0), run("ours", 400.0), run("ours", 4.0)];
         let table = numbers(&runs);
         assert!(table.contains("| l1 | CPU µs each | lost | ratio |"), "{table}");

@@ -23,9 +23,11 @@ pub struct Heartbeat {
     pub incarnation: u64,
     /// Whether the actor completed a handshake.
     pub handshake: bool,
-    /// Whether route batches from the actor were received or applied, or are being applied.
+    /// Whether the actor has sent route changes: true if a route batch was received or applied
+    /// since the last report to the leader, or is still being applied.
     pub batches: bool,
-    /// Whether the actor sent a heartbeat after its last batch, and that batch is applied.
+    /// True if the actor sent a heartbeat after its last route batch and no batch is still being
+    /// applied. Only then may the leader be told about the heartbeat.
     pub heartbeat: bool,
 }
 
@@ -77,7 +79,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the next report for the leader, and clears the reported activity.
+    /// Returns the remote actors' activity since the last call, to send to the leader, and resets
+    /// it.
     pub(crate) fn take(&self) -> Vec<Heartbeat> {
         let mut heard = self.heard.lock();
         let mut report = Vec::new();
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_waits_until_the_batch_before_it_is_applied() {
+    fn heartbeat_is_reported_only_after_the_preceding_route_batch_is_applied() {
         let heartbeats = Heartbeats::default();
         heartbeats.note(&key(), 1, Sign::BatchReceived);
         heartbeats.note(&key(), 1, Sign::Heartbeat);
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_incarnation_discards_the_activity_of_the_older_one() {
+    fn heartbeat_report_covers_only_the_newest_incarnation_of_a_remote_actor() {
         let heartbeats = Heartbeats::default();
         heartbeats.note(&key(), 1, Sign::BatchReceived);
         heartbeats.note(&key(), 2, Sign::Handshake);

@@ -1,5 +1,6 @@
 //! Handles messages that remotes forward (docs/dev/link-protocol.md#forwarding) on the thread that
-//! read them. A batch costs one delivery and one reply, and wakes no other thread.
+//! read them. A whole batch of messages needs only one delivery call and one reply, and wakes no
+//! other thread.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -80,18 +81,20 @@ pub(crate) struct Shared {
     pub(crate) log_limit: LogLimit,
 }
 
-/// The status reason for a client that is not authorized to act for a remote.
+/// The reason to show in a link's status when a client is not authorized to act for its remote.
 pub(crate) fn identity_mismatch(client: &ClientIdentity) -> Reason {
     let who = format!("client {}, {}", client.client_id, Principal::of(client));
     Reason::with_detail(ReasonWord::IdentityMismatch, &who)
 }
 
-/// An inbound connection. Tracks the remotes that it acts for, and delivers its messages.
+/// A connection that a remote has opened to this node. Tracks which remotes the client sends for,
+/// and delivers its messages.
 pub(crate) struct Caller {
     shared: Arc<Shared>,
     client: InboundClient,
     spoke_for: Vec<Arc<LinkState>>,
-    /// Per-batch cache of the principal that holds each remote's name in the cluster.
+    /// For each remote, the authenticated identity that may send under that remote's name,
+    /// according to the replicated state. Cached for one batch.
     holders: HashMap<Arc<str>, Option<Principal>>,
     last: LastTexts,
 }
@@ -118,13 +121,15 @@ impl Caller {
         Self { shared, client, spoke_for, holders, last }
     }
 
-    /// Starts a batch. Clears the cached name holders, since the replicated state may have changed.
+    /// Starts a batch of incoming PUBLISH packets. Clears the cache of which identity may send
+    /// under each remote's name, since the replicated state may have changed.
     pub(crate) fn begin(&mut self) {
         self.holders.clear();
     }
 
     /// A non-blocking [`Self::begin`]. While the replicated state is being written, it reuses the
-    /// name holders cached by the previous batch. Returns false if a needed one is not cached.
+    /// previous batch's cache of which identity may send under each remote's name. Returns false if
+    /// a remote named in `publishes` is not in that cache.
     pub(crate) fn begin_now(&mut self, publishes: &[ControlPublish]) -> bool {
         let mut before = std::mem::take(&mut self.holders);
         for ControlPublish { cluster, .. } in publishes {
@@ -143,7 +148,8 @@ impl Caller {
         true
     }
 
-    /// Delivers a batch in order. The callback runs, on any thread, once all outcomes are known.
+    /// Delivers a batch of messages from a remote to local subscribers, in order. `answer` is
+    /// called, on any thread, once all outcomes are known.
     pub(crate) fn messages(&mut self, publishes: Vec<ControlPublish>, answer: OnReplies) {
         let mut verdicts = Vec::with_capacity(publishes.len());
         let mut deliveries: Vec<Deliveries> = Vec::new();
@@ -192,9 +198,9 @@ impl Caller {
         }
     }
 
-    /// Checks one message. Returns the final reply if it is dropped. Otherwise adds it to its
-    /// link's entry in `deliveries`, and returns a placeholder that the delivery's outcome
-    /// replaces.
+    /// Checks one message from a remote. If it is dropped, returns its final reply. Otherwise adds
+    /// it to its link's entry in `deliveries`, and returns a placeholder reply, which is replaced
+    /// once the message has been delivered.
     fn message(
         &mut self,
         place: usize,
@@ -291,8 +297,8 @@ impl Caller {
         }
     }
 
-    /// The principal that may act for the remote if the link has no `inbound` rule: the one in the
-    /// replicated state, or else the first one connected to this node.
+    /// The authenticated identity that may send for the remote if the link has no `inbound` rule:
+    /// the one recorded in the replicated state, or else the first that connected to this node.
     pub(crate) fn holder(&mut self, link: &LinkState, cluster: &Arc<str>) -> Option<Principal> {
         if !self.holders.contains_key(cluster) {
             let text = self.shared.ports.leader.holder(cluster);
@@ -315,7 +321,7 @@ impl Caller {
         }
     }
 
-    /// Registers this connection as acting for the link's remote, until the connection closes.
+    /// Records that this connection sends on behalf of the link's remote, until it closes.
     pub(crate) fn speak_for(&mut self, link: Arc<LinkState>) {
         let speaker = Speaker::of(&self.client.identity);
         link.speakers.lock().joined(speaker, self.client.connection);
@@ -369,8 +375,8 @@ impl Drop for Caller {
     }
 }
 
-/// Combines per-message replies into one reply per PUBLISH. `bundles` has the message count of
-/// each.
+/// Combines per-message replies into one reply per PUBLISH. A PUBLISH may carry several messages;
+/// `bundles` has the number of messages in each PUBLISH.
 fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlReply> {
     let mut verdicts = verdicts.into_iter();
     let one = |count: &usize| {
@@ -383,7 +389,8 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlRepl
         for verdict in each {
             match verdict {
                 ControlReply::Ack(code) => codes.push(code),
-                // The remote resends the whole bundle; delivered messages are deduplicated by ID.
+                // Disconnect instead of acknowledging, so that the remote resends the whole
+                // PUBLISH. Its messages that were already delivered are then deduplicated by ID.
                 other => return other,
             }
         }
@@ -406,7 +413,8 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
 
 fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
-        // Disconnect so that the remote resends: an acknowledgement is final, whatever its code.
+        // Disconnect, so that the remote resends the message. It would not resend after an
+        // acknowledgement, even one with an error code.
         return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
     }
     ControlReply::Ack(match delivered.for_publisher() {
@@ -421,7 +429,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bundle_gets_one_ack_with_per_message_codes_if_results_differ() {
+    fn multi_message_publish_gets_one_ack_with_per_message_codes_if_results_differ() {
         use ControlReply::{Ack, AckEach, Disconnect};
         let verdicts =
             |codes: &[u8]| codes.iter().map(|&code| Ack(code.into())).collect::<Vec<_>>();
@@ -431,7 +439,8 @@ mod tests {
             answers,
             [Ack(0.into()), Ack(0x10.into()), AckEach("0*2,151".into()), Ack(0.into())]
         );
-        // A temporary refusal of one message disconnects, so that the whole bundle is resent.
+        // If one message of a multi-message PUBLISH is refused temporarily, the reply is a
+        // DISCONNECT, so that the remote resends the whole PUBLISH.
         let mut all = verdicts(&[0, 0, 0]);
         all[1] = Disconnect(0x89.into());
         assert_eq!(of_bundles(&[3], all), [Disconnect(0x89.into())]);

@@ -101,7 +101,8 @@ pub trait Leader: Send + Sync + 'static {
     /// The active link alarms that this node has raised, as a map from alarm name to cause.
     fn active_alarms(&self) -> BTreeMap<String, String>;
 
-    /// The principal that has claimed a remote's name, in the form of [`Principal::to_text`].
+    /// The authenticated identity that may connect under a remote's name, in the form of
+    /// [`Principal::to_text`].
     ///
     /// [`Principal::to_text`]: spanmq_link_protocol::binding::Principal::to_text
     fn holder(&self, remote: &str) -> Option<Arc<str>>;
@@ -113,7 +114,7 @@ pub trait Leader: Send + Sync + 'static {
     /// A non-blocking [`Self::holder`]. Returns `None` while the replicated state is being written.
     fn holder_now(&self, remote: &str) -> Option<Option<Arc<str>>>;
 
-    /// Whether this cluster has at least one live actor of the remote.
+    /// Whether at least one node of the remote has a live remote actor in this cluster.
     fn is_heard(&self, remote: &str) -> bool;
 
     /// How many nodes of a remote have an actor in this cluster.
@@ -158,11 +159,11 @@ impl dyn Cluster {
 /// The interfaces through which linking uses the rest of the node.
 #[derive(Clone)]
 pub struct Ports {
-    /// Subscriptions of this node.
+    /// Provides the subscriptions that links announce to their remotes.
     pub interest: Arc<dyn LocalInterest>,
     /// Local delivery of inbound messages and protocol responses.
     pub publish: Arc<dyn LocalPublish>,
-    /// Proposals to the Raft log.
+    /// Stores the actors and routes learnt from remotes, by proposing them to the Raft log.
     pub learnt: Arc<dyn Learnt>,
     /// Leadership, and queries about remotes.
     pub leader: Arc<dyn Leader>,

@@ -48,7 +48,8 @@ pub(crate) fn feed_watchdog(raft: RaftNode, runtime: tokio::runtime::Handle) {
     actix_rt::spawn(async move {
         loop {
             let raft = raft.clone();
-            // This takes the lock of the replicated state, which a hung thread may hold.
+            // Count the members only to take the replicated state's lock. If a hung thread holds
+            // it, the probe blocks and the watchdog is not fed.
             let probe = runtime.spawn(async move { raft.state().cluster().members().count() });
             match probe.await {
                 Ok(_) => send_state(&[NotifyState::Watchdog]),

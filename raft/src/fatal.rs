@@ -25,7 +25,7 @@ impl FatalHook {
         Self(Arc::new(hook))
     }
 
-    /// Logs the cause and calls the hook.
+    /// Logs the cause and calls the hook that terminates the node.
     pub(crate) fn stop(&self, cause: &FatalCause) {
         tracing::error!(%cause, "the node stops");
         // Also print to stderr: the log may go elsewhere, and operators and the chaos suite read

@@ -173,8 +173,8 @@ async fn replace(
     shared: web::Data<Shared>,
     Body(request): Body<ReplaceSecret>,
 ) -> ApiResult<HttpResponse> {
-    // Only a cluster with its own CA has join tokens and a secret, so this fails for other
-    // clusters.
+    // Call `join_token` only as a check. It fails unless the cluster has its own CA, and only such
+    // a cluster has a secret to replace.
     shared.node.join_token(None).map_err(conflict)?;
     let secret = shared.node.cluster_secret(request.secret.as_ref().map(|it| it.reveal()));
     let secret = secret.map_err(|why| ApiError::bad_request(format!("secret: {why}")))?;

@@ -1,4 +1,5 @@
-//! xlost, xdrain, xcopy, xmove, xplan: failover times and the overhead of session replication.
+//! The workloads `xlost`, `xdrain`, `xcopy`, `xmove` and `xplan`, which measure failover times and
+//! the overhead of session replication.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -21,8 +22,8 @@ const SESSIONS: usize = 100_000;
 const QUEUED: usize = 10;
 const ROLES: [(&str, usize); 2] = [("leader", 0), ("follower", 1)];
 
-/// xlost: kills a node permanently under load. Uses MQTT 3.1.1, because RabbitMQ 3.10 has no MQTT
-/// 5.
+/// The `xlost` workload: kills a node permanently under load. Uses MQTT 3.1.1, because RabbitMQ
+/// 3.10 has no MQTT 5.
 pub(super) fn lost(binary: &str) -> anyhow::Result<Vec<(String, Numbers)>> {
     let mut runs = Vec::new();
     for (role, behind) in ROLES {

@@ -22,7 +22,7 @@ pub struct Proof {
     pub tried: u64,
     /// Guarantees that the planted bug violated in addition to those it was expected to break.
     pub others: Vec<Promise>,
-    /// The verdict of the control run without the bug.
+    /// The verdict of the control run, which repeats the same test without the planted bug.
     pub control: Verdict,
 }
 
@@ -103,7 +103,7 @@ fn by_plans(
     while proof.caught_by.is_none() && proof.tried < seeds {
         proof.tried += 1;
         let seed = proof.tried;
-        // The bug may abort the run before there is anything to check. Try the next seed then.
+        // If the planted bug aborts the run before there is anything to check, try the next seed.
         match run(plan(seed, true), &dir.join(seed.to_string()), &|_| ()) {
             Ok(done) => match proof.take(breaks, &done.findings) {
                 Some(text) => progress(&format!("caught by seed {seed}: {text}")),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn mutant_counts_as_caught_only_by_its_expected_checker() {
+    fn planted_bug_counts_as_caught_only_if_the_expected_checker_reports_it() {
         let mut proof = Proof { tried: 3, ..Proof::new(&MUTANTS[0], Verdict::Pass) };
         assert_eq!(proof.take(&[Promise::P1], &violated(Promise::P13)), None);
         assert_eq!((proof.verdict(), &proof.others[..]), (Verdict::Fail, &[Promise::P13][..]));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn mutants_have_unique_names_and_a_valid_plan_or_scenario() {
+    fn each_planted_bug_has_a_unique_name_and_a_valid_chaos_run_or_scenario() {
         let mut names: Vec<_> = MUTANTS.iter().map(|mutant| mutant.name).collect();
         names.sort_unstable();
         names.dedup();

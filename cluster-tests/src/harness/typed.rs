@@ -47,7 +47,8 @@ pub fn at_terminal(
         }
     }
     let code = child.wait()?.code();
-    // This read ends with an error, because the other end of the terminal is closed.
+    // Ignore the error that always ends this read, because the command's end of the terminal is
+    // closed.
     let mut echoed = Vec::new();
     let _ = keyboard.read_to_end(&mut echoed);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -86,7 +86,8 @@ impl Load {
         self.ensure_ok()
     }
 
-    /// Lets the load run for `time`, for example until the moment that the seed chose for a kill.
+    /// Lets the clients keep publishing for `time`, for example until a randomly chosen moment to
+    /// kill a node. Fails if a client has failed.
     pub fn pause(&self, time: Duration) -> anyhow::Result<()> {
         std::thread::sleep(time);
         self.ensure_ok()

@@ -139,7 +139,7 @@ fn publish_over_websocket(address: SocketAddr, id: &str) -> Result<TcpStream> {
 fn serves_clients(front: Front) -> Result<()> {
     let mut subscriber = Client::simple(front.mqtt.port(), "subscriber")?;
     subscriber.subscribe(TOPIC, 1)?;
-    // The connections stay open, so that the balancer chooses another node for the next one.
+    // Keep each connection open, so that the balancer chooses another node for the next one.
     let mut publishers = Vec::new();
     for number in 0..2 * NODES {
         let id = format!("publisher-{number}");
@@ -150,7 +150,8 @@ fn serves_clients(front: Front) -> Result<()> {
         ensure!(subscriber.payload()? == id.as_bytes(), "the message of {id} did not arrive");
         let rest = Rest::new(front.api, API_KEY, API_SECRET);
         let seen = rest.get(&format!("/clients/{id}"))?.expect(200)?;
-        // All IP addresses are loopback, so only the port distinguishes client and balancer.
+        // Compare the port too: all IP addresses are loopback, so only the port shows whether the
+        // node sees the client's address or the balancer's.
         let own = stream.local_addr()?;
         let is_own = seen["ip_address"] == own.ip().to_string() && seen["port"] == own.port();
         ensure!(is_own, "{id} connected from {own}: {seen}");
@@ -166,7 +167,7 @@ fn serves_clients_before_and_after_a_node_stops(front: Front, cluster: &mut Clus
 }
 
 #[test]
-fn the_haproxy_configuration_of_the_guide_works() -> Result<()> {
+fn haproxy_configuration_from_the_load_balancer_guide_serves_clients() -> Result<()> {
     let Some(haproxy) = program("haproxy") else {
         missing("HAProxy", "apt-get install haproxy");
         return Ok(());
@@ -177,7 +178,7 @@ fn the_haproxy_configuration_of_the_guide_works() -> Result<()> {
 }
 
 #[test]
-fn the_nginx_configuration_of_the_guide_works() -> Result<()> {
+fn nginx_configuration_from_the_load_balancer_guide_serves_clients() -> Result<()> {
     let Some(nginx) = program("nginx").filter(|_| Path::new(NGINX_STREAM_MODULE).is_file()) else {
         missing("nginx with its stream module", "apt-get install nginx-light libnginx-mod-stream");
         return Ok(());

@@ -63,10 +63,10 @@ fn round_robin_distributes_evenly_across_nodes_and_workers() -> anyhow::Result<(
     Ok(())
 }
 
-/// Whether the load is high enough for round robin to assign messages in batches depends on the
-/// machine. The distribution must be even in both cases.
+/// Under high load, round robin assigns messages to group members in batches. Whether this test
+/// reaches that load depends on the machine, and the distribution must be even either way.
 #[test]
-fn flood_from_two_workers_is_spread_evenly_without_duplicates() -> anyhow::Result<()> {
+fn heavy_load_from_two_workers_is_spread_evenly_over_a_shared_group_without_duplicates() -> anyhow::Result<()> {
     const EACH: usize = 30_000;
     let config = "mqtt.max_inflight = 1000\nmqtt.max_mqueue_len = 100000\n";
     let options = NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() };
@@ -96,21 +96,22 @@ fn flood_from_two_workers_is_spread_evenly_without_duplicates() -> anyhow::Resul
     let counts: Vec<_> = got.iter().map(Vec::len).collect();
     let distinct: std::collections::HashSet<_> = got.iter().flatten().collect();
     assert_eq!((counts.iter().sum::<usize>(), distinct.len()), (2 * EACH, 2 * EACH));
-    // If messages stayed on the publisher's worker, the member that is alone on its worker would
-    // get half of them.
+    // Each of the three members must get about a third. If messages stayed on the publisher's
+    // worker, the member that is alone on its worker would get half.
     assert!(counts.iter().all(|count| count.abs_diff(2 * EACH / 3) < EACH / 6), "{counts:?}");
     Ok(())
 }
 
 #[test]
-fn random_strategy_reaches_all_members() -> anyhow::Result<()> {
+fn random_strategy_delivers_to_all_members_of_a_shared_group() -> anyhow::Result<()> {
     let cluster = cluster("random")?;
     let mut group = members(&cluster, &[0, 0, 1, 1])?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
     publish(&mut publisher, numbered(200))?;
     let counts = counts(&mut group)?;
     assert_eq!(counts.iter().sum::<usize>(), 200);
-    // One in 10^9 runs gives a member fewer than 20 of 200.
+    // Each member must get at least 20 of the 200 messages. By chance, this fails once in 10^9
+    // runs.
     assert!(counts.iter().all(|count| *count >= 20), "{counts:?}");
     Ok(())
 }
@@ -233,14 +234,14 @@ fn check_redelivery(on: &[usize], persistent: bool) -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-5]
 #[test]
-fn inflight_messages_of_a_lost_member_go_to_members_on_other_workers() -> anyhow::Result<()> {
+fn inflight_messages_of_a_disconnected_group_member_go_to_members_on_other_workers() -> anyhow::Result<()> {
     check_redelivery(&[0, 0, 0], false)?;
     check_redelivery(&[0, 0, 0], true)
 }
 
 // [MQTT-4.8.2-5]
 #[test]
-fn inflight_messages_of_the_last_local_member_go_to_another_node() -> anyhow::Result<()> {
+fn inflight_messages_go_to_another_node_when_the_last_local_group_member_leaves() -> anyhow::Result<()> {
     check_redelivery(&[0, 1], false)?;
     check_redelivery(&[0, 1], true)
 }

@@ -230,7 +230,8 @@ fn client_receive_maximum_limits_only_qos_1_and_2_messages() -> anyhow::Result<(
             open.push_back(client.received()?);
         }
         client.expect_silence()?;
-        // A full window does not block QoS 0 messages, SUBACK or PUBACK.
+        // With the Receive Maximum reached, the client still gets QoS 0 messages, SUBACK and
+        // PUBACK.
         publisher.publish("quota/t", b"zero", 0)?;
         let zero = client.received()?;
         assert_eq!((zero.qos, zero.payload.as_slice()), (0, b"zero".as_slice()));

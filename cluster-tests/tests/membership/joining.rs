@@ -53,7 +53,8 @@ fn join_completes_or_fails_cleanly_when_the_seed_crashes() -> anyhow::Result<()>
     cluster.nodes[leader].start()?;
     healthy(&cluster.nodes[other])?;
 
-    // The seed dies after the commit but before it replies: the node exits and can be removed.
+    // Kill the seed node after the join is committed but before the seed replies. The joining node
+    // must exit, and the operator can remove it from the cluster.
     let (leader, [other, _]) = leader_and_others(&cluster)?;
     stop_at(&cluster.nodes[leader], "join::added")?;
     let mut fifth = joiner(dir.path(), 5, &[&cluster.nodes[leader]], "3s")?;

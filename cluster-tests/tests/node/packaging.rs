@@ -29,7 +29,7 @@ fn settings_of(text: &str) -> Vec<(&str, &str)> {
 }
 
 #[test]
-fn the_sample_environment_names_settings_that_exist() -> anyhow::Result<()> {
+fn sample_environment_file_names_only_settings_that_exist() -> anyhow::Result<()> {
     let text = read("deploy/systemd/spanmq.env")?;
     let settings = settings_of(&text);
     let ours: Vec<_> =

@@ -285,7 +285,7 @@ fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyh
 }
 
 #[test]
-fn with_orphan_refuse_a_client_is_refused_while_its_session_node_is_down() -> anyhow::Result<()> {
+fn session_orphan_set_to_refuse_rejects_a_client_while_its_session_node_is_down() -> anyhow::Result<()> {
     let config = Some("session.orphan = refuse\n".to_owned());
     let mut cluster =
         Cluster::start_with("orphan", 3, &NodeOptions { config, ..NodeOptions::without_copies() })?;
@@ -295,7 +295,7 @@ fn with_orphan_refuse_a_client_is_refused_while_its_session_node_is_down() -> an
     cluster.nodes[2].kill();
     let port = cluster.nodes[0].mqtt_port();
     assert_eq!(connack(port, &connect)?.0, 0x88);
-    // New sessions are not affected.
+    // A client without a session on the dead node can still connect.
     assert_eq!(connack(port, &Connect::new("other").persistent())?.0, 0);
     cluster.nodes[2].start()?;
     eventually(SETTLE, || {

@@ -92,7 +92,7 @@ fn is_closed(mut stream: TcpStream, mut feed: impl FnMut(&mut TcpStream)) -> any
         let mut byte = [0; 64];
         match stream.read(&mut byte) {
             Ok(0) => return Ok(()),
-            // 0x20 is a CONNACK, which means that the server waited for the whole CONNECT.
+            // Fail on a CONNACK (0x20): it means that the server waited for the whole slow CONNECT.
             Ok(_) => anyhow::ensure!(byte[0] != 0x20, "the client was admitted"),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => feed(&mut stream),
             Err(_) => return Ok(()),
@@ -319,7 +319,8 @@ fn exceeding_the_topic_alias_or_pending_qos_2_limit_closes_the_connection() -> a
     assert!(matches!(came.as_slice(), [Packet::Disconnect { code: 0x94, .. }]), "{came:?}");
     let (mut client, most) = announced(0x21)?;
     assert_eq!(most, 32);
-    // Clients may exceed the Receive Maximum with a backlog, up to `mqtt.max_awaiting_rel`.
+    // The broker tolerates more unfinished QoS 2 publishes than its announced Receive Maximum, and
+    // disconnects only above `mqtt.max_awaiting_rel`.
     let tolerated = 2_000;
     for id in 1..=tolerated {
         client.send(&publish(Version::V5, 0x34, b"unfinished", Some(id), &[], b"x"))?;
@@ -380,8 +381,8 @@ fn subscriber_that_never_reads_uses_bounded_memory_and_is_disconnected() -> anyh
             assert_eq!(other.payload()?, number.to_be_bytes());
         }
     }
-    // Of 100 MiB, the output buffer may hold 1 MiB and the inbox 8 MiB; the rest is allocator
-    // slack.
+    // Check that memory grew far less than the 100 MiB sent. The connection's output buffer may
+    // hold 1 MiB and the inbox 8 MiB; the rest of the tolerance is for allocator overhead.
     let grown = rss_kib(node)? - before;
     assert!(grown < 24 * 1024, "{grown} KiB more after 100 MiB to a client that does not read");
     // This client never reads, so only a failing write can reveal that it was disconnected.
@@ -391,7 +392,8 @@ fn subscriber_that_never_reads_uses_bounded_memory_and_is_disconnected() -> anyh
     })
 }
 
-// L10: fills a node with a low memory limit until it refuses. Existing clients stay connected.
+// L10: publishes to a node with a low memory limit until it refuses publishes and new connections.
+// Existing clients stay connected.
 #[test]
 fn publishes_and_new_connections_are_refused_above_the_memory_watermark() -> anyhow::Result<()> {
     let options = NodeOptions {

@@ -59,13 +59,15 @@ impl Supervisor {
         self.spawn_boxed(part.into(), Box::new(move || make().boxed()));
     }
 
-    /// Not generic, so that the binary has one copy of the task's code for all parts.
+    /// Takes a boxed closure instead of a generic one, so that the binary contains the restart loop
+    /// once rather than once per supervised task.
     fn spawn_boxed(&self, part: String, make: Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>) {
         self.0.spawn(async move { restarting(&part, make).await });
     }
 }
 
-/// A guard that ends the process if the thread or task holding it panics. The text names the part.
+/// A guard that ends the process if the thread or task holding it panics. The string names that
+/// thread or task in the log.
 #[derive(Debug)]
 pub struct Critical(pub &'static str);
 

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_with_the_same_name_but_another_key_is_skipped() {
+    fn chain_omits_a_ca_that_has_the_issuer_name_but_another_key() {
         let root = root();
         let (former, now) = (root.below("works"), root.below("works"));
         let own = now.below("own");

@@ -59,12 +59,14 @@ pub struct ReplicationSettings {
     pub pending_keys_max: usize,
 }
 
-/// Identifies a sent packet; the shell returns it with the packet's acknowledgement.
+/// Identifies a sent packet. The I/O code passes it back to the state machine with the packet's
+/// PUBACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketToken(pub u64);
 
-/// An input of the replication state machine. After a new `Connect` command, the shell must drop
-/// the events of older connections, which it recognises by their attempt number.
+/// An input of the route replication state machine. After a new `Connect` command, the I/O code
+/// that drives the machine must drop the events of older connections, which it recognises by their
+/// attempt number.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// A deadline passed, see [`Replication::next_deadline`].
@@ -89,17 +91,17 @@ pub enum Event {
     Snapshot(Vec<RouteKey>),
     /// The new incarnation, in response to [`Command::RenewIncarnation`].
     Incarnation(u64),
-    /// The remote has sent its own handshake to this cluster. If it refused ours earlier, retry
-    /// early.
+    /// The remote has sent its own handshake to this cluster, so its side of the link now exists.
+    /// If it refused this node's handshake earlier, retry without waiting for the usual delay.
     RemoteSpoke,
-    /// The remote may have changed its side of the link unnoticed; repeat the handshake to find
-    /// out.
+    /// The remote may have changed its link to this cluster without closing the connection. Repeat
+    /// the handshake to check that it still accepts this node.
     Doubt,
     /// The link is paused, disabled or deleted: close the connection and stop.
     Stop,
 }
 
-/// An action for the shell, which performs them in order.
+/// An action that the state machine asks its I/O code to perform. Actions are performed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     /// Open a new connection. `attempt` increases with every connection.
@@ -117,8 +119,8 @@ pub enum Command {
     RenewIncarnation,
     /// Close the connection.
     Close,
-    /// The phase or its reason changed. If `loud` is false, the report is routine or a repetition,
-    /// and is logged at debug level.
+    /// Report that the actor's phase, or the reason for that phase, has changed. If `loud` is
+    /// false, the report is routine or a repetition, and is logged at debug level.
     Report {
         phase: Phase,
         reason: Option<Reason>,

@@ -50,7 +50,8 @@ impl Invitation {
             return Err(NotAcceptable::Own);
         }
         let Some((stored, revision)) = self.link_to_hub(state, &site) else {
-            // If hub and site share a cluster name, add a suffix: a link must be named differently.
+            // Name the link after the hub, but add a suffix if the site has the same cluster name,
+            // because a link must not be named like its own cluster.
             let suffix = if self.hub == site.name { "-hub" } else { "" };
             let name = name.map_or_else(|| format!("{}{suffix}", self.hub), str::to_owned);
             if state.links().list().any(|link| *link.name == name) {
@@ -73,8 +74,8 @@ impl Invitation {
         Ok(Acceptance { link, replaces: Some(revision), is_change, is_superseded })
     }
 
-    /// Finds the stored link to this hub, by hub ID (which survives a move) or by address (which
-    /// survives a rebuild).
+    /// Finds the stored link to this hub. It matches by hub ID, which stays the same if the hub's
+    /// address changes, or by address, which stays the same if the hub is set up anew.
     fn link_to_hub(&self, state: &State, site: &Identity) -> Option<(LinkConfig, Revision)> {
         state.links().list().find_map(|stored| {
             let json = serde_json::from_str(stored.config.reveal()).ok()?;

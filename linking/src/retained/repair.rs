@@ -17,14 +17,15 @@ use crate::store::Outbound;
 /// Number of topics to process before yielding to the thread's other tasks.
 const PORTION: usize = 128;
 
-/// The local value of a topic, or its deletion, with the time of the write.
+/// A topic's retained message in this cluster, or its deletion, with the time of the write.
 struct Ours {
     record: MessageRecord,
     came_over: Option<Arc<str>>,
     provenance: Provenance,
 }
 
-/// A local topic name, with the remote's value for it (if any) and that value's write time.
+/// A local topic name, with the remote's retained message for it (if any) and the time at which
+/// that message was written.
 type Theirs = (Arc<str>, Option<(MessageRecord, Option<u64>)>);
 
 /// Resolves the differences between local and remote retained messages that one comparison finds.
@@ -33,7 +34,7 @@ pub(super) struct Repairs {
     /// A snapshot of the local retained messages, taken before reading the remote's.
     before: Retained,
     pub(super) remote_retains: bool,
-    /// The local topics that were repaired.
+    /// The local topics whose retained message differed from the remote's and was reconciled.
     pub(super) done: BTreeSet<Arc<str>>,
 }
 
@@ -42,12 +43,13 @@ impl Repairs {
         Self { context, before: Retained::default(), remote_retains: true, done: BTreeSet::new() }
     }
 
-    /// Snapshots the local retained messages. Call it before each connection reads the remote's.
+    /// Takes a snapshot of the local retained messages. Call it each time before a connection
+    /// starts to read the remote's retained messages.
     pub(super) fn begin(&mut self) {
         self.before = self.context.common.ports.cluster.get(|state| state.retained().clone());
     }
 
-    /// The local topics that need a repair if the remote has no value for them.
+    /// The local topics that must be reconciled if the remote has no retained message for them.
     pub(super) async fn listed(&self) -> BTreeSet<Arc<str>> {
         let (context, before, retains) =
             (self.context.clone(), self.before.clone(), self.remote_retains);
@@ -56,8 +58,8 @@ impl Repairs {
             .unwrap_or_default()
     }
 
-    /// Whether the link receives this remote topic. With `only_synced`, the local value must also
-    /// have been received over this link.
+    /// Whether `topic`, a name at the remote, is among the topics that the link receives. With
+    /// `only_synced`, the local retained message must also have been received over this link.
     pub(super) fn is_from_remote(&self, topic: &str, only_synced: bool) -> bool {
         let link = &self.context.link;
         let Some(topic) = link.prefixes.inward(topic, Some(&link.topics)) else { return false };
@@ -65,12 +67,13 @@ impl Repairs {
         !only_synced || ours().is_some_and(|ours| ours.provenance == Provenance::ThisLink)
     }
 
-    /// Repairs the topics for which the remote has returned these values.
+    /// Reconciles the local retained messages with `values`, which were read from the remote.
     pub(super) async fn found(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason> {
         let LinkContext { link, common, .. } = &*self.context;
         let entered = values.into_iter().filter_map(|mut record| {
             let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
-            // Clear the hop list, or loop detection would drop a value that originated here.
+            // Clear the list of clusters that the retained message has passed through, or loop
+            // detection would drop a message that originated in this cluster.
             Trail::default().put_on(&mut record);
             let topic = match crossing::enter(link, &mut record, &common.registry.signature) {
                 Ok(()) => record.topic.clone(),
@@ -81,7 +84,8 @@ impl Repairs {
         self.repair(entered.collect()).await
     }
 
-    /// Repairs the topics, given in the remote's namespace, for which the remote has no value.
+    /// Reconciles the topics for which the remote has no retained message. `topics` are their names
+    /// at the remote.
     pub(super) async fn missing(&mut self, topics: &[String]) -> Result<(), Reason> {
         let local = topics.iter().filter_map(|it| self.context.link.prefixes.inward(it, None));
         self.repair(local.map(|topic| (topic.into(), None)).collect()).await
@@ -89,7 +93,8 @@ impl Repairs {
 
     async fn repair(&mut self, topics: Vec<Theirs>) -> Result<(), Reason> {
         let (context, before) = (&*self.context, &self.before);
-        // Skip topics written during the comparison: that write is newer than any compared value.
+        // Skip topics whose local retained message changed since the snapshot, because that write
+        // is newer than both of the messages being compared.
         let stamp_now =
             |topic: &str| context.common.ports.cluster.get(|now| now.retained().stamp(topic));
         let mut topics =
@@ -188,8 +193,8 @@ fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
     }
 }
 
-/// Returns the remote's value with a timestamp only just late enough to replace the local one, so
-/// that a later write in transit still wins.
+/// Returns the remote's retained message, or a deletion, to store locally. Its timestamp is raised
+/// only as far as needed to replace the local message, so that a later write in transit still wins.
 fn adopted(
     context: &LinkContext,
     topic: &Arc<str>,
@@ -227,6 +232,7 @@ async fn give(context: &LinkContext, values: Vec<Ours>) {
         Box::new(|all| all.extend(values.into_iter().map(outbound))),
         Box::new(|kept| drop(sender.send(kept))),
     );
-    // Ignore the outcomes: the next comparison finds any value that a full buffer has refused.
+    // Ignore whether the link's buffer accepted the retained messages: the next comparison with the
+    // remote finds any that were refused, and sends them again.
     let _ = receiver.await;
 }

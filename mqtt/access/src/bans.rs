@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of regex and network bans in a cluster. Each CONNECT is compared with all of
 /// them.
 pub const PATTERN_BANS_MAX: usize = 1_000;
-/// Maximum length of `by`, `reason` and a pattern. Patterns also search only this many bytes of a
-/// name.
+/// Maximum length in bytes of a ban's `by` and `reason` fields and of its regular expression. A
+/// regular expression is also matched against only this many bytes of a client ID or user name.
 const TEXT_BYTES_MAX: usize = 1_024;
 const COMPILED_BYTES_MAX: usize = 256 << 10;
 
@@ -155,7 +155,7 @@ impl Ban {
         format!("{}{kind}/{who}", Self::RECORD_PREFIX)
     }
 
-    /// Returns the record name of this ban.
+    /// Returns the key (record name) under which this ban is stored in the replicated state.
     #[must_use]
     pub fn name(&self) -> String {
         Self::name_of(self.kind, &self.who)
@@ -187,8 +187,8 @@ enum Matcher {
     Network(IpNet),
 }
 
-/// An index of bans for fast lookup. Both maps are keyed by record name and hold the expiry time in
-/// Unix seconds.
+/// An index of bans for fast lookup. Both maps are keyed by the name under which the ban is stored
+/// in the replicated state, and hold its expiry time in Unix seconds.
 #[derive(Debug, Default)]
 pub struct BanList {
     ends: HashMap<String, u64>,

@@ -103,7 +103,8 @@ pub(crate) struct Instance {
     stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
-/// An instance whose workers hold sessions but do not run yet. Dropping it ends its threads.
+/// A broker instance whose workers are loading sessions but do not serve clients yet. Dropping it
+/// ends its threads.
 pub(crate) struct Starting {
     shared: Arc<Shared>,
     journal: JournalTracking,
@@ -111,8 +112,8 @@ pub(crate) struct Starting {
     thread: JoinHandle<()>,
 }
 
-/// A guard that resets the journal's tracking of changed sessions when dropped, so that the next
-/// broker instance loads all sessions.
+/// On drop, makes the journal forget which sessions it has already passed to this broker instance,
+/// so that the next instance loads all of them.
 struct JournalTracking(Arc<HomeJournal>);
 
 impl Drop for JournalTracking {
@@ -206,7 +207,8 @@ impl Instance {
             mailbox.send(Mail::Task(Box::new(Worker::disconnect_all)));
         }
         for mailbox in &self.shared.workers {
-            // The mailbox is FIFO, so the reply means that the worker has closed its connections.
+            // Wait for the reply to an empty request. The mailbox is FIFO, so by then the worker
+            // has closed its connections.
             ask(mailbox, |_| ()).await;
         }
     }
@@ -353,7 +355,7 @@ impl WorkerThreads {
         }
         let (taking, mut taken) = mpsc::channel(1);
         for ((_, worker), updates) in self.0.iter().zip(shares) {
-            // Sending fails only if the worker has panicked, which ends the node anyway.
+            // Ignore a send error: it means that the worker has panicked, which ends the node.
             let _ = worker.send(Share { updates, is_last, _taking: taking.clone() }).await;
         }
         drop(taking);

@@ -14,7 +14,7 @@ use crate::worker::sys_topics::message;
 /// A topic below `$SYS/brokers/NODE/`, as `docs/sys-topics.md` lists it.
 #[derive(Debug, Clone, Copy)]
 pub struct SysTopic {
-    /// The levels after the node name.
+    /// The part of the topic name that follows `$SYS/brokers/NODE/`.
     pub name: &'static str,
     /// A description of the payload, as Markdown.
     pub payload: &'static str,
@@ -109,7 +109,8 @@ fn send(shared: &Shared, values: Vec<(String, String)>) {
     });
     let batch: Vec<PeerMessage> = messages.collect();
     let bytes = batch.iter().map(|it| it.record.len()).sum();
-    // Like a batch from a peer: delivered to sessions of this node, never routed further.
+    // Pass the messages to a worker as if they came from a peer, so that they reach only this
+    // node's sessions and are not routed to other nodes.
     if let Some(worker) = shared.workers.first()
         && worker.reserve(batch.len(), bytes)
     {

@@ -1,8 +1,8 @@
 //! Detects connection storms, and decides how many connections in a row (a *run*) a worker accepts
 //! itself. Pure: time is passed as an argument.
 //!
-//! Passing connections to workers one by one wakes the accept thread once and a worker twice for
-//! each. In a storm that costs more than serving the connection.
+//! Normally the accept thread passes connections to the workers one by one, which wakes that thread
+//! once and a worker twice per connection. In a storm that costs more than serving the connection.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,8 @@ pub(super) struct Storm {
     workers: usize,
     since: Instant,
     in_window: usize,
-    /// Connections of the current storm before this time window; 0 without a storm.
+    /// Number of connections accepted in the current connection storm, not counting the current
+    /// measurement window; 0 if there is no storm.
     before: usize,
 }
 
@@ -41,8 +42,8 @@ impl Storm {
         }
     }
 
-    /// How many connections the next worker should accept itself. `None`: distribute them one by
-    /// one.
+    /// How many connections in a row the next worker should accept from the socket itself. `None`
+    /// means that the accept thread passes connections to the workers one by one.
     pub(super) fn run(&self) -> Option<usize> {
         let run = self.before / (SHARE * self.workers);
         (run >= RUN_MIN).then_some(run.min(RUN_MAX))
@@ -83,7 +84,7 @@ mod tests {
     const FAST: Duration = Duration::from_micros(40);
 
     #[test]
-    fn normal_rates_and_small_bursts_are_distributed_one_by_one() {
+    fn connections_go_to_workers_one_by_one_at_normal_rates_and_in_small_spikes() {
         assert_eq!(fresh(10_000, Duration::from_micros(1_250)), ([2_500; 4], 1));
         assert_eq!(fresh(200, FAST), ([50; 4], 1));
     }
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn first_connection_after_a_pause_ends_storm_batching() {
+    fn connections_are_no_longer_accepted_in_batches_after_a_pause() {
         let mut now = Instant::now();
         let mut storm = Storm::new(4, now);
         spread(&mut storm, &mut now, 10_000, FAST);

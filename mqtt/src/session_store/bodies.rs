@@ -9,7 +9,8 @@ use spanmq_session::MessageId;
 #[derive(Debug, Default)]
 pub(super) struct Bodies {
     known: HashMap<MessageId, Body>,
-    /// Record number of each body, oldest first. Entries of moved or unneeded bodies are skipped.
+    /// The journal record number of each message body, oldest first. An entry is stale, and is
+    /// skipped, if its body was copied to a newer record or is no longer referenced.
     places: VecDeque<(u64, MessageId)>,
     bytes: u64,
     /// Whether the journal is being read for recovery. Unreferenced message bodies are then kept,
@@ -32,7 +33,8 @@ impl Body {
 }
 
 impl Bodies {
-    /// Adds a delivery's reference to a message body.
+    /// Adds one reference to a message body, for a session that has the message queued or in
+    /// flight.
     pub(super) fn need(&mut self, id: MessageId) {
         let body = self.known.entry(id).or_default();
         self.bytes -= body.needed_bytes();
@@ -40,7 +42,7 @@ impl Bodies {
         self.bytes += body.needed_bytes();
     }
 
-    /// Removes a delivery's reference to a message body.
+    /// Removes one reference to a message body, when a session no longer needs the message.
     pub(super) fn release(&mut self, id: MessageId) {
         let Some(body) = self.known.get_mut(&id) else { return };
         self.bytes -= body.needed_bytes();
@@ -51,7 +53,7 @@ impl Bodies {
         }
     }
 
-    /// Sets the record that holds a body, unless the body is unreferenced.
+    /// Notes which journal record holds a message body. Does nothing if no session needs the body.
     pub(super) fn place(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         if let Some(body) = self.known.get_mut(&id) {
             self.bytes -= body.needed_bytes();
@@ -61,8 +63,8 @@ impl Bodies {
         }
     }
 
-    /// As [`Self::place`], but during recovery: an unreferenced body stays known until cleaning
-    /// reaches it.
+    /// As [`Self::place`], but for reading the journal during recovery: the position is kept even
+    /// if no session references the body yet, because a later record may do so.
     pub(super) fn found(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         self.reading = true;
         self.known.entry(id).or_default();
@@ -121,7 +123,7 @@ mod tests {
     const ID: MessageId = MessageId([1; 16]);
 
     #[test]
-    fn body_is_kept_until_its_last_delivery_completes() {
+    fn message_body_is_kept_until_its_last_delivery_completes() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.need(ID);
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn body_copied_to_a_newer_record_counts_once_in_the_total_size() {
+    fn message_body_copied_to_a_newer_journal_record_counts_once_in_the_total_size() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.place(ID, 5, 10);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn unreferenced_body_is_not_kept() {
+    fn message_body_that_no_session_references_is_not_kept() {
         let mut bodies = Bodies::default();
         bodies.place(ID, 5, 10);
         bodies.found(MessageId([2; 16]), 6, 10);

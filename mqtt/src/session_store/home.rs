@@ -46,8 +46,9 @@ pub struct HomeJournal {
 #[derive(Default)]
 struct PendingAcks {
     confirmed: u64,
-    /// Acknowledgements that wait for the mirrors, each with the end record number of its write.
-    /// Bounded by the Receive Maximum of the waiting clients.
+    /// Acknowledgements that wait until the mirrors have confirmed their journal write, each with
+    /// the record number that follows the write. Bounded by the Receive Maximum of the waiting
+    /// clients.
     waiting: VecDeque<(u64, Recipient<Stored>, Stored)>,
 }
 
@@ -76,8 +77,8 @@ impl HomeJournal {
         *self.files.lock() = Some(log);
     }
 
-    /// Reads more records in advance, to shorten the broker's start. Returns true when it has
-    /// caught up.
+    /// Reads a further portion of the journal before the broker starts, so that the start is
+    /// faster. Returns true once all records written so far have been read.
     ///
     /// # Errors
     /// [`StoreError`]: a record cannot be read.
@@ -99,8 +100,8 @@ impl HomeJournal {
         Ok(Rebuild::new(log, limits, directory).run(&mut recovery))
     }
 
-    /// Resets change tracking after the standby has ended, so the next `updates` returns all
-    /// sessions.
+    /// Forgets which sessions `updates` has already returned, so that its next call returns all
+    /// sessions. Used when the standby broker instance that received them has stopped.
     pub(crate) fn forget_updates(&self) {
         self.recovery.lock().changed = None;
     }
@@ -123,12 +124,13 @@ impl HomeJournal {
     /// Makes all later acknowledgements wait for [`HomeJournal::confirm`], even if `mirrors` is
     /// dropped.
     pub fn replicate(&self, mirrors: Weak<dyn Mirrors>) {
-        // Cannot fail: the mirrors are set once, as each new epoch gets a new broker instance.
+        // Ignore the result: `set` fails only on a second call, and there is none, because each
+        // epoch of a home gets a new broker instance.
         let _ = self.mirrors.set(mirrors);
     }
 
-    /// Records that all in-sync mirrors have the records before `next`, and releases their
-    /// acknowledgements.
+    /// Records that all in-sync mirrors have the records before `next`, and sends the workers the
+    /// acknowledgements that were waiting for those records.
     pub fn confirm(&self, next: u64) {
         let mut acks = self.acks.lock();
         acks.confirmed = acks.confirmed.max(next);

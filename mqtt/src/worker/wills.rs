@@ -87,7 +87,8 @@ impl Worker {
         will.is_published = true;
         let (client_id, epoch) = (will.client_id.clone(), will.epoch);
         if epoch == UNCLAIMED || !outcome.is_final() {
-            // Any stored will stays in the directory: the leader retries unless the client returns.
+            // Do not mark the will as published. If it is in the directory, it stays there, and the
+            // leader tries again to publish it unless the client reconnects first.
             return self.finish_will(index);
         }
         let command = SessionCommand::WillDone { client_id, epoch };
@@ -103,8 +104,9 @@ impl Worker {
         }
     }
 
-    /// The epoch of the client's connection whose will this worker still holds. The will is handled
-    /// when the next connection takes over the session, before any of that connection's messages.
+    /// If this worker has an unpublished will in the client's session, returns the epoch of the
+    /// connection that set it. That will is handled when the next connection takes over the
+    /// session, before any message of the new connection.
     pub(crate) fn holds_will(&self, client_id: &str) -> Option<Epoch> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         let slot = self.slots.get(place.key).filter(|slot| slot.will.is_some())?;

@@ -62,7 +62,7 @@ fn messages_queued_after_hand_over_reach_the_new_owner_across_restarts() {
     leave_waiting(&broker, 1);
     publish(&broker, 1..=3);
     drop(broker);
-    // After the restart the session's queue is only in the store, and new messages go there too.
+    // After the restart, the session's queue is on disk only, and new messages are added there too.
     let broker = start(&node, dir.path());
     assert!(
         block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
@@ -115,7 +115,8 @@ fn peer_message_for_a_moved_session_is_forwarded_after_a_restart() {
     );
 }
 
-// After a restart it is unknown what the new owner received. Duplicates are allowed, loss is not.
+// After a restart, the old node does not know which messages the session's new owner has received,
+// so it sends all of them again. Duplicates are allowed, loss is not.
 #[test]
 fn restart_during_hand_over_forwards_the_whole_queue_again() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
@@ -151,7 +152,7 @@ fn long_queue_of_a_moved_session_is_forwarded_in_several_batches() {
 }
 
 #[test]
-fn late_batch_is_refused_while_the_session_is_being_handed_over() {
+fn messages_from_the_previous_owner_are_refused_while_the_session_is_handed_over() {
     let (former, owner) = (TestBroker::start(), TestBroker::start());
     leave_waiting(&former, 2);
     leave_waiting(&owner, 2);
@@ -165,10 +166,10 @@ fn late_batch_is_refused_while_the_session_is_being_handed_over() {
     assert!(block_on(owner.handle.take_late(batch)));
 }
 
-// A worker deduplicates QoS 2 per session, but must forget a message that only a discarded copy of
-// the session received.
+// A worker remembers which QoS 2 messages each session has received. Once a session is discarded,
+// its successor must still get such a message when the previous owner forwards it.
 #[test]
-fn late_qos_2_message_is_not_deduplicated_against_a_discarded_session() {
+fn forwarded_qos_2_message_is_delivered_although_a_discarded_session_had_it() {
     let broker = TestBroker::with(|config| config.workers = 1);
     leave_waiting(&broker, 2);
     let mut publisher = client::v5(broker.address(), "pub");

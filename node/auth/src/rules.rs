@@ -61,8 +61,8 @@ struct Parts {
 }
 
 pub(crate) struct InForce {
-    /// The sources in order, up to and including the last HTTP service. Empty if there is no
-    /// service.
+    /// The authorization sources in the order in which they are checked, up to and including the
+    /// last one that is an HTTP service. Empty if none is.
     pub(crate) until_last_service: Vec<Source>,
     /// The cluster's rules and the rule files combined, with `no_match` as the fallback.
     pub(crate) acl: Acl,
@@ -134,8 +134,8 @@ impl Rules {
             return false;
         }
         parts.of_cluster = rules.map(|rules| {
-            // Rules are validated before they are stored, so only another version's rules can fail
-            // here.
+            // Deny everything if the cluster's rules do not parse. They were validated before they
+            // were stored, so this can happen only if another SpanMQ version stored them.
             let acl = Acl::parse(ClusterRules::FILE, &rules.text).unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
                 tracing::error!(
@@ -176,7 +176,7 @@ impl Rules {
 }
 
 fn dev_rules() -> Acl {
-    // A test checks that these built-in rules parse.
+    // The fallback is never used: a test checks that the built-in `--dev` rules parse.
     Acl::parse("--dev", DEV_RULES).unwrap_or_else(|_| Acl::without_rules(Permission::Allow))
 }
 
@@ -187,8 +187,8 @@ fn deny_all() -> Acl {
 }
 
 impl Parts {
-    /// Combines all sources into the rules in force. `--dev` without any rules allows everything
-    /// except the reserved topics (D-5), but lets links use their own.
+    /// Combines all rule sources into the rules in force. With `--dev` and no configured rules,
+    /// everything is allowed except the reserved topics (D-5); local links may still use `$LINK/`.
     fn combined(&self) -> InForce {
         let first = self.of_cluster.as_ref().map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
         let mut sources: Vec<Source> = first.into_iter().chain(self.sources.clone()).collect();
@@ -203,7 +203,7 @@ impl Parts {
         });
         let last_service = sources.iter().rposition(|source| matches!(source, Source::Http(_)));
         sources.truncate(last_service.map_or(0, |index| index + 1));
-        // Configured rules get no implicit allow, even with `--dev`.
+        // `--dev` allows requests that match no rule only if no rules are configured at all.
         let allow = self.otherwise_allow || is_dev;
         let no_match = if allow { Permission::Allow } else { Permission::Deny };
         let (acl, of_dev) = match acl {

@@ -141,7 +141,7 @@ impl Homes {
         while self.zone_of(self.raft.id()) != zone {
             let key = zone_key(self.raft.id()).into();
             let value = zone.as_ref().map(|zone| serde_json::json!(zone).to_string().into());
-            // Without a quorum the proposal fails, and the loop retries.
+            // Ignore a failed proposal (no quorum): the loop repeats until the zone is stored.
             let _ = self
                 .raft
                 .propose(vec![Command::Cluster(ClusterCommand::PutSetting { key, value })])
@@ -233,7 +233,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The task was cancelled because the node is shutting down.
+        // The blocking task was cancelled because the node is shutting down, so never return.
         Err(_) => std::future::pending().await,
     }
 }

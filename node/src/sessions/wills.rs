@@ -26,7 +26,8 @@ struct UnsentWill {
 pub(crate) struct LocalInstance {
     pub(crate) home: NodeId,
     pub(crate) broker: Option<BrokerHandle>,
-    /// The epoch of the client's connection that ended when the home lost its previous primary.
+    /// If the client was connected when the home lost its previous primary, the epoch of that
+    /// connection. Its will was left behind by that primary.
     pub(crate) inherited: Option<Epoch>,
 }
 
@@ -59,7 +60,8 @@ pub(crate) async fn former(
                         will.node == raft.id() || state.is_some_and(|state| state.borrow().is_up()),
                     );
             }
-            // A local will that is not being published is from a previous run, or was cancelled.
+            // Stop waiting for a will of this home unless this broker is publishing it right now.
+            // Any other will is left over from a previous run, or was cancelled.
             let publishes = |broker: &BrokerHandle| {
                 waited < LEASE && broker.publishes_will(&client_id, will.left.epoch)
             };
@@ -83,7 +85,7 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
     waiting.collect()
 }
 
-/// Whether the will is from before this instance served its home.
+/// Whether the will was left by an earlier primary of the home, or by an earlier run of this node.
 fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
     let message = decode_message(&will.message.0, spanmq_clock::Instant::now(), Duration::ZERO);
     let is_older =
@@ -117,9 +119,9 @@ async fn take(
     left.into_iter().map(|will| will.left).collect()
 }
 
-/// Closes the connection of `previous` by running `end`, because another node has claimed its
-/// client. If no will is being published afterwards, the will in the directory was cancelled or
-/// already published, and is removed.
+/// Runs `end` to close the connection `previous`, because another node has claimed its client ID.
+/// If the broker is not publishing that connection's will afterwards, the will was cancelled or
+/// already published, so it is removed from the directory.
 pub(crate) async fn end_former(
     raft: &RaftNode,
     home: NodeId,
@@ -128,7 +130,8 @@ pub(crate) async fn end_former(
     previous: Holder,
     end: impl Future<Output = ()>,
 ) {
-    // Without a lease, this node leaves wills to other nodes.
+    // Remove the will from the directory only if this node holds its lease before and after the
+    // close. Without a lease it does not publish wills, so another node must still find this one.
     let had_lease = raft.lease_held();
     end.await;
     let is_ours = previous.node == home && had_lease && raft.lease_held();

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn node_may_advertise_its_address_after_first_connecting() {
+    fn node_that_first_connected_without_an_address_may_connect_again_with_one() {
         let mut runs = Runs::default();
         runs.connected(&peer(1, ""));
         assert_eq!(runs.check(&hello(1, "a:1", Purpose::Query)), Ok(()));

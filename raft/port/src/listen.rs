@@ -118,8 +118,8 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
                     next_id += 1;
-                    // Hold the lock across the spawn, so that the task cannot finish before it is
-                    // listed.
+                    // Lock the list of pending handshakes before spawning, so that the connection's
+                    // task cannot finish before it has been added to the list.
                     let mut pending = shared.pending.lock();
                     let one = connection(Arc::clone(&shared), next_id, tcp, address);
                     pending.push_back((next_id, connections.spawn(one)));
@@ -194,8 +194,8 @@ struct Member {
     permit: OwnedSemaphorePermit,
 }
 
-/// Runs TLS and the handshake on an accepted connection. Returns `None` if the connection was an
-/// enrolment.
+/// Runs TLS and the handshake on an accepted connection. Returns `None` if it came from a new node
+/// that only asked for a certificate (enrolment), which has been answered.
 async fn admit(
     shared: &Shared,
     tcp: TcpStream,
@@ -238,8 +238,8 @@ async fn admit(
     Ok(Some(Member { io, peer: peer_id(hello), permit }))
 }
 
-/// Accepts TLS and returns a member's stream. An enrolling node is served right here, and the
-/// result is `None`.
+/// Accepts TLS and returns a member's stream. A new node that asks for a certificate (enrolment) is
+/// answered here instead, and the result is `None`.
 async fn accept_tls(
     shared: &Shared,
     tcp: TcpStream,
@@ -279,8 +279,9 @@ fn classify_tls_error(error: std::io::Error) -> AdmitError {
 }
 
 impl Shared {
-    /// The checks that only the listening side can make: whether the purpose is served, and whether
-    /// another process is already connected as this node.
+    /// The handshake checks that only the listening side can make: whether this port has a handler
+    /// for the connection's purpose, and whether another process is already connected with the
+    /// dialling node's identity.
     fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         if !self.acceptor.serves(hello.purpose) {
             return Err(Refusal::NotServed { purpose: hello.purpose });
@@ -347,8 +348,8 @@ impl Shared {
         let runtime = handler.runtime().unwrap_or_else(Handle::current);
         let mut serving = AbortOnDrop(runtime.spawn(async move {
             if let Err(error) = io.move_here() {
-                // The socket could not move to the handler's runtime, perhaps for lack of file
-                // descriptors. The wire still works, with more cross-thread wake-ups.
+                // Carry on if the socket cannot move to the handler's runtime, for example for lack
+                // of file descriptors. The wire still works, with more cross-thread wake-ups.
                 tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
             }
             let open = |inbound| handler.open(peer, channel, inbound);

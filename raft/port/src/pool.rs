@@ -1,4 +1,4 @@
-//! The pool of this node's peers, and one-off requests to nodes outside the pool.
+//! Keeps this node's request connections to its peers, and sends one-off requests to other nodes.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 

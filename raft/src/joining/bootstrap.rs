@@ -33,8 +33,8 @@ impl Joiner {
         }
         self.secure()?;
         let _one = self.join_lock.lock().await;
-        // Present the new cluster ID before probing the seeds, so that if two nodes bootstrap
-        // concurrently, at least one detects the other.
+        // Announce the new cluster ID in handshakes before probing the seed nodes, so that if two
+        // nodes bootstrap concurrently, at least one detects the other.
         let id: [u8; 16] = rand::random();
         self.port.present_cluster(Some(id));
         let result = async {

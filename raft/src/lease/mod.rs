@@ -110,7 +110,9 @@ impl Leases {
         let mut others = self.port.known().ids();
         others.extend(self.consensus.members().into_keys());
         others.remove(&self.consensus.me());
-        // A recently removed member may still hold a lease, so the set of holders may be unknown.
+        // Treat the set of lease holders as known only if there are no other nodes, or the list of
+        // nodes has been complete for a whole lease period. Before that, a removed member that is
+        // missing from the list may still hold a lease.
         let is_known =
             others.is_empty() || now.since(self.port.known().complete_since()) >= options.lease;
         let last = self.consensus.metrics().last_log_index.unwrap_or(0);
@@ -135,8 +137,8 @@ impl Leases {
                 }
                 tokio::time::sleep(pause).await;
             } else {
-                // Use a timeout: the node may have become leader between the check above and this
-                // wait.
+                // Wait for a leadership change, but with a timeout: the notification is missed if
+                // the node became leader between the check above and this wait.
                 let _ = tokio::time::timeout(pause, self.leader_state_changed.notified()).await;
             }
         }
@@ -151,7 +153,8 @@ impl Leases {
             (self.consensus.replica().applied(), self.consensus.replica().routed());
         let mut topology = self.consensus.watch_topology();
         loop {
-            // The index to report. `routed` is updated before `applied`, so take the maximum.
+            // Report the next log index to apply. Take the larger of the two counters, because
+            // `routed` (the progress of route changes) is updated before `applied`.
             let next = *routed.borrow_and_update();
             let next = next.max(*applied.borrow_and_update());
             let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
@@ -226,7 +229,8 @@ impl Leases {
         without: Option<NodeId>,
     ) -> Result<(), NotLeader> {
         let term = self.leader_state.lock().as_ref().map(|leader_state| leader_state.term);
-        // The previous leader may have committed the change, so it may not be applied here yet.
+        // First wait until this node has applied the change itself. It may not have yet, if the
+        // previous leader committed it.
         let applied =
             tokio::time::timeout(self.options.propose_timeout, self.consensus.applied(index));
         if applied.await != Ok(true) {
@@ -246,8 +250,9 @@ impl Leases {
                 Visibility::Yes => return Ok(()),
                 Visibility::NotBefore(then) => {
                     let wait = then.since(LeaseTime::now()) + Duration::from_millis(1);
-                    // Progress reported after the check above is not missed, because `progress` was
-                    // created before the check.
+                    // Wait for a member's next report, or until `then`. A report that arrived after
+                    // the check above is not missed, because `progress` was created before the
+                    // check.
                     let _ = tokio::time::timeout(wait, progress).await;
                 }
             }

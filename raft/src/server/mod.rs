@@ -63,7 +63,8 @@ impl Server {
     /// Opens the cluster port unless it is open already. The port's certificate must be loaded
     /// first.
     pub(crate) async fn listen(self: &Arc<Self>) -> Result<(), ListenError> {
-        // The port owns the handlers and the server owns the port, so these references are weak.
+        // Give the handlers weak references to the server to avoid a reference cycle: the server
+        // owns the port, and the port owns the handlers.
         let acceptor = Acceptor::new()
             .raft(RaftRequests(Arc::downgrade(self)))
             .query(Queries(Arc::downgrade(self)))
@@ -75,7 +76,8 @@ impl Server {
     /// Forwards a member's address change to the leader. A removed member cannot rejoin this way:
     /// if this node does not know of the removal yet, the leader does.
     async fn moved(&self, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
-        // Allow extra time for the leader to confirm that the old address is dead.
+        // Extend the timeout, because the leader must first confirm that the member no longer
+        // answers at its old address.
         let limit = self.options.propose_timeout + self.port.dead_peer_timeout();
         match self.consensus.members().contains_key(&from.node_id.0) {
             true => self.ask_leader(LeaderRequest::Move(own_request(from, body)?), limit).await,
@@ -161,7 +163,8 @@ impl RequestHandler for Queries {
                 Ok(Bytes::new())
             }
             kinds::SNAPSHOT_INSTALL => {
-                // Spawned, so that the installation completes even if the sender gives up.
+                // Install the snapshot in its own task, so that the installation completes even if
+                // the sender cancels the request.
                 tokio::spawn(async move {
                     server.snapshots.install(server.consensus.raft(), from, &body).await
                 })
@@ -212,7 +215,8 @@ impl RequestHandler for Joins {
 
 fn own_request(from: &PeerId, body: &[u8]) -> Result<JoinRequest, RequestError> {
     let request: JoinRequest = body_of(body)?;
-    // A cluster certificate authorises a node to make requests only for itself.
+    // Refuse a request that names another node than its sender: a cluster certificate authorises a
+    // node to make requests only for itself.
     if request.node != from.node_id.0 || request.info.instance != from.instance.0 {
         return Err(RequestError::failed(kinds::REFUSED, "a node can only join as itself"));
     }
@@ -236,7 +240,7 @@ impl WireHandler for Wires {
     fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {
         match self.handler() {
             Some(handler) => handler.open(from, channel, wire),
-            // Dropping the wire closes it; the peer dials again.
+            // No handler yet: drop the wire, which closes it. The peer will dial again.
             None => {
                 tracing::debug!(node = %from.node_id, channel, "no wire handler is registered yet")
             }

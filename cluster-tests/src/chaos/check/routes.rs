@@ -42,7 +42,8 @@ pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
         }
         let own = |node: &str| node.split('/').next() == Some(event.cluster());
         let mut stale: Vec<_> = here.difference(&may).copied().collect();
-        // An MQTT link subscribes like a client but is not in the history, so allow its route.
+        // Tolerate one unexpected route for the filter of an MQTT link: the link subscribes like a
+        // client, but its SUBSCRIBE is not in the recorded history.
         if link.session_cluster() == Some(event.cluster())
             && let Some(at) = stale.iter().position(|(filter, _)| *filter == LINKED_FILTER)
         {
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn mqtt_link_may_have_one_route_in_the_cluster_it_connects_to() {
+    fn checker_allows_one_route_for_an_mqtt_link_in_the_cluster_it_connects_to() {
         let one = [table(json!({"x/#": ["a/n2"]}))];
         assert_eq!(super::check(&one, LinkKind::Site), []);
         assert_eq!(super::check(&one, LinkKind::Mqtt).len(), 1);
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_and_missing_routes_are_violations() {
+    fn checker_reports_stale_and_missing_routes() {
         let mut history = subscriber(true);
         history.push(table(json!({"t": ["a/n1"]})));
         assert_eq!(check(&history), []);
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn only_persistent_sessions_keep_routes_after_a_disconnect() {
+    fn checker_expects_routes_after_a_disconnect_only_for_persistent_sessions() {
         for (persistent, expected) in [(false, json!({})), (true, json!({"t": ["a/n1"]}))] {
             let mut history = subscriber(persistent);
             history.push(event(3, Kind::Info, "s", Op::Disconnect, "", json!(null)));
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn route_must_point_to_a_node_that_the_client_connected_to() {
+    fn checker_requires_a_route_to_point_to_a_node_that_the_client_connected_to() {
         for (place, faults) in [("a/n1", 0), ("a/n2", 0), ("a/n3", 2)] {
             let mut history = subscriber(true);
             let again = json!({"persistent": true, "present": true});
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn route_of_an_unacknowledged_subscribe_is_optional() {
+    fn checker_allows_but_does_not_require_a_route_for_an_unacknowledged_subscribe() {
         for value in [json!({"t": ["a/n1"]}), json!({"t": ["a/n1"], "u": ["a/n1"]})] {
             let mut history = subscriber(true);
             history.push(event(3, Kind::Invoke, "s", Op::Subscribe, "u", json!(null)));

@@ -30,7 +30,8 @@ impl World {
                 self.soon(Due::Handshake { place, run, task, to });
             }
             Ok(Next::Pause { .. }) => self.after(ROUND_PAUSE_MS, Due::Step { place, run, task }),
-            // The node is already admitted, so it keeps waiting for the Raft log.
+            // Joining timed out, but the node is already admitted: wait for the Raft log instead of
+            // exiting.
             Err(NotJoined::Timeout { .. }) if process.is_member => {
                 process.asking = None;
                 self.after(LOG_TIMEOUT_MS, Due::Log { place, run });
@@ -108,7 +109,7 @@ impl World {
         }
     }
     /// Makes an admitted node ask to join again if it still has no Raft log, because it may have
-    /// been removed meanwhile. Models the broker's `announce`.
+    /// been removed meanwhile. Simulates what the real node's `announce` function does.
     pub(super) fn await_log(&mut self, place: usize) {
         let now = self.now();
         let node = &mut self.nodes[place];

@@ -121,7 +121,7 @@ fn an_operator_subscribes_unsubscribes_and_kicks_clients_of_another_node() -> Re
 }
 
 #[test]
-fn each_emqx_topic_prefix_is_logged_only_once() -> Result<()> {
+fn use_of_each_emqx_specific_topic_prefix_is_logged_only_once() -> Result<()> {
     let cluster = Cluster::start("prefixes", 1)?;
     let node = &cluster.nodes[0];
     let mut client = Client::simple(node.mqtt_port(), "old")?;

@@ -80,7 +80,7 @@ fn full_disk_fails_the_batch_and_keeps_earlier_records() {
 }
 
 #[test]
-fn append_succeeds_when_only_preallocation_does_not_fit() {
+fn append_succeeds_if_the_disk_has_room_for_the_record_but_not_for_preallocation() {
     let dir = tempfile::tempdir().unwrap();
     let options = SegmentOptions { preallocate_bytes: 4096, ..SegmentOptions::default() };
     let (mut log, script) = faulty(dir.path(), options.clone());
@@ -119,7 +119,7 @@ fn failed_sync_makes_the_log_read_only() {
 }
 
 #[test]
-fn failed_write_rollback_stops_the_log_and_reopen_recovers() {
+fn log_stops_if_a_failed_write_cannot_be_undone_and_recovers_when_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
     log.append(b"before").unwrap();

@@ -1,5 +1,5 @@
-//! Selects the links for a message where learnt routes alone are not enough: links with `send`
-//! filters or prefixes.
+//! Selects the links that must send a message, for links whose choice does not follow from the
+//! remote's routes alone: those with `send` filters or topic prefixes.
 
 use std::sync::Arc;
 
@@ -58,9 +58,10 @@ impl Crossings {
         chosen
     }
 
-    /// On entry, `chosen` holds the links whose learnt routes match `topic`; on return, the links
-    /// that must send the message. `is_learnt` checks whether a link has a learnt route for the
-    /// topic's remote name.
+    /// Selects the links that must send a message on `topic`. On entry, `chosen` holds the links
+    /// whose remote has a route matching `topic`; on return, the selected links. `is_learnt(link,
+    /// name)` tells whether that link's remote has a route for `name`, which is the topic after
+    /// prefix mapping.
     pub fn choose(
         &self,
         topic: &str,

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// Measurement period: well above a satellite round trip, and well below every timeout.
+/// The period over which a line's throughput is measured: well above a satellite round trip, and
+/// well below every timeout of a link.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Unacknowledged bytes allowed above the line's measured capacity, so that a higher capacity can
 /// be discovered.
@@ -33,18 +34,18 @@ pub struct Line {
 struct Period {
     began: Option<Instant>,
     acknowledged: u64,
-    /// A connection had more to send than it was allowed.
+    /// Whether, in this period, a connection had more to send than its budget or socket allowed.
     was_full: bool,
 }
 
-/// The state of a line, for the status.
+/// The measured throughput and congestion of a line, as shown in the link's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LineReport {
     /// Throughput in the last period, counting bytes acknowledged by TCP.
     pub bytes_per_s: u64,
     /// In the last period, the link had more to send than the line could transfer.
     pub is_saturated: bool,
-    /// Queued bytes have made progress recently.
+    /// Whether data waiting to be sent over the line has advanced in the last five seconds.
     pub is_moving: bool,
     /// The link's rate limit (`cap.rate`) is delaying messages.
     pub is_capped: bool,
@@ -70,7 +71,7 @@ impl Line {
         self.capacity = self.capacity.max(self.period.acknowledged);
     }
 
-    /// Records that queued bytes made progress; see [`LineReport::is_moving`].
+    /// Records that data waiting to be sent has advanced; see [`LineReport::is_moving`].
     pub fn moved(&mut self, now: Instant) {
         self.moved_at = Some(now);
     }
@@ -82,7 +83,8 @@ impl Line {
         let sharing = (self.busy + u64::from(unacknowledged == 0)).max(1);
         let share = (FLOOR_BYTES + self.capacity).div_ceil(sharing);
         let room = share.saturating_sub(unacknowledged);
-        // Wait until a quarter of the share is free; smaller writes would produce small packets.
+        // Allow no write until a quarter of this connection's share of the byte budget is free,
+        // because smaller writes would produce small TCP packets.
         let is_full = is_socket_full || room < share.div_ceil(4);
         self.period.was_full |= is_full;
         if is_full { 0 } else { usize::try_from(room).unwrap_or(usize::MAX) }
@@ -102,7 +104,8 @@ impl Line {
         let ended =
             std::mem::replace(&mut self.period, Period { began: Some(now), ..Period::default() });
         let bytes_per_s = (ended.acknowledged as f64 / lasted.as_secs_f64()) as u64;
-        // Only a saturated period measures the line's real capacity.
+        // Replace the capacity estimate only if the line was saturated in this period. Otherwise
+        // the throughput shows the demand, not the capacity.
         if ended.was_full {
             self.capacity = bytes_per_s * PERIOD.as_secs();
         }
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_saturates_the_line_with_bounded_socket_delay() {
+    fn busy_senders_saturate_the_line_but_messages_wait_only_briefly_in_sockets() {
         for (bytes_per_s, round_trip_ms) in [(2_500, 1_500), (32_000, 600), (1_250_000, 100)] {
             let (used, longest) = backlog_on(bytes_per_s, Duration::from_millis(round_trip_ms));
             assert!(used > 0.95, "{bytes_per_s} B/s: {used}");

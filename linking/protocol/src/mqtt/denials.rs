@@ -18,7 +18,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// `HANGUPS_UNTIL_PACED`, the attempts are also delayed.
 const HANGUPS_UNTIL_SINGLY: u32 = 2;
 const HANGUPS_UNTIL_PACED: u32 = 4;
-/// Initial delay before trying the next new filter. It doubles with each further disconnect.
+/// Initial delay between subscribing to one new filter and the next, once the remote has repeatedly
+/// closed the connection on a SUBSCRIBE. It doubles with each further disconnect.
 const TRIAL_PAUSE: Duration = Duration::from_secs(5);
 const TRIAL_PAUSE_MAX: Duration = Duration::from_secs(60);
 const HANGS_UP: &str = "it closes the connection";
@@ -28,13 +29,15 @@ pub(super) struct Denials {
     /// Maps each refused filter to a description of the refusal.
     denied: BTreeMap<String, String>,
     retry_at: Option<Instant>,
-    /// Filters of the session that the remote has granted before.
+    /// The filters that the remote has already granted in the link's MQTT session.
     pub(super) accepted: Filters,
     /// Number of connections closed with a SUBSCRIBE pending, since all filters were last granted.
     hangups: u32,
-    /// Number of retry rounds in one-at-a-time mode, since all filters were last granted.
+    /// How often the refused filters were retried while subscribing to one filter at a time. Each
+    /// retry doubles the next delay. Reset when the remote has granted all filters.
     rounds: u32,
-    /// The filter of the pending SUBSCRIBE at the last disconnect, if it had only one.
+    /// The filter suspected of causing the last disconnect: the only filter of the SUBSCRIBE that
+    /// was then unacknowledged. `None` if that SUBSCRIBE had several filters.
     suspect: Option<String>,
     trial_at: Option<Instant>,
 }
@@ -58,7 +61,8 @@ impl Denials {
 
     /// Records that the connection closed before the SUBSCRIBE for `filters` was acknowledged.
     pub(super) fn hung_up(&mut self, now: Instant, word: ReasonWord, filters: Vec<String>) {
-        // Without a "Not authorized" DISCONNECT, the cause may have been a network failure.
+        // Blame the filters at once only after a "Not authorized" DISCONNECT. Any other close may
+        // be a network failure, so it must happen again before a filter counts as refused.
         let is_explicit = word == ReasonWord::AclDenied;
         self.hangups += if is_explicit && self.hangups == 0 { HANGUPS_UNTIL_SINGLY } else { 1 };
         self.accepted.retain(|filter| !filters.contains(filter));
@@ -95,8 +99,8 @@ impl Denials {
         }
     }
 
-    /// Clears the refusals when their retry is due, except those selected by `keeps`. Returns
-    /// whether the subscriptions must be planned again.
+    /// Forgets the refused filters once their retry is due, except those for which `keeps` is true.
+    /// Returns whether the caller must work out again which filters to subscribe to.
     pub(super) fn tick(&mut self, now: Instant, keeps: impl Fn(&str) -> bool) -> bool {
         let may_try = self.trial_at.take_if(|at| now >= *at).is_some();
         if self.retry_at.take_if(|at| now >= *at).is_none() {

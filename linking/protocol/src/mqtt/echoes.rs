@@ -15,8 +15,9 @@ const ECHO_WITHIN: Duration = Duration::from_secs(5);
 const KNOWN_ECHO_WITHIN: Duration = Duration::from_secs(600);
 /// Maximum number of sent messages to remember; the oldest is evicted first.
 const SENT_MAX: usize = 65_536;
-/// Bound of the count of echoed minus unechoed messages, so that a change in the remote's behaviour
-/// is noticed within about this many messages.
+/// Bounds the running score (messages that the remote sent back, minus those it did not) in both
+/// directions, so that a change in the remote's behaviour is noticed within about this many
+/// messages.
 const EVIDENCE_MAX: i8 = 8;
 
 #[derive(Debug, Default)]
@@ -26,7 +27,8 @@ pub struct Echoes {
     /// For each hash: its number of entries in `sent`, and how many of those have not been echoed
     /// yet.
     open: HashMap<u64, (u32, u32)>,
-    /// Number of messages that were echoed, minus the number that were not.
+    /// Number of sent messages that the remote sent back, minus the number that it did not. While
+    /// this is positive, the remote is assumed to echo.
     evidence: i8,
 }
 
@@ -35,7 +37,7 @@ fn hash(topic: &str, payload: &[u8]) -> u64 {
 }
 
 impl Echoes {
-    /// Whether the remote is known to echo.
+    /// Whether the remote is known to send the link's own messages back.
     pub fn are_seen(&self) -> bool {
         self.evidence > 0
     }
@@ -69,8 +71,8 @@ impl Echoes {
             self.sent.pop_front();
             let Some((entries, open)) = self.open.get_mut(&hash) else { continue };
             *entries -= 1;
-            // Echoes arrive in order, so the expired message had no echo only if no message with
-            // the same hash had one.
+            // Count the expired message as not echoed only if no remembered message with the same
+            // hash was echoed. Echoes arrive in order, so the first echo belongs to the oldest.
             if *open > *entries {
                 *open -= 1;
                 self.evidence = (self.evidence - 1).max(-EVIDENCE_MAX);
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn identical_message_from_a_non_echoing_remote_is_kept() {
+    fn message_equal_to_a_sent_one_is_kept_if_the_remote_does_not_echo() {
         let (start, mut echoes) = (Instant::now(), Echoes::default());
         echoes.sent(start, "t", b"1");
         let later = start + ECHO_WITHIN;
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_when_no_echo_arrives() {
+    fn list_of_sent_messages_stays_bounded_when_the_remote_never_echoes() {
         let (now, mut echoes) = (Instant::now(), Echoes::default());
         (0..2 * SENT_MAX).for_each(|number| echoes.sent(now, "t", &number.to_be_bytes()));
         assert_eq!((echoes.sent.len(), echoes.open.len()), (SENT_MAX, SENT_MAX));

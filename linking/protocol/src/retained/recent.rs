@@ -1,8 +1,8 @@
 //! Tracks the retained messages that a link has queued in the last few seconds.
 //!
-//! With traffic classes, a message can overtake an older one of the same topic, which must then not
-//! be retained at the remote. The cluster's retained store reveals the newer message only once it
-//! is stored, and messages are routed before that.
+//! A message of a higher-priority class can overtake an older retained message of the same topic.
+//! The older one must then not be retained at the remote. The cluster's retained store cannot be
+//! used to detect this, because a message is routed before it is stored there.
 
 use std::collections::HashMap;
 use std::sync::Arc;

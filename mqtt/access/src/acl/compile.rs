@@ -46,7 +46,8 @@ fn short_who(term: &Term) -> Result<ClientMatcher, AclError> {
         (Some("all"), _) => Ok(ClientMatcher::All),
         (_, Some([name, profile])) if name.atom() == Some("security_profile") => {
             match profile.atom() {
-                // SpanMQ always behaves like EMQX's `hardened` security profile.
+                // Match every client, because SpanMQ always behaves like EMQX's `hardened` security
+                // profile.
                 Some("hardened") => Ok(ClientMatcher::All),
                 Some("legacy") => Ok(ClientMatcher::Nobody),
                 _ => Err(profile.unexpected("legacy or hardened")),

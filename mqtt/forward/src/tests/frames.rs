@@ -38,7 +38,7 @@ fn frame_encoding_matches_the_golden_bytes() {
 }
 
 #[test]
-fn oversized_burst_count_is_rejected_before_allocation() {
+fn frame_with_too_many_messages_in_a_burst_is_rejected() {
     let bytes = burst(BURST_REST_MAX + 1).encode(Version::Bursts);
     assert!(matches!(Frame::decode(&bytes.into()), Err(BadFrame::Burst(256))));
 }

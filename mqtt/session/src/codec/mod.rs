@@ -58,7 +58,8 @@ fn append(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
     result.map(drop).map_err(|source| CodecError::Encode { source })
 }
 
-/// Soft size limit of a multi-value record, which ends after the value that exceeds it.
+/// Soft size limit of a record that holds several values: no further value is added once the record
+/// has exceeded it.
 const BATCH_RECORD_BYTES: usize = 1024 * 1024;
 
 /// Appends one record that holds a prefix of `values`, and returns the length of that prefix.

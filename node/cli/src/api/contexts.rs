@@ -56,7 +56,7 @@ struct StoredContext {
 /// If neither `XDG_CONFIG_HOME` nor `HOME` is set.
 pub(crate) fn path() -> Result<PathBuf, Failure> {
     let folder = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    // A relative XDG folder is to be ignored (XDG Base Directory Specification).
+    // Ignore a relative `XDG_CONFIG_HOME`, as the XDG Base Directory Specification requires.
     let config = folder("XDG_CONFIG_HOME").filter(|folder| folder.is_absolute());
     let config = config.or_else(|| Some(folder("HOME")?.join(".config")));
     let config = config.ok_or_else(|| {
@@ -98,7 +98,8 @@ impl Contexts {
     /// # Errors
     /// A description of the problem that quotes no value from `text`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        // The parser's whole message quotes the line, which may hold a secret.
+        // Keep only the parser's short message: the full error quotes the line, which may hold a
+        // secret.
         let stored: Stored = toml::from_str(text).map_err(|error| error.message().to_owned())?;
         if stored.version != VERSION {
             return Err(format!(
@@ -135,7 +136,7 @@ impl Contexts {
         let stored =
             Stored { version: VERSION, current: self.current.clone(), context: context.collect() };
         let text = toml::to_string(&stored).expect("all keys are strings");
-        // A temporary file is made with mode 0600.
+        // `NamedTempFile` creates the file with mode 0600, so other users can never read it.
         let mut file = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
         file.write_all(text.as_bytes()).map_err(failed)?;
         file.as_file().sync_all().map_err(failed)?;

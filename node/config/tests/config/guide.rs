@@ -42,7 +42,7 @@ fn emqx_guide_example_loads_once_its_ellipses_are_removed() {
 }
 
 #[test]
-fn ellipsis_is_reported_with_its_position() {
+fn ellipsis_placeholder_in_a_config_file_is_reported_with_line_and_column() {
     let found = errors(GUIDE);
     assert!(found[0].starts_with("10:58: `...` is a placeholder"), "{found:?}");
 }

@@ -19,7 +19,7 @@ pub(super) struct Batch {
 
 /// One message of a [`Batch`], or a burst.
 pub(super) struct Entry {
-    /// The queue item. Its `message` is empty if encoding failed.
+    /// The entry as it is put into the outbound queue. Its `message` is empty if encoding failed.
     pub(super) item: Item,
     pub(super) elsewhere: bool,
     /// The message came over a link, so the remote's buffer keeps it until it is acknowledged.
@@ -74,7 +74,8 @@ impl Entry {
     }
 }
 
-/// A completion token for a range of messages in a batch.
+/// Stands for a range of a batch's messages whose outcome is not known yet. It is used to report
+/// their outcome to the batch.
 pub(super) struct Waiting {
     pub(super) gather: Arc<Mutex<Gather<Outcome, Done<Outcomes>>>>,
     pub(super) indexes: Range<usize>,

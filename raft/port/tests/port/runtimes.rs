@@ -60,7 +60,8 @@ fn wire_keeps_working_while_the_port_runtime_is_stalled() {
     for security in [Security::Dev, tls] {
         let mut wired = wired(&security);
         wired.users.block_on(async {
-            // The frame is larger than the socket's send buffer.
+            // Use a frame larger than the socket's send buffer, so that sending must wait for the
+            // socket.
             let body = Bytes::from(vec![7; 4 << 20]);
             for seq in 1..=3 {
                 wired.session.tx().send(seq, body.clone()).await.unwrap();

@@ -70,8 +70,8 @@ pub enum RemoteCommand {
         /// The incarnation whose bootstrap has ended.
         incarnation: Incarnation,
     },
-    /// Records the actors' heartbeats that the leader has collected, which ends the remote's
-    /// `Hold`.
+    /// Records the remote actors' heartbeats that the leader has collected. If `Hold` had marked
+    /// the remote's routes as stale, they count as current again.
     ActorsSeen {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -124,7 +124,8 @@ pub enum RemoteReply {
     Accepted {
         /// Whether the actor must send its full route set, because this incarnation is new (W-13).
         need_bootstrap: bool,
-        /// Whether routes of an earlier incarnation remain until a `Sweep`.
+        /// Whether routes of the actor's earlier incarnation are still stored. They stay until a
+        /// `Sweep` command removes those that the actor has not announced again.
         sweep_pending: bool,
     },
     /// No link of that name: `unknown_cluster` (W-21).

@@ -8,7 +8,8 @@ use crate::reason::{Reason, ReasonWord};
 use std::time::Instant;
 
 impl Replication {
-    /// Whether the remote has acknowledged `route`, which must already have been fed to this actor.
+    /// Whether the actor is online and the remote has acknowledged `route`. The caller must already
+    /// have passed the route to this state machine as a local change.
     pub fn has_announced(&self, route: &RouteKey) -> bool {
         matches!(self.state, State::Online(_)) && !self.syncer.is_adding(route)
     }
