@@ -137,9 +137,9 @@ pub struct PasswordsView {
     pub wrong: u64,
     /// Correct passwords that were found in the cache of earlier checks.
     pub remembered: u64,
-    /// Checks that were refused because the queue was full.
+    /// Password checks that were refused because the queue of hashing jobs was full.
     pub refused: u64,
-    /// Checks that are currently queued.
+    /// Password checks that currently wait in the queue of hashing jobs.
     pub waiting: usize,
 }
 
@@ -156,9 +156,9 @@ pub struct AuthServiceView {
     pub busy: u64,
     /// Requests that were served from the cache.
     pub cached: u64,
-    /// Responses evicted from a full cache.
+    /// Cached responses of the auth service that were evicted because the cache was full.
     pub evicted: u64,
-    /// Requests that are currently queued.
+    /// Requests that currently wait for the auth service.
     pub waiting: u64,
 }
 
@@ -209,9 +209,11 @@ pub trait Node: Send + Sync + 'static {
     fn cluster(&self) -> ClusterView;
     /// The primary and the copies of each home.
     fn homes(&self) -> BoxFuture<crate::HomesInfo>;
-    /// Number of homes that this node serves, or that would have too few copies without it.
+    /// Number of homes that depend on this node: it is their primary, or they would have too few
+    /// mirrors without it.
     fn dependent_homes(&self) -> usize;
-    /// Sends an encoded question to a peer, which handles it with [`crate::answer`].
+    /// Sends an encoded internal API request to a peer, which handles it with [`crate::answer`],
+    /// and returns the response.
     fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>>;
     /// Issues a join token that is valid for `valid_s` seconds, or forever if that is `None`.
     ///

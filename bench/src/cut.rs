@@ -27,7 +27,7 @@ const SILENCE: Duration = Duration::from_secs(15);
 struct Stream {
     sent: usize,
     next_id: u16,
-    /// The numbers of unacknowledged messages, by packet ID.
+    /// The sequence number of each unacknowledged message, by packet ID.
     open: HashMap<u16, usize>,
     acknowledged: Vec<usize>,
     /// How often each message was delivered, by message number.
@@ -137,7 +137,8 @@ impl<'a> Outage<'a> {
             let bytes = payload.get(at..at + 8).context("received an unknown message")?;
             Ok(u64::from_be_bytes(bytes.try_into()?))
         };
-        // Ignore probe messages, which have no valid publisher index.
+        // Ignore a message without a valid publisher index: it was sent only to check that the link
+        // is up.
         let Some(stream) = self.streams.get_mut(usize::try_from(word(8)?)?) else { return Ok(()) };
         let (number, now) = (usize::try_from(word(0)?)?, Instant::now());
         let copies = stream.arrived.get_mut(number).context("received an unsent message number")?;

@@ -1,4 +1,5 @@
-//! Assigns incarnation numbers to this node's replication actors. They never decrease (W-11).
+//! Assigns incarnation numbers to the actors that send this node's routes to remotes, one per link.
+//! The numbers never decrease (W-11).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,8 +12,8 @@ use spanmq_segment::replace_file;
 pub(crate) struct Incarnations {
     file: PathBuf,
     used: Mutex<Used>,
-    /// The number of changes saved to the file. The lock holder writes all pending changes, so
-    /// tasks that waited for the lock may have nothing left to write.
+    /// How many assignments of incarnation numbers have been saved to the file. The lock holder
+    /// saves all unsaved ones, so tasks that waited for the lock may have nothing left to write.
     written: tokio::sync::Mutex<u64>,
 }
 
@@ -35,7 +36,8 @@ impl Incarnations {
         Self { file, used: Mutex::new(used), written: tokio::sync::Mutex::default() }
     }
 
-    /// Returns max(now, last used + 1). Use the number only after [`Incarnations::saved`] returns.
+    /// Assigns the link's next incarnation number: the wall clock in milliseconds, or the last
+    /// number plus one if that is higher. Use it only after [`Incarnations::saved`] returns.
     pub(crate) fn next(&self, link: &str) -> u64 {
         let now = spanmq_clock::wall_ms();
         let mut used = self.used.lock();

@@ -22,10 +22,11 @@ use crate::registry::{LinkState, Registry, Wake, Waker};
 
 /// Maximum batches queued for the store thread. A batch is the output of one worker tick.
 const BATCHES_WAITING_MAX: usize = 1_024;
-/// Maximum delay before connections are woken to send newly buffered messages. Under heavy load, it
-/// batches many messages into one socket write, which the remote reads in one tick.
+/// Maximum delay before a link's connections are woken to send newly buffered messages. Under heavy
+/// load, the delay lets many messages share one socket write, which the remote reads in one tick.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// Delay of the connections' next wake-up per recently appended message; short in light traffic.
+/// After a link's connections are woken to send, the next wake-up is delayed by this much for each
+/// message appended since the previous one. So the delay is short in light traffic.
 const GATHER_EACH: Duration = Duration::from_micros(100);
 
 /// A message to append to the buffers of one or more links.
@@ -33,17 +34,18 @@ const GATHER_EACH: Duration = Duration::from_micros(100);
 pub struct Outbound {
     /// The names of the links that must forward the message.
     pub links: SmallVec<[Arc<str>; 1]>,
-    /// Selects the connection, so that one publisher's messages stay in order. Ignored with
-    /// `dispatch_strategy = random` (W-31).
+    /// The publisher's lane. It selects which of the link's connections sends the message, so that
+    /// one publisher's messages stay in order. Ignored with `dispatch_strategy = random` (W-31).
     pub lane: u64,
     /// The message.
     pub record: MessageRecord,
-    /// The transit link over which the message was received, if any.
+    /// The link over which the message arrived, if that link allows forwarding it over other links
+    /// (transit).
     pub came_over: Option<Arc<str>>,
 }
 
-/// A closure that adds a batch's messages to the list. It runs on the store thread, which keeps
-/// that work off the publishers' threads.
+/// A closure that builds a batch's outbound messages and appends them to the given vector. It runs
+/// on the store thread, which keeps that work off the publishers' threads.
 pub type Batch = Box<dyn FnOnce(&mut Vec<Outbound>) + Send>;
 
 struct Job {
@@ -87,21 +89,25 @@ impl Jobs {
 #[derive(Default)]
 struct Wakes {
     waiting: Vec<Waker>,
-    /// The number of messages appended since wake-ups were last sent.
+    /// The number of messages appended to link buffers since the links' connections were last
+    /// woken.
     messages: u32,
-    /// The earliest time at which the next wake-ups may be sent.
+    /// The earliest time at which the links' connections may be woken again to send buffered
+    /// messages.
     due: Option<Instant>,
 }
 
 impl Wakes {
-    /// Queues a wake-up unless one is already pending, so that the actor's mailbox cannot fill up.
+    /// Schedules a `Wake` message for the actor that sends a link's buffered messages, unless one
+    /// is already pending, so that the actor's mailbox cannot fill up.
     fn add(&mut self, waker: &Waker) {
         if !waker.woken.swap(true, Ordering::AcqRel) {
             self.waiting.push(waker.clone());
         }
     }
 
-    /// Sends the pending wake-ups if they are due, and otherwise returns when they will be.
+    /// Wakes the actors that have new messages to send, if the delay has passed. Otherwise returns
+    /// the time at which it will have.
     fn send(&mut self) -> Option<Instant> {
         if self.waiting.is_empty() {
             return None;
@@ -236,14 +242,16 @@ fn append(
 ) {
     let Some(buffer) = state.buffer.read().clone() else {
         if state.entry.read().running() {
-            // The link is enabled but its buffer is not open, so the messages cannot be stored.
+            // Refuse the messages, because the link is enabled but its buffer is not open to store
+            // them.
             refuse(link, batch, kept);
         }
         return;
     };
     let (indexes, appends) = encode(state, link, own, batch);
     let (outcomes, wake) = buffer.lock().append(appends, copies);
-    // Refused messages remain their publisher's responsibility, and do not count as matched.
+    // Leave refused messages out of the link's `matched` counter, because they remain their
+    // publisher's responsibility.
     let taken = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(REJECTED)).count();
     state.status.matched.fetch_add(taken as u64, Ordering::Relaxed);
     for (index, outcome) in indexes.into_iter().zip(outcomes) {
@@ -337,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wake_up_delay_grows_with_message_count_up_to_a_maximum() {
+    fn delay_before_sending_buffered_messages_grows_with_their_count_up_to_a_maximum() {
         assert_eq!(pause_after(0), Duration::ZERO);
         assert_eq!(pause_after(2), GATHER_EACH * 2);
         assert_eq!(pause_after(1_000), GATHER_MAX);

@@ -95,7 +95,7 @@ metrics! {
     home_copies_missing: Gauge,
     /// Failovers in which this node became a home's primary after the old one failed or restarted.
     home_takeovers: Counter,
-    /// Times that this node became a home's primary with its sessions already loaded in a standby.
+    /// Times that this node became a home's primary and had loaded that home's sessions in advance.
     home_standbys_used: Counter,
     /// Bytes of session journals sent to copies on other nodes.
     home_bytes_copied: Counter,
@@ -167,8 +167,8 @@ metrics! {
     publishes_refused: Counter,
     /// Times that reading a PUBLISH was delayed by a rate limit.
     publishes_rate_limited: Counter,
-    /// Times that a retained PUBLISH or subscription change was delayed because too many were
-    /// uncommitted.
+    /// Times that a retained PUBLISH or subscription change was delayed because too many earlier
+    /// ones were not yet committed by Raft.
     writes_delayed: Counter,
     /// Publishes that found no subscriber.
     publishes_unmatched: Counter,
@@ -197,11 +197,12 @@ metrics! {
     subscribes_refused: Counter,
     /// Times that reading a SUBSCRIBE was delayed because too many earlier ones were unanswered.
     subscribes_delayed: Counter,
-    /// SUBACKs sent on timeout, before every link had announced the filters.
+    /// SUBACKs sent after a timeout, before every link had told its remote about the new
+    /// subscription.
     subscribes_unannounced: Counter,
     /// Wills published.
     wills_published: Counter,
-    /// Wills not published because the client had lost the permission.
+    /// Wills not published because their client was no longer allowed to publish them.
     wills_denied: Counter,
     /// Retained messages refused by a limit.
     retained_refused: Counter,

@@ -29,7 +29,8 @@ const LISTENER: &str = "web-ui";
 /// An event received by a tap, an in-process subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tapped<'a> {
-    /// The result of the SUBSCRIBE; true once the whole cluster routes messages to the tap.
+    /// The result of the SUBSCRIBE: true if the whole cluster now routes messages to the tap, false
+    /// if the subscription was refused.
     Subscribed(bool),
     /// A message that matches the tap's filter.
     Message {
@@ -53,7 +54,8 @@ pub struct Tap {
 }
 
 impl BrokerHandle {
-    /// Subscribes to `filter` as a superuser, listed under `username` and `peer`.
+    /// Subscribes to `filter` as a superuser. The client list shows the subscriber with the name
+    /// `username` and the address `peer`.
     #[must_use]
     pub fn tap(&self, filter: &TopicFilter, username: &str, peer: SocketAddr, sink: Sink) -> Tap {
         let (open, closed) = oneshot::channel();

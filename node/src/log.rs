@@ -61,8 +61,8 @@ impl Log {
             LogFormatter::Text => lines.boxed(),
             LogFormatter::Json => lines.json().boxed(),
         };
-        // Installing a second subscriber (in tests) fails harmlessly; setting the level then has no
-        // effect.
+        // Ignore the error if a tracing subscriber is already installed, as in tests. Changing the
+        // log level then has no effect.
         let _ = tracing_subscriber::registry().with(level).with(lines).try_init();
         if let Some(Err(error)) = env_filter() {
             tracing::warn!(%error, "RUST_LOG is not a list of target=level and is ignored");

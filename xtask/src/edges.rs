@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_dependency_on_a_higher_folder_is_rejected() {
+    fn folder_check_rejects_only_dependencies_on_crates_in_a_higher_layer_folder() {
         let at = |folder: &str, name: &str, uses: &[&str]| {
             let uses: Vec<_> = uses.iter().map(|name| json!({ "name": name })).collect();
             let metadata = json!({

@@ -164,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn an_ignored_test_without_a_reason_is_found() {
+    fn tidy_reports_an_ignored_test_without_a_reason() {
         let text = concat!("#[", "ignore]\nfn x() {}\n");
         assert_eq!(forbidden_words("f.rs", text).len(), 1);
         assert!(forbidden_words("f.rs", "#[ignore = \"needs root\"]\n").is_empty());
     }
 
     #[test]
-    fn long_function_is_reported_with_its_file() {
+    fn tidy_reports_a_too_long_function_with_its_file() {
         let body = "    let _ = 1;\n".repeat(FUNCTION_LINES_MAX);
         let mut sizes = Sizes::new();
         measure("f.rs", &format!("fn long() {{\n{body}}}\n"), &mut sizes).expect("parses");

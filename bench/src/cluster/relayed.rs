@@ -38,7 +38,8 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
         let answered = messages.answered.value_at_quantile(0.99) as f64 / 1e3;
         Ok((cpu / messages.delivered() as f64, answered))
     };
-    // A session stays on the node that its client first connected to, so the second run is relayed.
+    // Measure with the subscribers on their sessions' nodes, then on other nodes. Those relay them,
+    // because a session stays on the node that its client first connected to.
     let ((at_home, answered), (relayed, _)) = (each(&homes)?, each(&others)?);
     let connects = |servers: &[SocketAddr]| -> anyhow::Result<f64> {
         let (mut net, begun) = (Net::new()?, Instant::now());

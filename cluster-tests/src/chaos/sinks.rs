@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicates_pass_but_loss_reordering_and_changed_ids_fail() {
+    fn checker_accepts_duplicates_but_reports_loss_reordering_and_changed_message_ids() {
         let judge = |arrivals: &[(&str, &str)]| {
             let arrivals = Vec::from_iter(
                 arrivals.iter().map(|(id, payload)| (id.to_string(), payload.to_string())),

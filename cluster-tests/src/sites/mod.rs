@@ -29,7 +29,8 @@ pub struct Outcome {
     pub back: Duration,
 }
 
-/// A client that expects messages numbered from 0, in order, and counts duplicates.
+/// A test client on the hub or a site. It expects the messages that it receives to be numbered from
+/// 0 and in order, and counts duplicates.
 struct End {
     client: Client,
     next: usize,

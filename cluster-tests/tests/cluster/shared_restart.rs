@@ -98,7 +98,8 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
         "each once, with a node down"
     );
 
-    // The messages spooled for the sole member follow its session to another node.
+    // Reconnect the group's only member on another node. The messages spooled for it must follow it
+    // there.
     let connect = Connect::new("single").persistent();
     let (single, present) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
     assert!(present);
@@ -112,7 +113,7 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
 // Regression test: a group member reconnected while its unacknowledged messages were on their way
 // to another member. Its session was journaled without them, so a crash lost them.
 #[test]
-fn messages_being_redistributed_survive_a_session_resume_and_a_crash() -> anyhow::Result<()> {
+fn messages_on_their_way_to_another_group_member_survive_a_reconnect_and_a_crash() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leader = cluster.leader()?;
     let (here, there) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -128,7 +129,8 @@ fn messages_being_redistributed_survive_a_session_resume_and_a_crash() -> anyhow
     let actions = serde_json::json!({ "actions": "pause" });
     cluster.nodes[here].rest().put("/debug/fail-points/peers::queue", &actions)?.expect(204)?;
     drop(member);
-    // Reconnect several times, because the node notices the closed connection with a delay.
+    // Reconnect several times, so that one reconnect comes after the node has noticed the closed
+    // connection and begun to pass the messages to the other member.
     for _ in 0..5 {
         drop(Client::connect(cluster.nodes[here].mqtt_port(), &connect)?);
     }

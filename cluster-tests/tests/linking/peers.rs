@@ -17,7 +17,8 @@ use spanmq_link_protocol::message::{
 /// the overall link status is `running` only briefly.
 fn accepted(us: &Cluster, remote: &str) -> anyhow::Result<()> {
     let is_up = |node: &Value| {
-        // `remote_silent` also means that the remote has accepted the link.
+        // Accept the reason `remote_silent` too: the remote has accepted the link, but has not
+        // connected back.
         node["replication_status"] == "online" || node["reason"]["code"] == "remote_silent"
     };
     link_becomes(us, remote, |link| {
@@ -92,13 +93,14 @@ fn each_emqx_release_as_upstream_receives_our_routes_also_after_a_restart() -> a
         assert_eq!(seen.handshakes[0].2, profile.name());
         assert!(seen.clients.iter().all(|(_, clean)| *clean), "{seen:?}");
     }
-    // Simulate a restart of the remotes that loses all routes. Some releases never ask for a full
-    // sync; they get one because nothing was acknowledged for over a heartbeat interval (W-22).
+    // Make the remotes forget all routes, as in a restart. Pause first, because some EMQX releases
+    // never ask for the routes again: we resend them only if nothing was acknowledged for over a
+    // heartbeat interval (W-22).
     std::thread::sleep(TTL / 2);
     remotes.iter().for_each(Upstream::forget);
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
         let seen = wait_for_route(profile, remote)?;
-        // On a slow machine, the handshake may be repeated more than once.
+        // Expect at least two handshakes, not exactly two, because a slow machine may cause more.
         let mut runs: Vec<_> = seen.handshakes.iter().map(|handshake| &handshake.1).collect();
         assert!(runs.len() >= 2, "{profile:?}");
         runs.dedup();
@@ -121,7 +123,7 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
     for (profile, remote) in Profile::ALL.into_iter().zip(&remotes) {
         let name = profile.name();
         let mut peer = Downstream::connect(profile, port, name, "us")?;
-        // These handshakes follow the rules of W-13.
+        // Only the first handshake asks the remote for its full set of routes (W-13).
         assert_eq!(peer.handshake(1_000)?, accepted(true), "{profile:?}");
         if profile.repeats_handshake() {
             assert_eq!(peer.handshake(1_000)?, accepted(false), "on the same connection");
@@ -143,7 +145,7 @@ fn each_emqx_release_as_downstream_exchanges_routes_and_messages() -> anyhow::Re
         assert_eq!(message.from.as_str(), "pub");
         assert_eq!(subscriber.payload()?, name.as_bytes());
 
-        // EMQX releases forward at different QoS. The message must keep its own, and arrive once.
+        // Forward a QoS 2 message twice. It must arrive once at QoS 2, whatever the link's QoS.
         let topic = format!("{name}/news");
         let news = record(&topic, 7, Qos::ExactlyOnce);
         let unwanted = record("elsewhere", 8, Qos::AtLeastOnce);
@@ -193,7 +195,8 @@ fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Resul
     assert_eq!(publisher.publish(&filters[0], b"deleted", 1)?, 0x10);
     assert_eq!(publisher.publish(&filters[999], b"wanted", 1)?, 0);
 
-    // When a batch exceeds `routes_max`, its first parts remain applied.
+    // A batch that exceeds `routes_max` is refused, but the routes stored before the limit was
+    // reached stay.
     let more: Vec<_> = filters.iter().map(|filter| format!("more/{filter}")).collect();
     assert_eq!(peer.compressed_routes(more.iter().map(|it| RouteOp::add(it, it)).collect())?, 0x97);
     assert_eq!(publisher.publish(&more[0], b"stored", 1)?, 0);
@@ -204,7 +207,7 @@ fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Resul
 // SpanMQ clusters exchange a compact message format that EMQX cannot read
 // (`message::COMPACT_OFFER`), so buffered messages must be converted.
 #[test]
-fn backlog_buffered_for_spanmq_can_be_redirected_to_emqx() -> anyhow::Result<()> {
+fn messages_buffered_for_a_spanmq_remote_arrive_after_the_link_is_pointed_at_emqx() -> anyhow::Result<()> {
     let (us, mut eu) = linked(&Setup::default(), 1, 1, &["t/#"])?;
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(eu.nodes[0].mqtt_port(), "sub")?;
@@ -224,7 +227,7 @@ fn backlog_buffered_for_spanmq_can_be_redirected_to_emqx() -> anyhow::Result<()>
         anyhow::ensure!(messages.len() >= 8, "{messages:?}");
         Ok(messages)
     })?;
-    // The first message may be resent, if the remote was killed before it acknowledged it.
+    // Skip message 1, which is resent if the remote was killed before it acknowledged it.
     let payloads = came.iter().map(|(message, _)| message.payload.clone());
     let payloads: Vec<_> = payloads.skip_while(|payload| payload == "1").collect();
     assert_eq!(payloads, (2..=9).map(|number| number.to_string()).collect::<Vec<_>>());
@@ -234,7 +237,7 @@ fn backlog_buffered_for_spanmq_can_be_redirected_to_emqx() -> anyhow::Result<()>
 
 // The compact format is offered in a CONNACK user property, which ordinary clients must not get.
 #[test]
-fn only_link_forwarders_are_offered_the_compact_message_format() -> anyhow::Result<()> {
+fn connack_offers_the_compact_format_only_to_a_links_message_connections() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
     let offers = |client_id: &str| -> anyhow::Result<bool> {
         let (_, answer) = Client::try_connect(us.nodes[0].mqtt_port(), &Connect::new(client_id))?;
@@ -309,7 +312,7 @@ fn hostile_link_payloads_are_rejected_with_bounded_memory() -> anyhow::Result<()
             assert_eq!(peer.send_garbage(&payload)?, 0x83);
         }
     }
-    // This is peak memory. Decompressing a single bomb would add 48 MB.
+    // Check the growth of peak memory. Expanding even one decompression bomb would add 48 MB.
     let grown = resident_kb()? - before;
     assert!(grown < 30_000, "{grown} kB more");
     Ok(())
@@ -337,7 +340,7 @@ fn messages_from_a_remote_with_clock_skew_expire_by_their_timestamps() -> anyhow
     peer.forward(&[
         at(1, -HOUR_MS, None),
         at(2, HOUR_MS, None),
-        // By our clock, this message expired long ago. This is why the clocks must agree.
+        // This message is dropped: the remote's clock is behind, so by ours it expired long ago.
         at(3, -HOUR_MS, Some(60)),
         at(4, HOUR_MS, Some(60)),
         at(5, 0, Some(60)),

@@ -34,7 +34,8 @@ fn mountpoint_applies_to_publishes_subscriptions_retained_messages_and_wills() -
     reader.subscribe_with(&[("state", 1), ("$share/g/jobs", 1), ("gone", 1)], &[])?;
     assert_eq!(reader.received()?.topic, "state");
     reader.unsubscribe("state")?;
-    // The second topic already looks prefixed, but must get the prefix again.
+    // Publish to `t/ann/state` too: it already starts with the mountpoint, but must be prefixed
+    // again.
     for topic in ["state", "t/ann/state", "jobs"] {
         writer.publish(topic, b"", 1)?;
     }

@@ -1,7 +1,7 @@
 //! The reasons why a link does not work: one catalogue of codes, messages and advice.
 //!
-//! This module defines the reasons; the shells choose which one applies. Text from the remote is
-//! truncated and escaped before it is stored (K7).
+//! This module defines the reasons; the code that does the I/O chooses which one applies. Text from
+//! the remote is truncated and escaped before it is stored (K7).
 
 mod advice;
 mod catalogue;

@@ -67,8 +67,9 @@ impl Login {
         }
     }
 
-    /// Appends `suffix` to the client ID. A remote that derives the client ID from the credentials
-    /// ignores it, so the new connection takes over the link's own session there.
+    /// Appends `suffix` to the client ID, so that an extra connection gets its own session. This
+    /// does not work with a remote that derives the client ID from the credentials: there the extra
+    /// connection takes over the link's session.
     pub(crate) fn with_suffix(self, suffix: &str) -> Self {
         Self { client_id: self.client_id + suffix, ..self }
     }

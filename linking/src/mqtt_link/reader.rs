@@ -62,7 +62,8 @@ impl Reader {
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
         let wait = self.inbound.intake.borrow_mut().delivered(Instant::now(), count);
         if let Some(until) = wait {
-            // Wait for slow subscribers, but only as long as the link's minimum rate allows.
+            // Pause reading until slow local subscribers catch up, but at most until `until`, so
+            // that the link still receives messages at a minimum rate.
             let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
         }
         Ok(others)
@@ -95,8 +96,8 @@ impl Reader {
         counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
         let mut echoes = self.inbound.echoes.borrow_mut();
         let entered = match variant {
-            // In plain 3.1.1 the retain flag marks an old message, replayed because the link
-            // subscribed.
+            // Drop a message with the retain flag from a plain MQTT 3.1.1 remote: it is an old one,
+            // sent only because the link subscribed.
             Variant::Plain if record.retain => Err(DropCause::Filtered),
             Variant::Bridge if echoes.is_echo(Instant::now(), &record.topic, &record.payload) => {
                 Err(DropCause::Looped)

@@ -18,7 +18,8 @@ use crate::replicator::{self, Replicator};
 pub(super) struct Subscriber {
     context: Arc<LinkContext>,
     actor: LinkActor,
-    /// The retained sync task, if the link has `retained = sync`.
+    /// The task that synchronizes retained messages with the remote, if the link has `retained =
+    /// sync`.
     comparing: Option<JoinHandle<()>>,
     /// The task that releases SUBACKs once the remote knows their subscriptions.
     confirming: JoinHandle<()>,
@@ -27,7 +28,8 @@ pub(super) struct Subscriber {
 #[derive(Clone)]
 enum LinkActor {
     Link(Addr<Replicator>),
-    /// The actor of an MQTT link. It also sends messages, since such a link has no pool.
+    /// The actor of a link with `protocol = mqtt`. It also sends messages, because such a link has
+    /// no separate connections for forwarding.
     Mqtt(Addr<MqttLink>),
     /// A sink only sends, so it has no subscribing actor.
     Sink,

@@ -108,6 +108,8 @@ pub struct ClaimRules {
 }
 
 impl ClaimRules {
+    /// Creates the rules; `expected` lists the required claims with their values.
+    ///
     /// # Errors
     /// When an expected value has an unknown placeholder.
     pub fn new(

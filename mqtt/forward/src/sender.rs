@@ -28,13 +28,14 @@ pub struct Limits {
     pub frame_bytes_max: usize,
     /// An item that stays unanswered for this long is written to the spool. Default: 500 ms.
     pub spool_delay: Duration,
-    /// While the peer is connected, a spooled message that came over a link is acknowledged only
-    /// after this time. Default: 5 s; a silent connection is closed sooner.
+    /// How long the acknowledgement to a remote is delayed if its message is only in the spool
+    /// although the peer is connected. This gives the peer time to answer first. Default: 5 s; the
+    /// connection to a silent peer is closed sooner.
     pub link_ack_delay: Duration,
     /// How long sending pauses after the peer answers [`BUSY`]. Default: 500 ms.
     pub pause: Duration,
-    /// Policy for a full queue. Default: drop the oldest. [`crate::eviction`] frees space shortly
-    /// before the limit, so the oldest message overall is dropped only in a traffic spike.
+    /// Which message a full queue drops. Default: the oldest. This applies only in a traffic spike,
+    /// because [`crate::eviction`] normally chooses messages to drop shortly before the limit.
     pub overflow: Overflow,
 }
 
@@ -79,7 +80,8 @@ struct Unanswered<T> {
     spool: SpoolState,
     elsewhere: bool,
     from_link: bool,
-    /// The item is being reassigned to another group member and is no longer sent to this peer.
+    /// Whether this shared-subscription message is being reassigned to another member of its group.
+    /// If so, it is no longer sent to this peer.
     reassigning: bool,
 }
 
@@ -96,16 +98,19 @@ pub struct Sender<T> {
     limits: Limits,
     next: u64,
     queue: Queue<Unanswered<T>>,
-    /// No publisher waits for an entry below this sequence number, so scans can start here.
+    /// No publisher waits for the outcome of an entry below this sequence number, so searches for
+    /// waiting publishers start here.
     first_awaited: u64,
-    /// Entries added between the last two ticks, whose messages still share their batch's buffer.
+    /// The sequence numbers of the entries added between the last two ticks. Their messages are
+    /// still slices of the buffer of the batch in which they were appended.
     sharing: Range<u64>,
     /// Lower bound on the sequence numbers of queued bursts; `None` if there are no bursts.
     first_burst: Option<u64>,
     /// The frame format that the peer can read.
     version: Version,
     up: bool,
-    /// The process at the other end of the most recent connection.
+    /// Identifies the peer's process on the most recent connection, to detect that the peer has
+    /// restarted.
     receiver: Option<Process>,
     /// When the connection was lost; `None` while it is up, and before the first one.
     down_since: Option<Instant>,
@@ -237,7 +242,8 @@ impl<T: Token> Sender<T> {
                 self.up = false;
                 self.down_since = Some(now);
                 if self.replicated {
-                    // Do not resend QoS 0: after a failover, the new primary cannot deduplicate it.
+                    // Drop the QoS 0 messages already sent instead of resending them, because after
+                    // a failover the new primary could not recognize them as duplicates.
                     self.drop_sent_qos_0();
                 }
             }
@@ -288,8 +294,9 @@ impl<T: Token> Sender<T> {
         out
     }
 
-    /// Copies messages that have been queued for a whole tick out of their batch's buffer.
-    /// Otherwise one message could pin the whole buffer, which the byte limit does not count.
+    /// Gives each message that has been queued for a whole tick its own allocation. Otherwise one
+    /// message could keep the shared buffer of its whole batch in memory, which the queue's byte
+    /// limit does not count.
     fn unshare(&mut self) {
         let Range { start, end } = self.sharing;
         for entry in self.queue.iter_mut_from(start).take_while(|it| it.item.sequence < end) {
@@ -417,7 +424,8 @@ impl<T: Token> Sender<T> {
         entry.spool != SpoolState::Not
     }
 
-    /// Trims the spool up to the oldest entry that still needs it.
+    /// Deletes from the spool everything before the oldest queued entry that is spooled; if there
+    /// is none, everything up to sequence number `answered`.
     fn forget(&mut self, answered: u64, out: &mut Vec<Command<T>>) {
         let oldest = self.queue.iter_from(0).find(|e| e.spool != SpoolState::Not);
         let upto = oldest.map_or(answered, |e| e.item.sequence - 1);

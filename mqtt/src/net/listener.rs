@@ -64,7 +64,8 @@ pub(crate) struct Gate {
     rate: Option<DefaultDirectRateLimiter>,
     total: AtomicUsize,
     pending: AtomicUsize,
-    /// Since when every new connection has found `pending` at its limit; `None` if it is below.
+    /// Since when every new connection has found the number of unauthenticated connections at its
+    /// limit; `None` if the last one found it below.
     full_since: Mutex<Option<Instant>>,
     lingering: Arc<Lingering>,
     by_address: Mutex<HashMap<IpAddr, usize>>,
@@ -102,8 +103,8 @@ impl Gate {
         }
     }
 
-    /// Waits until pending connections are below their limit, or have been at it for
-    /// [`CAPACITY_TIMEOUT`].
+    /// Waits until the number of unauthenticated connections is below its limit, or has been at the
+    /// limit for [`CAPACITY_TIMEOUT`].
     pub(crate) async fn wait_for_capacity(&self, limits: &ConnectionLimits, metrics: &Metrics) {
         let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_max;
         if !is_full() {
@@ -143,7 +144,8 @@ impl Gate {
             metrics.refused_total.inc();
             return None;
         }
-        // Behind a proxy, the address is counted later, once the PROXY header has been read.
+        // Apply the limit per IP address now, except behind a proxy: there the client's address is
+        // known only once the PROXY header has been read.
         let counted = limits.per_address_max > 0 && listener.config.proxy_timeout.is_none();
         if counted && !self.count_address(address, limits.per_address_max) {
             metrics.refused_address.inc();
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_limit_counts_only_unauthenticated_connections() {
+    fn authenticated_connections_do_not_count_against_the_pending_connection_limit() {
         let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
         let limits = ConnectionLimits { pending_max: 1, ..Default::default() };
         let address = IpAddr::from([127, 0, 0, 1]);
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn closing_a_connection_frees_its_per_address_slot() {
+    fn closed_connection_stops_counting_against_the_limit_per_ip_address() {
         let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
         let limits = ConnectionLimits { per_address_max: 1, ..Default::default() };
         let address = IpAddr::from([127, 0, 0, 1]);

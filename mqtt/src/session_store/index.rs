@@ -22,8 +22,9 @@ pub(super) struct Index {
     /// The sessions, ordered by their [`Journal::first`].
     firsts: BTreeMap<u64, Arc<str>>,
     open: OpenQos2,
-    /// The message references of sessions that were rewritten in the journal. They keep those
-    /// messages available until recovery has read all records.
+    /// The messages that sessions referred to before a full copy of their state replaced their
+    /// earlier journal records. These references keep the messages available until recovery has
+    /// read all records.
     remembered: OldReferences,
 }
 
@@ -52,8 +53,9 @@ impl OpenQos2 {
     }
 }
 
-/// The message references that a session held before its state was rewritten. Its new ops may need
-/// the same messages, so the references are released only after those ops are indexed.
+/// The messages that a session referred to before a full copy of its state replaced its earlier
+/// journal records. The new records may need the same messages, so the references are released only
+/// after those records are indexed.
 #[derive(Debug, Default)]
 pub(super) struct OldReferences {
     bodies: Vec<MessageId>,
@@ -70,10 +72,11 @@ impl OldReferences {
 /// The journal records that one session needs.
 #[derive(Debug, Default)]
 struct Journal {
-    /// Lower bound of the record numbers that this session needs.
+    /// This session needs no journal record with a number below this one.
     first: u64,
     meta: Option<u64>,
-    /// Long-lived records: subscription changes, and deliveries that a publisher may retransmit.
+    /// The numbers of the records that stay needed until the session is compacted: subscription
+    /// changes, and finished QoS 2 deliveries whose publisher may retransmit the message.
     long_lived: Vec<u64>,
     /// Unfinished deliveries, by their inbox sequence number.
     deliveries: hashbrown::HashMap<u64, Delivery>,
@@ -83,10 +86,12 @@ struct Journal {
 
 #[derive(Debug)]
 struct Delivery {
-    /// `None` after PUBREC: the client has the message, but the packet ID is still in use.
+    /// The message to deliver. `None` after PUBREC: the client has the message, but the packet ID
+    /// is still in use.
     message: Option<MessageId>,
     record: u64,
-    /// The record with the delivery's packet ID, once the message has been sent.
+    /// The number of the journal record that stores the delivery's packet ID; `None` until the
+    /// message is sent.
     sent: Option<u64>,
 }
 
@@ -150,8 +155,8 @@ impl OpIndexer<'_> {
                 self.journal.keep_record(record)
             }
             JournalOp::Enqueued(entry) => {
-                // Take this reference before releasing the replaced delivery, which may use the
-                // same body.
+                // Count the reference to the message body first, because releasing the replaced
+                // delivery could otherwise free a body that both use.
                 self.bodies.need(entry.message);
                 let delivery = Delivery { message: Some(entry.message), record, sent: None };
                 let before = self.journal.deliveries.insert(entry.seq, delivery);
@@ -252,8 +257,9 @@ impl Index {
         }
     }
 
-    /// Clears a session's records before its state is rewritten. Returns its old references, to be
-    /// passed to [`Index::settle`] once the new ops are indexed.
+    /// Forgets a session's journal records, because a full copy of its state replaces them from
+    /// record `sequence` on. Returns the session's old message references, to be passed to
+    /// [`Index::settle`] once the new records are indexed.
     pub(super) fn reset(&mut self, client_id: &Arc<str>, sequence: u64) -> OldReferences {
         let new = Journal { first: sequence, ..Journal::default() };
         let before = self.sessions.insert(client_id.clone(), new).unwrap_or_default();
@@ -269,7 +275,8 @@ impl Index {
         }
     }
 
-    /// Releases the message references that a session held before its state was rewritten.
+    /// Releases the message references of a session's old journal records, once the full copy of
+    /// its state that replaces those records is indexed.
     pub(super) fn settle(&mut self, before: OldReferences) {
         for id in before.bodies {
             self.bodies.release(id);
@@ -283,13 +290,14 @@ impl Index {
         }
     }
 
-    /// Keeps the message references of a rewritten session until recovery has read the whole
-    /// journal.
+    /// Keeps the message references of a session's replaced journal records until recovery has read
+    /// the whole journal.
     pub(super) fn remember(&mut self, before: OldReferences) {
         self.remembered.extend(before);
     }
 
-    /// Ends recovery, and releases the old message references of rewritten sessions.
+    /// Ends recovery, and releases the message references that `remember` kept for replaced journal
+    /// records.
     pub(super) fn settle_remembered(&mut self) {
         let before = std::mem::take(&mut self.remembered);
         self.settle(before);
@@ -319,10 +327,11 @@ impl Index {
         body.into_iter().chain(session).min()
     }
 
-    /// The session that needs the oldest record; `None` if a needed body is older.
+    /// The client ID of the session that needs the oldest journal record; `None` if a message body
+    /// that is still needed is older.
     ///
-    /// Cost: linear in the deliveries of each examined session. Their lower bounds are updated,
-    /// which moves them back in the order.
+    /// The cost is linear in the deliveries of each examined session. Each one's `first` is raised
+    /// to the oldest record that it really needs, so that later calls skip it.
     pub(super) fn oldest_session(&mut self) -> Option<Arc<str>> {
         loop {
             let (&first, client_id) = self.firsts.first_key_value()?;
@@ -338,7 +347,8 @@ impl Index {
                     self.firsts.remove(&first);
                     self.firsts.insert(needed, client_id);
                 }
-                // The session needs no record: its ops belong to an unknown or ended session.
+                // Drop the session from the index, because it needs no record: it is unknown or has
+                // ended.
                 None => self.forget(&client_id),
             }
         }
@@ -373,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn body_relocated_after_its_delivery_record_is_still_needed() {
+    fn recovery_keeps_a_message_body_stored_later_than_the_delivery_that_needs_it() {
         let mut index = Index::default();
         let id = MessageId([1; 16]);
         index.ops(&"a".into(), &[enqueued(1, 1)], 0);
@@ -422,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_only_the_needed_ops_of_a_record() {
+    fn compaction_keeps_only_the_ops_of_a_journal_record_that_the_session_still_needs() {
         let mut index = Index::default();
         let mut ops = vec![meta(), enqueued(1, 1), enqueued(2, 2)];
         index.ops(&"a".into(), &ops, 0);

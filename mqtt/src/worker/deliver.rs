@@ -20,8 +20,9 @@ use crate::ports::{BUSY, Outcome};
 const PUMP_BYTES: usize = 64 * 1024;
 /// Payloads of at least this size are written without a copy, at the cost of an extra system call.
 const UNCOPIED_FROM: usize = 16 * 1024;
-/// From this many matching sessions on, a worker clones a message that other threads also hold.
-/// Otherwise the threads would contend on its reference count for every session.
+/// If a message matches at least this many of a worker's sessions and other threads also hold it,
+/// the worker clones it. Otherwise the threads would contend on its reference count for every
+/// session.
 const COPIED_FROM: usize = 8;
 
 impl Worker {
@@ -48,8 +49,8 @@ impl Worker {
         }
     }
 
-    /// Returns this worker's sessions that have a plain subscription matching the message. The
-    /// caller must return the list to `scratch` for reuse.
+    /// Returns this worker's sessions that have a non-shared subscription matching the message. The
+    /// caller must put the list back into `self.scratch.matches`, so that its memory is reused.
     #[inline]
     pub(super) fn plain_matches(&mut self, message: &Message) -> Vec<(u32, MatchedOptions)> {
         let mut matches = std::mem::take(&mut self.scratch.matches);
@@ -106,7 +107,8 @@ impl Worker {
         }
     }
 
-    /// Offers the message to one session. Returns the reason if the session dropped it.
+    /// Tries to add the message to one session's inbox. Returns the reason if the session dropped
+    /// it.
     pub(super) fn offer(
         &mut self,
         index: u32,
@@ -131,9 +133,9 @@ impl Worker {
             return None;
         }
         let slot = self.slots.at_mut(index)?;
-        // Deduplicate only plain deliveries. A shared-group delivery is independent of the plain
-        // one and takes a single path, so a session move cannot duplicate it. If it arrives again,
-        // it is a deliberate redelivery.
+        // Check for duplicates only on non-shared subscriptions. A message for a shared group takes
+        // a single path, so moving the session cannot duplicate it; if it arrives again, it is a
+        // deliberate redelivery.
         let plain = options.shared.is_none();
         if plain && slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
             self.store.await_copies(ticket, &mut self.tickets);
@@ -150,7 +152,8 @@ impl Worker {
         }
         let once = plain && qos == QoS::ExactlyOnce;
         let client_id = slot.session.client_id();
-        // Retained replays have no ticket and skip this check: each new subscription gets them.
+        // Skip the journal's duplicate check for retained messages (they have no ticket), because
+        // each new subscription must get them.
         let is_journaled = || ticket.is_some() && self.shared.has_received(message.id, client_id);
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
@@ -168,8 +171,8 @@ impl Worker {
         self.after_offer(key, delivered, message, ticket)
     }
 
-    /// Updates the metrics and the journal, and schedules sending, after a session was offered a
-    /// message.
+    /// Updates the metrics and the journal, and schedules sending, after a session has queued or
+    /// dropped a message.
     #[inline]
     fn after_offer(
         &mut self,
@@ -182,7 +185,8 @@ impl Worker {
         let mut dropped = None;
         let behind =
             message.origin.link().filter(|_| slot.conn.is_some() && !slot.session.is_half_empty());
-        // For a connected session, messages evicted by this one are counted later, in `pump`.
+        // Collect the session's drop counts now, unless it queued the message for a connected
+        // client: then `pump` collects them when it sends.
         let drops = if delivered == Delivered::Queued && slot.conn.is_some() {
             Drops::default()
         } else {
@@ -313,7 +317,8 @@ impl Worker {
         self.shared.metrics.messages_sent.add(sent);
     }
 
-    /// Resumes sending to a stalled connection, for example after its write buffer has drained.
+    /// Resumes sending messages to a client whose connection could take no more output, for example
+    /// after its write buffer has drained.
     pub(crate) fn unstall(&mut self, key: SlotKey, number: u64) {
         if let Some(slot) = self.slots.get_mut(key)
             && let Some(conn) = slot.conn.as_mut().filter(|conn| conn.number == number)

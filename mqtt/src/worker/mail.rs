@@ -46,7 +46,7 @@ pub(crate) struct Delivery {
 #[derive(Debug)]
 pub(crate) struct DeliveryRest {
     pub(crate) messages: BurstRest,
-    /// One ticket per message; empty for QoS 0.
+    /// The ticket of each message in `messages`; empty for QoS 0.
     pub(crate) tickets: Vec<TicketAddress>,
 }
 
@@ -87,26 +87,31 @@ pub(crate) enum Mail {
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
     },
-    /// The outcomes from a peer or link for these tickets.
+    /// The outcomes of messages that this worker forwarded to a peer or link, with the tickets that
+    /// wait for them.
     External {
         tickets: Vec<u32>,
         outcomes: Option<Outcomes>,
     },
-    /// The verdicts of `linking` on one connection's control publishes.
+    /// The responses of the linking subsystem to one connection's link protocol publishes, such as
+    /// handshakes and route updates.
     Verdicts {
         connection: u64,
         key: SlotKey,
-        /// The acknowledgement flow of each publish in the batch; `None` for QoS 0.
+        /// For each of the publishes, the ID under which its PUBACK or PUBREC is pending; `None`
+        /// for QoS 0.
         flows: Vec<Option<FlowId>>,
         verdicts: Option<Vec<Verdict>>,
     },
-    /// The route changes up to this batch number have become visible, or have failed.
+    /// This worker's route changes up to this batch number now apply to all publishers in the
+    /// cluster, or have failed.
     Routes {
         batch: u64,
         outcome: RouteOutcome,
     },
     Stored(Stored),
-    /// Removes a session that another worker takes over. The reply is the session, if it is kept.
+    /// Removes a session because a connection on another worker takes it over. With `keep`, the
+    /// reply carries the session's state; otherwise the session ends.
     GiveUp {
         client_id: Arc<str>,
         keep: bool,

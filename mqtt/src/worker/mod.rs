@@ -146,7 +146,8 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     fn arm(&self) {
-        // Take the waker, so that a flush cannot wake its own task and shorten its yield.
+        // Wake the flush task and remove its waker. A flush that schedules another one then cannot
+        // wake its own task, which would run it again before other tasks.
         if !self.due.replace(true)
             && let Some(waker) = self.waker.take()
         {
@@ -247,7 +248,8 @@ impl Worker {
 
     fn on_mail(&mut self, mail: Mail) {
         match mail {
-            // Handled in `run`, because spawning needs the worker to be unborrowed.
+            // Do nothing: `run` handles this mail, because the worker must not be borrowed while
+            // the task is spawned.
             Mail::Spawn(_) => {}
             Mail::Deliver(batch) => self.on_deliveries(batch),
             Mail::Answers(answers) => {
@@ -265,9 +267,11 @@ impl Worker {
             Mail::Stored(stored) => self.on_stored(stored),
             Mail::GiveUp { client_id, keep, reply } => {
                 let session = self.give_up(&client_id, keep);
-                // Remove the routes before replying, so that the new connection cannot match them.
+                // Remove the session's routes before replying, so that what the client publishes on
+                // its new connection is not routed to this worker.
                 self.send_routes();
-                // If the claiming connection has ended, the session is dropped with the reply.
+                // Ignore a send error: the new connection has ended, and the session is then
+                // dropped.
                 let _ = reply.send(session);
             }
             Mail::Task(task) => task(self),
@@ -315,7 +319,8 @@ async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
     loop {
         flusher.due().await;
         worker.borrow_mut().catch_panic(Worker::flush);
-        // A session with more to send triggers the next tick at once, so yield to sockets and mail.
+        // Let the socket and mailbox tasks run if a session has more to send, because that session
+        // starts the next tick at once.
         if worker.borrow().outbox.has_dirty() {
             tokio::task::yield_now().await;
         }

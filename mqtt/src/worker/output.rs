@@ -20,7 +20,7 @@ const FIRST_BYTES: usize = 128;
 pub(crate) struct Output {
     pub(crate) io: IoRef,
     plain: Option<PlainSocket>,
-    /// Set for a link that has accepted compression.
+    /// Compresses the output. Set only on a link's connection that has negotiated compression.
     pub(super) compressor: Option<Box<Compressor>>,
     /// Responses buffered in this tick. The buffer is freed between ticks.
     unsent: Vec<u8>,
@@ -89,7 +89,8 @@ impl Output {
             IoSlice::advance_slices(&mut rest, written);
         }
         if !rest.is_empty() {
-            // An error means that the socket is gone; its task ends the connection.
+            // Ignore errors: they mean that the socket is gone, and its task then ends the
+            // connection.
             let _ =
                 self.io.with_write_buf(|out| rest.iter().for_each(|it| out.extend_from_slice(it)));
             let _ = self.io.send_buf();

@@ -34,7 +34,8 @@ impl Worker {
                 }
                 Update::Ended => {}
             }
-            // Remove the old version last, so that routes used by both versions stay in place.
+            // Remove the session's previous state only after adding the new one, so that routes
+            // used by both stay in place.
             before.and_then(|key| self.remove(key));
         }
         self.send_routes();
@@ -59,9 +60,9 @@ impl Worker {
         key
     }
 
-    /// Starts the expiry timers of the recovered sessions, where this run's clock is comparable to
-    /// the previous run's. Otherwise only the directory ends them
-    /// ([`BrokerHandle::recovered_sessions`]).
+    /// Starts the expiry timers of the recovered sessions. A session gets no timer if its offline
+    /// time is unknown, because the expiry clock did not continue from the previous run. It then
+    /// ends only when it expires in the directory ([`BrokerHandle::recovered_sessions`]).
     ///
     /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
     pub(crate) fn end_recovery(&mut self) {
@@ -73,7 +74,8 @@ impl Worker {
             let meta = slot.session.meta();
             let away_ms = match meta.offline_since_ms {
                 Some(since) => was_resumed.then(|| now_ms.saturating_sub(since)),
-                // The client was connected when the last run ended, so it is offline from now on.
+                // Record the client as offline from now on, because it was still connected when the
+                // previous run ended.
                 None => {
                     let meta = SessionMeta { offline_since_ms: Some(now_ms), ..meta.clone() };
                     self.scratch.ops.push(JournalOp::Meta(meta));

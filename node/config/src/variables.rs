@@ -1,10 +1,11 @@
-//! Tracks keys that a file defines only for use in its own substitutions.
+//! Tracks the keys that a configuration file defines only as variables for its own `${…}`
+//! substitutions.
 
 use std::collections::HashSet;
 
 use crate::origin::KeyPath;
 
-/// The keys that a file's substitutions refer to.
+/// The keys that the `${…}` substitutions of a configuration file refer to.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Variables {
     targets: HashSet<KeyPath>,
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ancestors_and_descendants_of_a_target_count_as_referenced() {
+    fn keys_above_and_below_a_substituted_config_key_count_as_referenced() {
         let mut variables = Variables::default();
         variables.add(KeyPath::of("a.b.c"));
         variables.add(KeyPath::of("a.b.d"));

@@ -25,8 +25,9 @@ use crate::wiring::links::LinkPort;
 /// The home ID of a broker instance that only relays clients (a gateway). No node has this ID, so
 /// every route is treated as non-local.
 const NO_HOME: NodeId = 0;
-/// Offset added to a replicated home's epoch to form the incarnation of its route announcements. It
-/// exceeds any node's restart count, which is the incarnation of an unreplicated home.
+/// A replicated home announces its routes with an incarnation number of its epoch plus this offset.
+/// An unreplicated home uses its node's restart count, which is always lower, so announcements made
+/// after replication began supersede the earlier ones.
 const EPOCH_INCARNATIONS: u64 = 1 << 32;
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
@@ -54,7 +55,8 @@ struct Planned {
     inherited: Inherited,
 }
 
-/// A standby broker instance that is ready to serve one epoch of a home from one journal.
+/// A broker instance that is started in advance, so that it can quickly begin to serve a home. It
+/// is valid only for this epoch and this journal of the home.
 pub(super) struct Prepared {
     pub(super) standby: Standby,
     planned: Planned,

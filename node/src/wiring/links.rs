@@ -311,8 +311,8 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // Conversion fails only for an invalid topic, which was checked earlier. Such a record
-        // would count as having no subscribers.
+        // Convert the link's records into broker messages. One with an invalid topic would get the
+        // outcome "no subscribers", but topics were already checked.
         let now = (spanmq_clock::wall_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
@@ -353,8 +353,8 @@ impl Learnt for LinkingPorts {
     fn routes_visible(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            // Ignore a timeout: the routes are stored anyway, and by then the remote has stopped
-            // holding back its client's SUBACK for them.
+            // Wait until all nodes use the remote's new routes. Ignore a timeout: the routes are
+            // stored anyway, and the remote no longer delays its client's SUBACK for them by then.
             let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
         })
     }
@@ -415,7 +415,8 @@ impl Leader for LinkingPorts {
     fn remote_nodes(&self, remote: &str) -> usize {
         let state = self.raft.state();
         let actors = state.remotes().peer(remote).into_iter().flat_map(|peer| peer.actors());
-        // EMQX also has an actor for its persistent sessions, whose name is not that of a node.
+        // Count only remote actors with a node name (`NAME@HOST`), which leaves out EMQX's extra
+        // actor for persistent sessions. Also skip the actors of link tests.
         actors.filter(|(name, _)| name.contains('@') && !name.starts_with(PROBE_ACTOR)).count()
     }
 

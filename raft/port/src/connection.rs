@@ -89,7 +89,8 @@ impl FrameIo {
     /// Moves the socket from the tokio runtime that created it to the current runtime.
     pub(crate) fn move_here(&mut self) -> io::Result<()> {
         if let Some(socket) = self.io.socket() {
-            // The TLS stream does not release its socket, so replace the socket with a duplicate.
+            // Register a duplicate of the socket with this runtime and swap it in, because the
+            // original cannot be moved out of the TLS stream.
             *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         }
         Ok(())
@@ -293,7 +294,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
                         break;
                     }
                 }
-                // Take one large frame at a time, so that a small frame waits for at most one.
+                // Take one low-priority frame at a time, so that a priority frame waits for at most
+                // one.
                 one = recv_one(&mut rest) => match one {
                     Some(frame) => self.push(&frame),
                     None => rest = None,

@@ -171,8 +171,8 @@ impl RequestError {
     }
 }
 
-/// The wire's connection ended. The caller opens a new session and resends the unacknowledged
-/// frames.
+/// The error for a wire whose connection has ended. The caller opens a new wire and resends the
+/// unacknowledged frames.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the wire is closed: {reason}")]
 pub struct WireClosed {

@@ -81,7 +81,8 @@ pub(crate) fn wire_len(body_len: usize) -> usize {
 pub(crate) fn encode_parts(out: &mut BytesMut, kind: FrameKind, head: &[u8], body: &[u8]) {
     let body_len = head.len() + body.len();
     out.reserve(wire_len(body_len));
-    // Senders check the size against `frame_bytes_max`, so this never saturates.
+    // Write the length. It always fits into a u32, because senders check it against
+    // `frame_bytes_max`.
     out.put_u32(u32::try_from(body_len).unwrap_or(u32::MAX).saturating_add(HEAD_BYTES));
     out.put_u8(FRAME_VERSION);
     out.put_u8(kind as u8);

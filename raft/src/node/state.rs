@@ -52,7 +52,8 @@ impl RaftNode {
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
         let core = self.0.core.clone();
         let request = LeaderRequest::visible(&core.consensus, index, without);
-        // Allow for a lagging member's lease to expire, plus one more lease after a leader change.
+        // Set the timeout long enough for a lagging member's lease to expire, plus one more lease
+        // period in case the leader changes.
         let limit = core.options.lease * 2 + core.options.lag_max + core.options.propose_timeout;
         let waited = self.0.handle.spawn(async move { core.client.ask(request, limit).await });
         match waited.await {
@@ -120,7 +121,8 @@ impl RaftNode {
         self.0.core.reconfigurer.withhold_routes()
     }
 
-    /// Ends the withholding of routes: from now on, all routes must be in the replicated state.
+    /// Revokes the permission that lets a single-node cluster keep its routes out of the replicated
+    /// state. From now on, all routes must be stored there.
     pub fn need_routes(&self) {
         self.0.core.reconfigurer.need_routes();
     }

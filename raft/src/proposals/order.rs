@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switch_between_local_and_forwarded_writes_waits_for_batches_in_flight() {
+    fn gaining_or_losing_leadership_delays_new_batches_until_those_in_flight_end() {
         let mut order = Order::<&str>::new();
         assert_eq!(order.mode(true, true), Some(Mode::Direct));
         assert_eq!(order.mode(true, false), Some(Mode::Direct));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_batches_are_retried_in_order_before_new_ones() {
+    fn batches_unanswered_by_a_lost_leader_are_retried_in_order_before_new_ones() {
         let mut order = Order::new();
         order.mode(true, true);
         assert_eq!([1, 2, 3].map(|number| order.begin(number)), [1, 1, 1]);

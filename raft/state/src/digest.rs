@@ -88,7 +88,7 @@ mod tests {
     const FIXED: u64 = 8_588_877_258_078_118_588;
 
     #[test]
-    fn similar_inputs_and_lengths_have_distinct_hashes() {
+    fn inputs_differing_only_in_kind_value_or_length_have_distinct_hashes() {
         let (mut numbers, mut texts) = (HashSet::new(), HashSet::new());
         for kind in 0..4 {
             for n in 0..1000u64 {

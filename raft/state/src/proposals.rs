@@ -56,8 +56,8 @@ impl Proposals {
         self.proposers.get(&node).map(|known| (known.incarnation, known.last))
     }
 
-    /// Stores the replies of a newly applied batch and returns them, preceded by the reply to its
-    /// header.
+    /// Stores the replies to the commands of a newly applied batch. Returns them, preceded by the
+    /// reply to the `Numbered` command that starts the batch.
     pub(crate) fn note(&mut self, of: &Numbered, index: u64, replies: Vec<Reply>) -> Vec<Reply> {
         let proposer = self.proposers.entry(of.node).or_default();
         if proposer.incarnation != of.incarnation {

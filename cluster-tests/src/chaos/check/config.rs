@@ -105,7 +105,8 @@ fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
         .filter(|o| o.outcome != Outcome::Unknown || o.invoke.op != Op::LinkRead)
         .take(SEARCHED_MAX)
         .collect();
-    // Sort so that the stack tries operations in completion order, which is nearly always valid.
+    // Sort by descending end time, so that the stack-based search first tries the operations in the
+    // order in which they completed. That order is nearly always a valid linearization.
     open.sort_by_key(|operation| Reverse(operation.end_us()));
     let certain = open.iter().filter(|o| o.outcome != Outcome::Unknown).count();
     let mut visited: HashSet<(Vec<u64>, Register)> = HashSet::new();
@@ -123,7 +124,8 @@ fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
             continue;
         }
         let is_taken = |at: usize| taken[at / 64] >> (at % 64) & 1 == 1;
-        // An operation cannot be next if another remaining operation ended before it began.
+        // Find the earliest end time of the remaining operations. One that began after it cannot be
+        // next in the linearization, and is skipped.
         let bound = (0..open.len()).filter(|at| !is_taken(*at)).map(|at| open[at].end_us()).min();
         for at in (0..open.len()).filter(|at| !is_taken(*at)) {
             if Some(open[at].start_us()) > bound {
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn linearizable_reads_and_writes_pass() {
+    fn checker_accepts_linearizable_reads_and_writes() {
         let history = sorted(&[
             done(1, 2, "p", Op::LinkCreate, 1, 10),
             done(3, 6, "p", Op::LinkUpdate, 2, 11),
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_read_fails_both_the_revision_check_and_the_linearizability_search() {
+    fn checker_reports_a_stale_read_by_revision_and_by_linearizability_search() {
         let history = sorted(&[
             done(1, 2, "p", Op::LinkCreate, 1, 10),
             done(3, 4, "p", Op::LinkUpdate, 2, 11),
@@ -188,14 +190,14 @@ mod tests {
     }
 
     #[test]
-    fn two_values_for_one_revision_are_a_violation() {
+    fn checker_reports_two_link_configurations_with_the_same_revision() {
         let history =
             sorted(&[done(1, 4, "p", Op::LinkCreate, 1, 10), done(2, 5, "q", Op::LinkRead, 2, 10)]);
         assert!(check(&history).iter().any(|v| v.text.contains("revision 10 is")));
     }
 
     #[test]
-    fn two_successful_creates_of_the_same_link_are_a_violation() {
+    fn checker_reports_two_successful_creates_of_the_same_link() {
         let history = sorted(&[
             done(1, 5, "p", Op::LinkCreate, 1, 10),
             done(2, 6, "q", Op::LinkCreate, 2, 11),
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn write_with_unknown_outcome_may_apply_late_or_never() {
+    fn checker_lets_a_write_with_unknown_outcome_apply_late_or_never() {
         for read in [(1, 10), (2, 11)] {
             let mut history = sorted(&[done(1, 2, "p", Op::LinkCreate, 1, 10)]);
             history.push(event(3, Kind::Invoke, "p", Op::LinkUpdate, "x", json!({"value": 2})));

@@ -64,7 +64,7 @@ fn message_larger_than_the_byte_rate_passes_and_delays_the_next() -> Result<()> 
 }
 
 #[test]
-fn throttled_client_disconnect_delivers_pending_messages_and_no_will() -> Result<()> {
+fn rate_limited_client_that_disconnects_loses_no_publish_and_triggers_no_will() -> Result<()> {
     let cluster = limited(1, r#"messages_rate = "20/s""#)?;
     let mut reader = reader(&cluster)?;
     let (mut brief, _) = Client::connect(

@@ -119,7 +119,7 @@ fn handshake_is_answered_only_after_raft_applies_it() {
 }
 
 #[test]
-fn handshake_refusals_follow_spec_order_and_keep_the_connection() {
+fn refused_handshake_reports_the_first_failed_check_and_keeps_the_connection() {
     let disabled = || Some(LinkFacts { enabled: false, ..link() });
     let cases = [
         (None, "cl.wrong", "unknown_cluster"),
@@ -187,7 +187,7 @@ fn route_batch_is_acknowledged_only_after_raft_applies_it() {
 }
 
 #[test]
-fn control_topics_shared_and_malformed_filters_are_never_learnt() {
+fn remote_routes_for_link_control_topics_shared_or_malformed_filters_are_ignored() {
     let mut connection = accepted();
     let filters = ["$LINK/#", "$LINK/cluster/msg/x", "$share/g/t", "a/#/b", "", "t/+", "$SYS/#"];
     let commands = feed(&mut connection, publish(batch("n1@x", 1000, &filters)));
@@ -270,7 +270,7 @@ fn every_protocol_error_closes_the_connection_w25() {
 }
 
 #[test]
-fn an_operation_before_the_handshake_is_a_protocol_error() {
+fn route_operation_before_the_handshake_is_a_protocol_error() {
     let mut fresh = connection();
     assert_protocol_error(&feed(&mut fresh, publish(batch("n1@x", 1000, &["t"]))));
     let mut waiting = connection();
@@ -308,7 +308,7 @@ fn unauthorized_client_gets_0x87_and_stays_connected() {
 }
 
 #[test]
-fn trailing_bytes_are_logged_and_the_operation_is_processed() {
+fn control_message_with_trailing_bytes_is_logged_and_still_processed() {
     let mut connection = accepted();
     let mut payload = heartbeat("n1@x", 1000).to_vec();
     payload.push(0);
@@ -319,7 +319,7 @@ fn trailing_bytes_are_logged_and_the_operation_is_processed() {
 }
 
 #[test]
-fn too_many_pending_proposals_close_the_connection() {
+fn too_many_route_batches_waiting_for_raft_close_the_connection() {
     let mut connection = accepted();
     let batch = || publish(batch("n1@x", 1000, &["t"]));
     for _ in 0..64 {

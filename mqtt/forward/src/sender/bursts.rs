@@ -63,8 +63,8 @@ impl<T: Token> Unanswered<T> {
         let mut others = Vec::new();
         if let Some(rest) = self.item.rest.take() {
             for (index, record) in (1..).zip(rest.records(&self.item.message)) {
-                // This node encoded the burst, so decoding should not fail. If it does, the peer
-                // refuses the resulting empty record.
+                // Use an empty message if decoding fails; the peer then refuses it. That should not
+                // happen, because this node encoded the burst.
                 let message = record.map(Bytes::from).unwrap_or_default();
                 let sequence = self.item.sequence + index as u64;
                 let item = Item { sequence, message, ..self.item.clone() };

@@ -18,7 +18,7 @@ fn a_delivery_has_the_lower_qos_of_publish_and_subscription() {
 
 // [MQTT-3.3.4-2] [MQTT-3.3.4-3] [MQTT-3.3.4-4] [MQTT311-3.3.5-1]
 #[test]
-fn overlapping_subscriptions_give_one_copy_with_highest_qos_and_all_ids() {
+fn overlapping_filters_deliver_once_with_highest_qos_and_all_subscription_ids() {
     let subscription = |qos, id| SubscriptionOptions { qos, id, ..Default::default() };
     let mut matched = subscription(QOS0, Some(7)).matched(false).unwrap();
     matched.merge(&subscription(QOS2, None).matched(false).unwrap());
@@ -105,7 +105,7 @@ fn messages_are_sent_in_arrival_order_across_qos_levels() {
 
 // [MQTT-3.3.4-9] [MQTT-3.3.4-10] [MQTT-4.9.0-1] [MQTT-4.9.0-2]
 #[test]
-fn a_full_window_holds_qos_1_and_2_back_but_not_qos_0() {
+fn reaching_receive_maximum_holds_back_qos_1_and_2_but_not_qos_0() {
     let terms = ConnectTerms { receive_max: 2, ..v5(SessionExpiry::AtClose) };
     let mut rig = Rig::new(Limits::default(), &terms);
     for (number, qos) in [(1, QOS1), (2, QOS2), (3, QOS1), (4, QOS0)] {
@@ -118,7 +118,7 @@ fn a_full_window_holds_qos_1_and_2_back_but_not_qos_0() {
 
 // [MQTT-4.9.0-2]
 #[test]
-fn qos_2_flow_occupies_the_window_until_pubcomp() {
+fn qos_2_message_counts_against_receive_maximum_until_pubcomp() {
     let terms = ConnectTerms { receive_max: 1, ..v5(SessionExpiry::AtClose) };
     let mut rig = Rig::new(Limits::default(), &terms);
     rig.deliver(1, QOS2);
@@ -132,7 +132,7 @@ fn qos_2_flow_occupies_the_window_until_pubcomp() {
 
 // [MQTT-2.2.1-4]
 #[test]
-fn a_packet_id_is_not_used_again_while_its_flow_is_open() {
+fn packet_id_is_not_reused_until_its_message_is_fully_acknowledged() {
     let mut rig = Rig::clean();
     rig.deliver(1, QOS1);
     assert_eq!(rig.pumped(), [(1, 1, false)]);
@@ -200,7 +200,7 @@ fn non_persistent_session_writes_no_journal() {
 }
 
 #[test]
-fn session_is_send_and_sync() {
+fn session_type_implements_send_and_sync() {
     fn plain_data<T: Send + Sync>() {}
     plain_data::<crate::Session>();
 }

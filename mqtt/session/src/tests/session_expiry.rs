@@ -15,7 +15,7 @@ fn session_expires_one_interval_after_its_connection_closes() {
 }
 
 #[test]
-fn expiry_cap_reduces_longer_and_infinite_intervals() {
+fn session_expiry_interval_is_limited_to_the_configured_maximum() {
     let cap = Some(100);
     assert_eq!(SessionExpiry::from_v5(Some(99), cap), SessionExpiry::After(99));
     assert_eq!(SessionExpiry::from_v5(Some(101), cap), SessionExpiry::After(100));

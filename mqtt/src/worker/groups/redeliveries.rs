@@ -1,4 +1,5 @@
-//! Tracks the messages that disconnected group members are passing to other members.
+//! Tracks the shared-subscription messages that are on their way from the session of a disconnected
+//! group member to another member.
 
 use hashbrown::HashMap;
 use spanmq_session::Redispatch;
@@ -16,7 +17,8 @@ struct Redelivery {
 #[derive(Default)]
 pub(crate) struct Redeliveries {
     open: slab::Slab<Redelivery>,
-    /// The indexes in `open` that are not cancelled, by session and oldest first.
+    /// For each session, the indexes in `open` of its redeliveries that are not cancelled, oldest
+    /// first.
     by_session: HashMap<SlotKey, Vec<u32>>,
 }
 
@@ -25,7 +27,8 @@ impl Redeliveries {
         self.open.is_empty()
     }
 
-    /// Records that a message has left a session. Returns the index for [`Self::end`].
+    /// Records that a session's shared-subscription message is on its way to another group member.
+    /// Returns the index for [`Self::end`].
     pub(crate) fn begin(&mut self, key: SlotKey, back: Redispatch) -> u32 {
         let index = self.open.insert(Redelivery { key, back: Some(back) });
         let index = u32::try_from(index).expect("fewer than 2^32 messages");

@@ -102,8 +102,8 @@ impl Peers for OutsidePort {
         done.answer(Outcomes::Each(outcomes));
     }
 
-    /// Waits until this node's earlier wills for the client are published. Other nodes count as
-    /// dead.
+    /// Waits until the wills of the client's earlier connections to this node are published.
+    /// Returns its unpublished wills on other nodes, which this test double treats as dead.
     fn former_wills(
         &self,
         client_id: Arc<str>,

@@ -51,7 +51,8 @@ impl Sessions {
         self.shards.of(client_id).sessions.get(client_id)
     }
 
-    /// Up to `limit` sessions after `after`, in shard order; the last id is the next `after`.
+    /// Up to `limit` sessions that follow the client ID `after`, in shard order. Pass the last
+    /// returned client ID as `after` to get the next page.
     #[must_use]
     pub fn page(&self, after: Option<&str>, limit: usize) -> Vec<(&Arc<str>, &Session)> {
         page(&self.shards, |shard| shard.sessions.iter(), after, limit)

@@ -47,7 +47,8 @@ struct Node {
     applied: usize,
     held: Option<Held>,
     pending: Option<Pending>,
-    /// The queues fetched for claims, kept on disk until the log shows whether the claim succeeded.
+    /// The message queues that this node fetched from previous owners, by the epoch of its claim.
+    /// They stay on disk until the log shows whether the claim succeeded.
     fetched: BTreeMap<Epoch, BTreeSet<u32>>,
     orphans: BTreeMap<Epoch, BTreeSet<u32>>,
 }
@@ -116,8 +117,8 @@ impl World {
                             node.pending = Some(Pending { epoch: claim.epoch, from });
                         }
                     } else if mine {
-                        // This node is the owner at once: the session is new, or it is already
-                        // here.
+                        // Make this node the owner at once, because the session is new or is
+                        // already on this node.
                         let held = node.held.get_or_insert_default();
                         (held.epoch, held.frozen) = (claim.epoch, false);
                         node.pending = None;
@@ -211,8 +212,8 @@ impl World {
     fn crash(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.alive = false;
-        // Only the pending claim is in memory. The held and fetched state is on disk; a claimant
-        // that proposed `Installed` before persisting it would lose the session in a crash.
+        // Lose only the pending claim, because `held` and `fetched` model data on disk. A claimant
+        // that proposed `Installed` before persisting them would lose the session in a crash.
         node.pending = None;
     }
 
@@ -247,8 +248,8 @@ fn run(seed: u64) -> World {
     for message in 0..STEPS as u32 {
         let at = rng.below(NODES);
         let alive = world.nodes[at].alive;
-        // Applies and fetches are more frequent than claims and crashes, so that most takeovers
-        // complete and most runs have several.
+        // Pick a random step. Applying log entries and fetching the session are more likely than
+        // connects and crashes, so that most takeovers complete and most runs have several.
         match rng.below(40) {
             0 if alive => world.connect(at),
             1..=15 if alive => world.apply_next(at),
@@ -276,7 +277,7 @@ fn random_takeovers_end_with_one_owner_and_no_lost_messages() {
         late_batches += world.late_batches;
         messages += world.accepted.len();
     }
-    // The test is meaningful only if the schedules produced enough takeovers, late batches and
-    // messages.
+    // Check that the random runs covered enough takeovers, messages, and transfers of a former
+    // owner's leftover messages (`late_batches`).
     assert!(takeovers > 3000 && late_batches > 300 && messages > 30_000);
 }

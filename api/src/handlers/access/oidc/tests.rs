@@ -74,7 +74,7 @@ fn log_in(role_claim: &str, token: Value, info: Value) -> Result<(String, Role),
 }
 
 #[test]
-fn role_claim_may_be_a_list_a_string_nested_or_named_by_url() {
+fn role_is_read_from_a_list_claim_string_claim_nested_claim_or_claim_named_by_a_url() {
     for (name, claims) in [
         ("groups", json!({ "groups": ["staff", "ops"] })),
         ("groups", json!({ "groups": "ops" })),
@@ -88,7 +88,7 @@ fn role_claim_may_be_a_list_a_string_nested_or_named_by_url() {
 }
 
 #[test]
-fn login_without_a_listed_group_is_refused() {
+fn login_is_refused_if_none_of_the_users_groups_maps_to_a_role() {
     for claims in [json!({}), json!({ "groups": [] }), json!({ "groups": ["devops", "OPS"] })] {
         assert!(matches!(log_in("groups", claims, Value::Null), Err(Failure::NoRole(_))));
     }
@@ -124,7 +124,7 @@ fn id_token_needs_matching_issuer_audience_nonce_and_lifetime() {
 }
 
 #[test]
-fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
+fn oidc_discovery_allows_a_trailing_slash_but_rejects_another_issuer_and_plain_http() {
     let read = |discovery| {
         relying_party("", MockProvider { discovery, ..MockProvider::default() }).provider()
     };

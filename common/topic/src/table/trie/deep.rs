@@ -15,12 +15,14 @@ use std::hash::{BuildHasher, RandomState};
 use crate::algebra::split_word;
 
 const LEVELS_MAX: usize = 128;
-/// Filters with fewer levels or fewer `+` are compared as text: they cannot keep many trie paths
-/// open, and cause few branch mispredictions.
+/// Filters with fewer levels than this, or fewer `+` than `PLUS_MIN`, are compared as text instead
+/// of by hash sums. They cannot make a lookup follow many trie branches, and cause few branch
+/// mispredictions.
 const LEVELS_MIN: usize = 12;
 const PLUS_MIN: u32 = 3;
 
-/// Levels per group. With eight, the precomputed sums of a name (32 KiB) fit into the L1 cache.
+/// The number of topic levels that share one table of precomputed hash sums. With eight, all tables
+/// of a topic name (32 KiB) fit into the L1 cache.
 const GROUP: usize = 8;
 const GROUPS: usize = LEVELS_MAX / GROUP;
 
@@ -46,7 +48,8 @@ impl Keys {
 /// A filter with many levels, reduced to a mask of its literal levels and the sum of their hashes.
 #[derive(Clone)]
 pub(super) struct DeepFilter {
-    /// Bit n of byte m: level 8m + n is a literal.
+    /// A bit mask of the filter's levels that are not wildcards: bit n of byte m stands for level
+    /// 8m + n.
     literals: [u8; GROUPS],
     sum: u64,
     /// Number of levels, not counting a trailing `#`.

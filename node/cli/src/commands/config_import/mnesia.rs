@@ -54,7 +54,7 @@ impl Term {
     }
 }
 
-/// Formats the term in the syntax of rule files.
+/// Formats the Erlang term as it would be written in an ACL rule file.
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined =
