@@ -90,7 +90,7 @@ impl AuditLog {
     pub fn newest(&self, limit: usize, wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
         let mut found = self.authenticated.newest(limit, &wanted);
         found.extend(self.unauthenticated.newest(limit, &wanted));
-        // RFC 3339 timestamps in UTC sort chronologically as strings.
+        // Sort newest first by comparing strings, which is chronological for RFC 3339 in UTC.
         found.sort_by(|a, b| b.created_at.cmp(&a.created_at));
         found.truncate(limit);
         found.iter().map(|entry| AuditEntry::clone(entry)).collect()

@@ -1,5 +1,5 @@
-//! ljson, lbacklog, lrandom: TCP payload bytes in both directions per QoS 1 message sent over a
-//! link.
+//! The benchmark workloads `ljson`, `lbacklog` and `lrandom`. They measure the TCP payload bytes,
+//! in both directions, per QoS 1 message sent over a link.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ pub(crate) fn run(
     net.run(&mut probing, SETTLE)?;
     net.tick_every(Duration::from_millis(1))?;
     let mut readings = Readings::new(version, workload == "lrandom");
-    // Warm up, so that the link has already seen the topics, as a long-running link would have.
+    // Warm up by publishing on the topics before measuring, to resemble a long-running link.
     net.run(readings.more(TOPICS, 200.0), SETTLE)?;
     let per_s = if workload == "ljson" { 20.0 } else { 1_000.0 };
     let count =
@@ -121,7 +121,7 @@ impl Scenario for Readings {
         match packet {
             Packet::Publish { id, payload, .. } => {
                 wire::ack(net.out(index), 4, id);
-                // Do not count probe messages, which are shorter than 64 bytes.
+                // Count only sensor readings. Shorter payloads are probes from the setup phase.
                 self.arrived += usize::from(payload.len() >= 64);
             }
             Packet::Ack { kind: 4, .. } => self.acknowledged = self.sent.min(self.acknowledged + 1),

@@ -106,15 +106,15 @@ pub struct LinkingConfig {
     pub node: Arc<str>,
     /// The node's data folder; linking uses `links/` in it.
     pub data_dir: PathBuf,
-    /// Interval of the periodic resync (`links.resync_interval`). `None` disables it.
+    /// How often all routes are resent to remotes (`links.resync_interval`); `None` means never.
     pub resync_interval: Option<Duration>,
     /// Every append to a buffer is synced (`durability = local-fsync`).
     pub fsync: bool,
     /// This node's ID in the cluster, which is included in its alarms.
     pub node_id: u64,
-    /// Expiry settings for remote actors: TTL, `links.route_hold` and `links.gc_interval`.
+    /// When the routes of a silent remote actor expire, and how often the leader checks for that.
     pub expiry: ExpirySettings,
-    /// This cluster's identifier in a message's trail, the list of hops used to detect loops.
+    /// This cluster's ID in the list of hops that a forwarded message carries for loop detection.
     pub signature: Arc<str>,
     /// `mqtt.max_packet_size`. Larger messages from a remote are dropped.
     pub packet_bytes_max: usize,
@@ -219,7 +219,7 @@ impl Linking {
 
     /// Applies the first list of links, and waits until each buffer has opened or failed to open.
     pub async fn begin(&self, links: Vec<LinkEntry>) {
-        // A send error means that the node is stopping, so there is nothing to wait for.
+        // Wait for the buffers only if the send succeeds; it fails when the node is stopping.
         if self.reconciler.send(Configure(links)).await.is_ok() {
             while self.registry.all().iter().any(|state| state.is_opening()) {
                 tokio::time::sleep(SETTLE_PERIOD).await;
@@ -245,8 +245,8 @@ impl Linking {
     }
 
     /// Returns a future that yields true once the remotes know these subscriptions, or false after
-    /// a second. `None` if no online link covers any. `session` is a persistent session's client
-    /// ID.
+    /// a second. `None` if no online link's topics overlap any of them. `session` is the client ID
+    /// if they belong to a persistent session.
     #[must_use]
     pub fn announced(
         &self,
@@ -315,8 +315,8 @@ impl Linking {
         true
     }
 
-    /// Waits until this node runs the link as of `revision` and each connection of its pool is up
-    /// or has failed once, or `limit` has passed (C-16). A disabled link needs no pool.
+    /// Waits at most `limit` until this node has applied the link's configuration of `revision`
+    /// and, if the link is enabled, each of its connections is up or has failed once (C-16).
     pub async fn settled(&self, link: &str, revision: u64, limit: Duration) {
         let holds = || {
             let state = self.registry.get(link)?;
@@ -334,7 +334,7 @@ impl Linking {
                 tokio::time::sleep(SETTLE_PERIOD).await;
             }
         };
-        // A timeout is not an error: the link's status shows its state either way.
+        // Ignore a timeout, because the link's status tells the caller how far the link has got.
         let _ = tokio::time::timeout(limit, wait).await;
     }
 
@@ -343,7 +343,7 @@ impl Linking {
     pub async fn gone(&self, link: &str, revision: u64, limit: Duration) {
         let stopped = || {
             let state = self.registry.get(link);
-            // The link may have been recreated under the same name.
+            // A link that was recreated under the same name also means that the old one is gone.
             state.is_none_or(|state| state.applied.load(Ordering::Acquire) >= revision)
         };
         let wait = async {
@@ -351,7 +351,7 @@ impl Linking {
                 tokio::time::sleep(SETTLE_PERIOD).await;
             }
         };
-        // A timeout is not an error: the link stops as soon as its actors get to run.
+        // Ignore a timeout, because the link still stops as soon as its actors get to run.
         let _ = tokio::time::timeout(limit, wait).await;
     }
 
@@ -446,8 +446,8 @@ impl Linking {
         })
     }
 
-    /// Tests a configuration step by step, for at most ten seconds plus a few round trips. It
-    /// leaves only an actor without routes at the remote, which expires after its TTL.
+    /// Tests a link configuration by connecting to its remote, for at most ten seconds plus a few
+    /// round trips. The remote keeps only a record of the handshake, without routes, which expires.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
         let asked = self.reconciler.send(reconciler::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
@@ -467,7 +467,7 @@ impl Linking {
         let _ = self.reconciler.send(StopAll).await;
         let links = self.registry.all();
         let storing = links.iter().map(|state| cap::store_count(&self.common, state));
-        // If this fails, recent usage (at most 0.1 % of the volume cap) is lost, as in a crash.
+        // Ignore a timeout: like a crash, it loses at most 0.1 % of the cap in counted volume.
         let _ = tokio::time::timeout(STORE_LIMIT, futures_util::future::join_all(storing)).await;
     }
 }

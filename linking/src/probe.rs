@@ -100,8 +100,8 @@ pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> P
     report
 }
 
-/// Subscribes to the response topic and performs the handshake (the second half of W-7), under a
-/// separate actor name and without sending routes.
+/// The last steps of a link test: subscribes to the response topic and performs the link handshake
+/// (W-7). It uses its own actor name and sends no routes, so a running link is not disturbed.
 async fn ask(
     link: &LinkConfig,
     cluster: &str,

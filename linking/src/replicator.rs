@@ -38,8 +38,8 @@ enum Feed {
     /// while a node is down. Each node uses its own actor name, because EMQX miscounts routes that
     /// two nodes announce as one actor.
     Persistent,
-    /// Filters needed without a local subscriber: for retained sync, and for transit to other
-    /// remotes.
+    /// Filters to request from the remote even without a local subscriber: to sync retained
+    /// messages, or to pass messages on to other remotes.
     Unsubscribed,
 }
 
@@ -104,7 +104,8 @@ impl Replicator {
                 let LinkContext { common, link, state } = &*self.context;
                 let client_id = routesync(&link.clientid, &NodeHash::of(&common.node));
                 let login = Login::link_protocol(link, state.status.server(), client_id);
-                // The incarnation number must be on disk before it is sent to the remote (W-11).
+                // Connect only once the incarnation number is on disk, as the remote gets it
+                // (W-11).
                 let incarnations = common.incarnations.clone();
                 client::connect(self, ctx, login, async move { incarnations.saved().await });
             }
@@ -144,7 +145,8 @@ impl Replicator {
         });
         let answer = packet.answer.as_ref().map(|(topic, id)| (topic.as_str(), id.as_str()));
         let Some(connection) = &self.wire.connection else { return };
-        // Report the failure in a later message, so that the current commands finish in order.
+        // On failure, send this actor a `Broken` message instead of handling it here, so that the
+        // state machine's remaining commands run first.
         if let Err(reason) = connection.control(&packet.topic, id, &packet.payload, answer) {
             ctx.notify(Broken(reason));
         }
@@ -303,7 +305,7 @@ impl Connected for Replicator {
 
     fn on_packets(&mut self, packets: Vec<client::Packet>, ctx: &mut Context<Self>) {
         for packet in packets {
-            // Handling an earlier packet may have closed the connection.
+            // Stop if the connection is gone; handling an earlier packet may have closed it.
             let Some(connection) = &self.wire.connection else { return };
             let event = match packet {
                 client::Packet::PubAck { id, code, .. } => {
@@ -327,8 +329,8 @@ impl Connected for Replicator {
     }
 }
 
-/// Asks, for each subscription, whether its SUBACK may be sent: the remote has its routes, or the
-/// link is offline.
+/// Asks, for each subscription, whether its SUBACK may be sent. It may once the remote has the
+/// subscription's routes, or if the link is offline.
 #[derive(Message)]
 #[rtype(result = "Vec<bool>")]
 pub(crate) struct Confirm(pub(crate) Vec<LocalSubscription>);
@@ -374,7 +376,8 @@ impl Handler<RemoteSpoke> for Replicator {
     }
 }
 
-/// Requests a repeated handshake, because the link may be broken although it is online.
+/// Asks the actor to repeat the link handshake, because the link shows as online but may no longer
+/// work.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Doubt;
@@ -397,7 +400,7 @@ impl Handler<Stop> for Replicator {
 
     fn handle(&mut self, Stop(word): Stop, ctx: &mut Context<Self>) {
         self.wire.close();
-        // A replaced actor must not write the status, which belongs to its successor.
+        // Write the status only for a disabled link, so as not to overwrite a successor's status.
         if word == ReasonWord::Disabled {
             self.show(Phase::Disabled, Some(word.into()));
         }

@@ -31,7 +31,7 @@ struct Clock {
     /// The expiry clock's value at the instant `begun`, plus all corrections towards the wall
     /// clock.
     base_ms: AtomicU64,
-    /// Milliseconds from `begun` to the last comparison with the wall clock.
+    /// Milliseconds from the clock's start (`begun`) to its last comparison with the wall clock.
     synced_ms: AtomicU64,
 }
 
@@ -107,8 +107,8 @@ impl KeptClock {
         Self { file, noted }
     }
 
-    /// Saves a checkpoint for the next run, unless the last one is still accurate. May block on
-    /// disk.
+    /// Saves the expiry clock's value to its file for the node's next run, unless the saved
+    /// checkpoint still yields the right time. May block on disk.
     pub fn note(&mut self) {
         let Some(moment) = Moment::now() else { return };
         let now = expiry_clock_ms();
@@ -119,7 +119,8 @@ impl KeptClock {
         let mark = Mark::new(moment, now);
         match mark.write(&self.file) {
             Ok(()) => self.noted = Some(mark),
-            // The next call retries. Until then, a restart falls back to the wall clock.
+            // Only log the error, because the next call retries. A restart before then uses the
+            // wall clock.
             Err(error) => tracing::debug!(%error, "cannot write the clock checkpoint"),
         }
     }
@@ -146,7 +147,8 @@ impl Clock {
     }
 }
 
-/// Moves `base` towards `wanted`, by at most `passed_ms / SLEW`.
+/// Returns `base` corrected towards `wanted`, by at most one millisecond per `SLEW` milliseconds of
+/// `passed_ms`.
 fn approach(base: u64, wanted: u64, passed_ms: u64) -> u64 {
     let most = passed_ms / SLEW;
     wanted.clamp(base.saturating_sub(most), base.saturating_add(most))
@@ -165,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_slews_by_at_most_a_tenth_of_elapsed_time() {
+    fn expiry_clock_is_corrected_by_at_most_a_tenth_of_the_elapsed_time() {
         let hour = 3_600_000;
         assert_eq!(approach(10 * hour, 11 * hour, 1_000), 10 * hour + 100);
         assert_eq!(approach(10 * hour, 9 * hour, 1_000), 10 * hour - 100);

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_file_is_written_only_once() {
+    fn file_that_reserves_disk_space_is_not_rewritten_if_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
         keep_reserve(dir.path());
         let reserve = dir.path().join(RESERVE_FILE);

@@ -88,7 +88,7 @@ fn scan(text: &str, file: &str, claims: &mut Claims) {
             is_test = true;
             current = None;
         } else if let Some(name) = function_name(line) {
-            // IDs in the documentation of a non-test function are not claims.
+            // Discard the statement IDs cited above a function that is not a test.
             if !std::mem::take(&mut is_test) {
                 waiting.clear();
                 current = None;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn statement_without_test_or_reason_is_reported_as_open() {
+    fn spec_statement_neither_tested_nor_marked_untestable_is_reported_as_open() {
         let rows = parse("5.0\tMQTT-1.1.1-1\tdemand\n5.0\tMQTT-1.1.1-2\tother\tno server part\n")
             .expect("parses");
         let text = render(&rows, &Claims::new());

@@ -33,7 +33,8 @@ impl<'a> LinkSummary<'a> {
         let words = responding.iter().map(|node| Self::of_node(node));
         let status = words.reduce(|all, word| match (all, word) {
             _ if all == word => all,
-            // Only nodes with a backlog can stall, so this mix is not an inconsistency.
+            // Report a mix of running and stalled nodes as stalled, not inconsistent, because only
+            // nodes with buffered messages can stall.
             ("running", "stalled") | ("stalled", "running") => "stalled",
             _ => "inconsistent",
         });
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_node_changes_neither_status_nor_reason() {
+    fn unreachable_node_changes_neither_status_nor_reason_of_the_link_summary() {
         let offline = node("inconsistent", "inconsistent", Some(UNREACHABLE));
         let working = link(&[&offline, &node("running", "online", None)]);
         let expected = LinkSummary { status: "running", reason: None, unreachable: vec!["n"] };

@@ -59,7 +59,7 @@ fn emqx_and_spanmq_paths_create_show_change_and_delete_the_same_link() {
 }
 
 #[test]
-fn short_link_list_keeps_summary_fields_and_omits_the_rest() {
+fn link_list_with_short_parameter_returns_only_the_summary_fields() {
     let rig = Rig::start();
     let http = rig.admin();
     http.post(LIST, &link("eu")).expect(201);
@@ -94,7 +94,7 @@ fn put_of_an_array_replaces_all_links_atomically() {
 }
 
 #[test]
-fn link_whose_name_is_link_is_reachable_on_emqx_and_spanmq_paths_r9() {
+fn link_with_the_literal_name_link_can_be_read_on_emqx_and_spanmq_rest_paths_r9() {
     let rig = Rig::start();
     rig.admin().post(LIST, &link("link")).expect(201);
     for path in ["/cluster/links/link", "/cluster/links/link/link"] {
@@ -104,7 +104,7 @@ fn link_whose_name_is_link_is_reachable_on_emqx_and_spanmq_paths_r9() {
 }
 
 #[test]
-fn link_status_uses_emqx_or_spanmq_values_as_selected_r10() {
+fn link_status_uses_the_emqx_or_spanmq_vocabulary_that_the_request_selects_r10() {
     let rig = Rig::start();
     let http = rig.admin();
     let mut off = link("eu");
@@ -322,8 +322,8 @@ fn explain_reports_whether_and_why_a_topic_is_forwarded() {
         "because": "the remote asked for it; the link is down, so it is kept",
     });
     let mut explanation = explain("a/1");
-    // Either status is possible: nothing listens at the link's server, but the first connection
-    // attempt may not have failed yet.
+    // Accept either status: nothing listens at the link's server, but the first connection attempt
+    // may not have failed yet.
     let fields = explanation.as_object_mut().unwrap();
     let status = fields.remove("status").unwrap();
     assert!(status == "disconnected" || status == "connecting", "{status}");
@@ -364,7 +364,7 @@ fn link_test_reports_the_failed_step_and_stores_nothing() {
     assert_eq!(test(&unknown)["reached"], "dns");
     let mut broker = link("eu");
     broker["server"] = rig.mqtt(0).to_string().into();
-    // The rig's broker is not wired to linking, so nothing responds to the link handshake.
+    // Expect a failure at the link handshake, because this test broker runs without linking.
     let late = test(&broker);
     assert_eq!((&late["reached"], &late["ok"]), (&json!("handshake"), &json!(false)), "{late}");
     assert!(late["connack"]["maximum_qos"] == 2, "{late}");

@@ -14,8 +14,8 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
     let cluster = Cluster::start("burst", 2)?;
     let mut subscriber = Client::simple(cluster.nodes[1].mqtt_port(), "sub")?;
     subscriber.subscribe("b/#", 0)?;
-    // Topic and properties change at different rates, so consecutive messages share some fields and
-    // differ in others.
+    // Vary the topic and the properties with different periods, so that consecutive messages share
+    // some fields and differ in others.
     let message = |number: usize| {
         let properties = match number / 3 % 4 {
             0 => vec![],
@@ -109,7 +109,7 @@ impl Pair {
 fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent() -> anyhow::Result<()> {
     let (mut pair, mut subscriber) = Pair::start("away", &NodeOptions::without_copies())?;
     pair.publisher.publish("t", b"first", 0)?;
-    // The peer's acknowledgement of this QoS 1 message also covers the QoS 0 message before it.
+    // Follow with QoS 1, so that the peer's acknowledgement also confirms the QoS 0 message.
     assert_eq!(pair.publisher.publish("t", b"second", 1)?, 0);
     assert_eq!([subscriber.payload()?, subscriber.payload()?], [&b"first"[..], b"second"]);
 
@@ -131,7 +131,7 @@ fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent() -> anyhow::Resul
 /// within that time. To force this case, fail points raise both that time and the peer's
 /// acknowledgement delay to one minute.
 #[test]
-fn qos_0_is_not_duplicated_after_a_quick_restart() -> anyhow::Result<()> {
+fn qos_0_message_is_not_duplicated_when_the_receiving_node_restarts_quickly() -> anyhow::Result<()> {
     let mut options = NodeOptions::without_copies();
     let slow = "peers::patience=return(60000);peers::answer-delay=return(60000)";
     options.env.push(("FAILPOINTS".to_owned(), slow.to_owned()));
@@ -140,7 +140,7 @@ fn qos_0_is_not_duplicated_after_a_quick_restart() -> anyhow::Result<()> {
     assert_eq!(subscriber.payload()?, b"once");
     pair.cluster.nodes[pair.to].kill();
     assert_eq!(pair.first_after_restart(b"behind it")?, b"behind it");
-    // A duplicate that arrived before the client reconnected would show only in this metric.
+    // Check the metric too, because the client would miss a duplicate sent before it reconnected.
     assert_eq!(pair.cluster.nodes[pair.to].metric("spanmq_messages_from_peers_total")?, 1.0);
     Ok(())
 }

@@ -41,7 +41,7 @@ fn will_of_a_client_on_a_dead_node_is_published_by_a_peer() -> anyhow::Result<()
     let connect = Connect::new("c").persistent().will("wills/c", b"gone", 1, false);
     let (_client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?;
     cluster.nodes[2].kill();
-    // The dead node cannot report the disconnect; only this takeover ends the old connection.
+    // Reconnect on another node to trigger the will, as the dead node cannot report the disconnect.
     let (_again, present) =
         Client::connect(cluster.nodes[1].mqtt_port(), &Connect::new("c").persistent())?;
     assert!(present);
@@ -97,7 +97,8 @@ fn node_announces_its_routes_again_after_being_unreachable() -> anyhow::Result<(
     wait_for_puback_code(&mut publisher, "t", 0)?;
     expect_sessions(&cluster.nodes[leader], 2)?;
     while subscriber.payload()? != b"x" {}
-    // The resumed node put the session back in the directory. Disconnecting must remove it.
+    // The unpaused node has registered the subscriber's session in the directory again. Check that
+    // a disconnect still removes that entry.
     subscriber.disconnect()?;
     expect_sessions(&cluster.nodes[leader], 1)
 }
@@ -113,7 +114,7 @@ fn restart_after_a_crash_ends_old_connections_and_publishes_their_wills() -> any
     let mut watcher = Client::simple(cluster.nodes[0].mqtt_port(), "watcher")?;
     watcher.subscribe("wills/#", 1)?;
     expect_will(&mut watcher)?;
-    // A single node keeps the watcher's clean session out of the directory.
+    // Expect an empty directory: a single-node cluster does not register clean sessions there.
     expect_sessions(&cluster.nodes[0], 0)
 }
 

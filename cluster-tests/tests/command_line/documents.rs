@@ -72,7 +72,8 @@ fn with_free_ports(script: &str) -> anyhow::Result<String> {
     Ok(out + rest)
 }
 
-/// Starts the running cluster that the link, HTTP and Kafka guides assume.
+/// A shell script that starts the cluster which the link, HTTP and Kafka guides assume to be
+/// running.
 const CLUSTER: &str = "
 echo 'me:my-first-secret' > keys
 export SPANMQ_API_KEY__BOOTSTRAP_FILE=keys SPANMQ_API_KEY=me SPANMQ_API_SECRET=my-first-secret
@@ -178,7 +179,7 @@ fn commands(page: &str) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn translations_show_the_same_commands() -> anyhow::Result<()> {
+fn translated_documents_contain_the_same_shell_commands_as_the_english_ones() -> anyhow::Result<()> {
     for (page, translation) in
         [("README.md", "README.zh-CN.md"), ("docs/linking.md", "docs/linking.zh-CN.md")]
     {
@@ -257,7 +258,7 @@ fn resolves(page: &Path, link: &str) -> anyhow::Result<bool> {
 }
 
 #[test]
-fn anchors_follow_the_rules_of_github() {
+fn link_checker_derives_heading_anchors_as_github_does() {
     let page = "# `$SYS` topics\n```sh\n# a comment\n```\n## 1. See [it](a.md)\n## 设置\n## 设置\n";
     assert_eq!(anchors(page), ["sys-topics", "1-see-it", "设置", "设置-1"]);
 }

@@ -171,7 +171,7 @@ fn messages_buffered_during_a_remote_outage_arrive_in_order() -> anyhow::Result<
     Ok(())
 }
 
-// A temporary failure at the remote must not count as a final refusal.
+// The link must retry messages that the remote refuses only temporarily, instead of dropping them.
 #[test]
 fn messages_arrive_after_the_remote_recovers_from_a_full_disk() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -211,7 +211,7 @@ fn messages_arrive_after_the_remote_recovers_from_a_full_disk() -> anyhow::Resul
     Ok(())
 }
 
-// Raft picks the one request that succeeds.
+// of several identical concurrent requests, only the first in the Raft log succeeds.
 #[test]
 fn only_one_concurrent_link_create_or_delete_succeeds() -> anyhow::Result<()> {
     let a = cluster("a", "{allow, all}.\n")?;

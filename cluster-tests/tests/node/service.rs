@@ -86,7 +86,7 @@ fn watchdog_pings_stop_while_the_node_is_paused_and_then_resume() -> anyhow::Res
     }
     node.signal(Signal::SIGSTOP)?;
     manager.0.set_read_timeout(Some(WATCHDOG * 2))?;
-    // At most one watchdog ping was in flight when the node was paused.
+    // Read twice, because one watchdog ping may have been sent just before the node was paused.
     let silent = manager.next().is_err() || manager.next().is_err();
     node.signal(Signal::SIGCONT)?;
     anyhow::ensure!(silent, "a paused node still sends watchdog pings");
@@ -97,7 +97,7 @@ fn watchdog_pings_stop_while_the_node_is_paused_and_then_resume() -> anyhow::Res
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_feeds_the_watchdog_and_survives_a_reload() -> anyhow::Result<()>
+fn node_waiting_for_its_cluster_sends_watchdog_pings_and_survives_sighup() -> anyhow::Result<()>
 {
     let dir = tempfile::tempdir()?;
     let (manager, mut node) = managed(&dir, true, &[])?;
@@ -112,7 +112,7 @@ fn a_node_that_waits_for_its_cluster_feeds_the_watchdog_and_survives_a_reload() 
 }
 
 #[test]
-fn port_conflict_names_the_setting_before_any_data_is_written() -> anyhow::Result<()> {
+fn start_on_a_taken_port_fails_naming_the_setting_and_writes_no_data() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let other = std::net::TcpListener::bind("127.0.0.1:0")?;

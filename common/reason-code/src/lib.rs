@@ -67,7 +67,7 @@ impl ReasonCode {
 }
 
 impl ReasonCode {
-    /// The code with this value, for use in constants.
+    /// Creates a reason code from its byte value. Usable in constants.
     #[must_use]
     #[inline]
     pub const fn new(byte: u8) -> Self {
@@ -129,18 +129,18 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_round_trips() {
+    fn every_byte_converts_to_a_reason_code_and_back() {
         assert!(all().all(|(byte, code)| u8::from(code) == byte));
     }
 
     #[test]
-    fn failures_begin_at_0x80() {
+    fn reason_codes_from_0x80_up_are_failures() {
         assert!(!ReasonCode::default().is_failure() && !ReasonCode::new(0x7F).is_failure());
         assert!(ReasonCode::UNSPECIFIED_ERROR.is_failure() && ReasonCode::new(0xFF).is_failure());
     }
 
     #[test]
-    fn code_is_formatted_like_its_byte() {
+    fn reason_code_is_formatted_like_a_plain_u8() {
         for (byte, code) in all() {
             assert_eq!(
                 format!("{code} {code:?} {code:#04x} {code:02X}"),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn code_is_serialized_like_its_byte() {
+    fn reason_code_is_serialized_like_a_plain_u8() {
         let config = bincode::config::standard();
         for (byte, code) in all() {
             assert_eq!(bincode::serde::encode_to_vec(code, config).unwrap(), [byte]);

@@ -89,7 +89,8 @@ mod points {
 
         fn on_synced(&self, file: &Path, end: u64) {
             fail::fail_point!("disk::synced", |_| {
-                // Write and rename, so that a node killed at this point leaves no empty file.
+                // Write a temporary file and rename it, so that a kill leaves no empty `.synced`
+                // file.
                 let (new, target) =
                     (file.with_extension("synced-new"), file.with_extension("synced"));
                 let written = std::fs::write(&new, end.to_string());

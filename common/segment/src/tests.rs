@@ -49,7 +49,7 @@ fn records_survive_a_reopen() {
 }
 
 #[test]
-fn files_and_directory_are_private() {
+fn segment_files_and_their_directory_are_accessible_only_to_their_owner() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("a/b");
@@ -61,7 +61,7 @@ fn files_and_directory_are_private() {
 }
 
 #[test]
-fn reset_log_continues_at_the_given_sequence() {
+fn reset_empties_the_log_and_appends_continue_at_the_given_sequence_number() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = ten_synced(dir.path());
     log.reset(100).unwrap();
@@ -98,7 +98,7 @@ fn batch_larger_than_a_segment_gets_its_own_segment() {
 }
 
 #[test]
-fn segments_skipped_at_open_are_scanned_on_demand() {
+fn log_opened_without_verifying_old_segments_can_still_read_and_truncate_them() {
     let dir = tempfile::tempdir().unwrap();
     let before = all(&ten_synced(dir.path()));
     let lazy = SegmentOptions { verify: Verify::Newest, ..small() };
@@ -112,7 +112,7 @@ fn segments_skipped_at_open_are_scanned_on_demand() {
 }
 
 #[test]
-fn reader_sees_appends_and_truncations() {
+fn log_reader_sees_appends_and_truncations_made_after_its_creation() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path(), &small());
     let reader = log.reader();
@@ -146,7 +146,7 @@ fn an_oversized_record_is_refused_and_nothing_is_written() {
 }
 
 #[test]
-fn a_replaced_file_has_the_new_content_and_a_private_mode() {
+fn replace_file_writes_the_new_content_with_owner_only_permissions() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("vote");

@@ -49,7 +49,7 @@ where
     // Check for a TLS failure first: the other side's alert may arrive together with its close.
     let failure = io.filter().state.borrow_mut().failure.take();
     let Some(error) = failure else { return ended.map(|()| io) };
-    // Errors are ignored: a client that has disconnected does not need our alert.
+    // Send the TLS alert and close. Ignore errors, because the other side may have disconnected.
     let _ = io.flush(true).await;
     let _ = io.shutdown().await;
     Err(io::Error::new(io::ErrorKind::InvalidData, error))

@@ -19,7 +19,8 @@ pub const HUB_OFFER: (&str, &str) = ("spanmq-hub", "1");
 /// Limits on the demand sent to one site. Above them, the hub requests all of the site's topics.
 const DEMAND_FILTERS_MAX: usize = 1_000;
 const DEMAND_BYTES_MAX: usize = 32 << 10;
-/// Minimum interval between two backlog reports, to save bandwidth.
+/// Minimum interval between two reports of a site's buffered messages to its hub, to save
+/// bandwidth.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
 /// The backlog of a site's link to its hub, summed over the site's nodes.
@@ -28,7 +29,7 @@ const REPORT_PAUSE: Duration = Duration::from_secs(10);
 pub struct SiteBacklog {
     pub messages: u64,
     pub bytes: u64,
-    /// The age of the oldest message.
+    /// The age of the oldest message that the site has buffered for its hub.
     pub lag_ms: u64,
 }
 
@@ -57,8 +58,8 @@ pub struct Reporting {
 }
 
 impl Reporting {
-    /// Whether to report this backlog now. An empty backlog is reported once, and one that has
-    /// changed by less than a tenth only every five minutes.
+    /// Whether the site should now tell its hub how many messages it has buffered. An empty buffer
+    /// is reported once, and a count that has changed by at most a tenth only every five minutes.
     pub fn is_due(&mut self, now: Instant, backlog: SiteBacklog) -> bool {
         let is_due = self.last.is_none_or(|(at, last)| match backlog.messages {
             0 => last.messages > 0,
@@ -72,7 +73,8 @@ impl Reporting {
     }
 }
 
-/// The filter to which an on-demand site subscribes to receive the hub's demand.
+/// The filter on which a site receives the list of topic filters that its hub wants. `None` unless
+/// the link is a site's and sends only the topics that the hub asks for.
 pub fn demand_filter(link: &LinkConfig) -> Option<TopicFilter> {
     let site = site_of(&link.clientid).filter(|_| link.sends_on_demand())?;
     TopicFilter::new(site_demand(site)).ok()
@@ -123,8 +125,9 @@ impl HubDemand {
         self.filters.contains_key(filter)
     }
 
-    /// The part of a site's `sent` filters that has subscribers at the hub. The site's own
-    /// subscriptions do not count, because they would only return its messages to it.
+    /// Returns the filters to request from `site`: the intersection of `sent`, the filters that the
+    /// site may send, with the subscriptions at the hub. The site's own subscriptions do not count,
+    /// because they would only return its messages to it.
     pub fn of_site(&self, site: &str, sent: &[String]) -> Vec<String> {
         let mut wanted = Vec::new();
         for sent in sent {
@@ -141,8 +144,8 @@ impl HubDemand {
         wanted
     }
 
-    /// The filters that may overlap `sent`: those that start with its literal prefix, or have a
-    /// wildcard within that prefix.
+    /// The filters subscribed at the hub that may overlap the filter `sent`: those that start with
+    /// the part of `sent` before its first wildcard, or have a wildcard within that part.
     fn candidates(&self, sent: &str) -> impl Iterator<Item = (&String, &Option<String>)> {
         let plain = sent.split(['+', '#']).next().unwrap_or_default();
         let levels = [0].into_iter().chain(plain.match_indices('/').map(|(at, _)| at + 1));
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_subscribed_only_by_the_site_is_not_requested_from_it() {
+    fn hub_does_not_request_a_filter_from_a_site_that_is_its_only_subscriber() {
         let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
         demand.add("p/1", Some("a"));
         assert_eq!((demand.of_site("a", &sent).len(), demand.of_site("b", &sent).len()), (0, 1));
@@ -192,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn too_many_filters_fall_back_to_all_topics_of_the_site() {
+    fn hub_with_too_many_subscribed_filters_requests_all_topics_of_the_site() {
         let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
         (0..=DEMAND_FILTERS_MAX).for_each(|number| demand.add(&format!("p/{number}"), None));
         assert_eq!(demand.of_site("a", &sent), sent);
     }
 
     #[test]
-    fn an_idle_site_reports_once_and_a_busy_one_every_ten_seconds() {
+    fn site_reports_a_steady_buffer_size_once_and_a_growing_one_every_ten_seconds() {
         let reports = |messages: fn(u64) -> u64| {
             let (start, mut reporting) = (Instant::now(), Reporting::default());
             let is_due = |second: &u64| {

@@ -48,7 +48,7 @@ fn messages_of_one_lane_stay_in_order_on_one_connection() {
 }
 
 #[test]
-fn unsettled_messages_survive_a_restart_in_order() {
+fn buffered_messages_not_yet_acknowledged_by_the_remote_survive_a_restart_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let mut buffer = open(&dir, BufferConfig::default());
@@ -60,7 +60,7 @@ fn unsettled_messages_survive_a_restart_in_order() {
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
     let items = fetch(&mut buffer, 0, 10);
-    // "a" is redelivered because the send position was not saved. Nothing is lost or reordered.
+    // "a" is sent again although it was acknowledged, because that progress was not saved to disk.
     assert_eq!(texts(&items), ["a", "b", "c"]);
     items.iter().for_each(|item| buffer.settle(&[(item.seq, false)]));
     buffer.maintain();
@@ -102,7 +102,7 @@ fn reassigning_lanes_to_connections_loses_no_message() {
 }
 
 #[test]
-fn connection_of_an_old_generation_fetches_nothing() {
+fn connection_from_before_a_buffer_rewind_fetches_no_messages() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append(vec![append(0, "a")], None);
@@ -119,7 +119,7 @@ fn connection_of_an_old_generation_fetches_nothing() {
 }
 
 #[test]
-fn qos_0_flood_evicts_no_acknowledged_message() {
+fn qos_0_flood_evicts_no_qos_1_message_from_the_link_buffer() {
     let dir = tempfile::tempdir().unwrap();
     let config = BufferConfig {
         memory_max_bytes: ByteSize::from_bytes(2 * (HEADER_BYTES + 1)),
@@ -165,7 +165,7 @@ fn messages_appended_after_switch_to_disk_mode_survive_a_restart() {
 }
 
 #[test]
-fn truncated_file_after_clean_shutdown_is_reported_as_corrupt() {
+fn buffer_file_truncated_after_clean_shutdown_is_reported_as_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let mut buffer = open(&dir, BufferConfig::default());
@@ -200,7 +200,7 @@ fn message_expiry_time_survives_a_restart() {
 }
 
 #[test]
-fn backlog_is_sent_at_the_replay_rate_before_new_messages() {
+fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let head = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms: wall_ms() - 5_000, ends_ms: None };
@@ -226,14 +226,14 @@ fn backlog_is_sent_at_the_replay_rate_before_new_messages() {
 }
 
 #[test]
-fn expired_messages_bypass_the_replay_rate_limit() {
+fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     let at_ms = wall_ms() - 5_000;
     let old = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms, ends_ms: Some(at_ms + 1_000) };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);
-    // The replay rate does not apply to expired messages, so one fetch returns them all.
+    // One fetch returns everything, because expired messages do not count against `replay_rate`.
     let items = fetch(&mut buffer, 0, 10_000);
     assert_eq!((items.len(), texts(&items).pop().as_deref()), (5_001, Some("new")));
 }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use spanmq_link_protocol::reason::Reason;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// How long other connections reuse a failed attempt's result. Shorter than the retry delay.
+/// For this long after a failed connection attempt, the link's other connections fail with the same
+/// reason instead of trying themselves. Shorter than the reconnect delay.
 const FRESH: Duration = Duration::from_millis(700);
 
 /// Whether the server of a link can be reached.
@@ -71,7 +72,7 @@ mod tests {
     use spanmq_link_protocol::reason::ReasonWord;
 
     #[tokio::test]
-    async fn waiting_connections_share_the_failure_of_one_attempt() {
+    async fn connections_waiting_on_the_breaker_fail_with_the_reason_of_the_failed_attempt() {
         let breaker = Breaker::default();
         let permit = breaker.permit().await.unwrap().unwrap();
         let (other, ()) = tokio::join!(breaker.permit(), async {
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn successful_attempt_admits_all_connections_until_the_breaker_trips() {
+    async fn after_a_successful_connect_all_connections_may_connect_until_the_breaker_trips() {
         let breaker = Breaker::default();
         let permit = breaker.permit().await.unwrap().unwrap();
         let (other, ()) = tokio::join!(breaker.permit(), async { permit.succeeded() });
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropped_permit_lets_the_next_connection_try() {
+    async fn abandoned_connect_attempt_lets_the_next_waiting_connection_try() {
         let breaker = Breaker::default();
         drop(breaker.permit().await.unwrap());
         assert!(breaker.permit().await.unwrap().is_some());

@@ -5,7 +5,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_tls::Flaw;
 use std::io;
 
-/// The reason for a failed TCP connect.
+/// Maps the error of a failed TCP connect to the reason shown in the link's status.
 pub(super) fn tcp(error: &io::Error) -> Reason {
     let word = match error.kind() {
         io::ErrorKind::ConnectionRefused => ReasonWord::ConnectionRefused,
@@ -18,8 +18,8 @@ pub(super) fn tcp(error: &io::Error) -> Reason {
     Reason::with_detail(word, &error.to_string())
 }
 
-/// The reason for a TLS error. With TLS 1.3, a client certificate is rejected only after the
-/// handshake.
+/// Maps a TLS error to the reason shown in the link's status. Specific causes are kept even after
+/// the handshake, because with TLS 1.3 a client certificate is rejected only then.
 pub(super) fn tls(error: &rustls::Error, is_handshaking: bool) -> Reason {
     let word = match tls_word(error) {
         ReasonWord::TlsFailed if !is_handshaking => ReasonWord::ConnectionLost,
@@ -65,7 +65,7 @@ const V3_SERVER_UNAVAILABLE: ReasonCode = ReasonCode::new(3);
 const V3_BAD_USER_NAME_OR_PASSWORD: ReasonCode = ReasonCode::new(4);
 const V3_NOT_AUTHORIZED: ReasonCode = ReasonCode::new(5);
 
-/// The reason for a CONNACK that refuses the connection.
+/// Maps a CONNACK that refuses the connection to the reason shown in the link's status.
 pub(super) fn connack(code: ReasonCode, text: Option<&str>) -> Reason {
     if let Some(word) = text.and_then(ReasonWord::parse).filter(|word| word.is_about_invitation()) {
         return word.into();
@@ -92,7 +92,7 @@ pub(super) fn connack(code: ReasonCode, text: Option<&str>) -> Reason {
     Reason::with_detail(word, &detail(code, text))
 }
 
-/// The reason for a DISCONNECT sent by the remote.
+/// Maps a DISCONNECT from the remote to the reason shown in the link's status.
 pub(super) fn disconnected(code: ReasonCode, text: Option<&str>) -> Reason {
     let word = match code {
         ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR => ReasonWord::RemoteProtocolError,
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_port_and_bad_certificates_map_to_distinct_reasons() {
+    fn refused_connection_and_bad_certificates_give_distinct_link_status_reasons() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         assert_eq!(tcp(&refused).word, ReasonWord::ConnectionRefused);
         let expired = rustls::Error::InvalidCertificate(rustls::CertificateError::Expired);
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(tls(&unknown, true).word, ReasonWord::TlsUntrusted);
     }
 
-    // Covers requirement W-4 of the link protocol.
+    // Link protocol rule W-4: DISCONNECT 0x8E means that another client uses the link's client ID.
     #[test]
     fn session_takeover_is_reported_as_a_client_id_conflict() {
         assert_eq!(disconnected(0x8e.into(), None).word, ReasonWord::ClientIdConflict);

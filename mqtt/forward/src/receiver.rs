@@ -8,8 +8,8 @@ use spanmq_queue::{BUSY, Outcome};
 
 use crate::frame::{Item, RangeOutcome, push_answer};
 
-/// Maximum number of ranges remembered for duplicate detection. A sender has fewer messages than
-/// this in flight (`Limits::items_max`).
+/// Maximum number of sequence number ranges whose delivery state is kept, to answer duplicates. It
+/// exceeds the number of messages that a sender can have in flight (`Limits::items_max`).
 const RANGES_KEPT: usize = 131_072;
 
 /// What to do with the items of a frame.
@@ -37,8 +37,8 @@ enum State {
 pub struct Receiver {
     stream: Option<u64>,
     next: u64,
-    /// States by sequence number. A number below `next` without an entry has the outcome `Held`,
-    /// which is by far the most common.
+    /// Delivery states by sequence number. A number below `next` without an entry was accepted
+    /// (`Held`); that outcome is not stored because it is by far the most common.
     states: RangeMap<u64, State>,
 }
 
@@ -61,8 +61,8 @@ impl Receiver {
                 new = if new.is_empty() { item.sequences() } else { new.start..self.next };
                 return true;
             }
-            // A burst is sent only once, so this one arrived late on an old connection. The new
-            // connection resends its messages individually.
+            // Drop a burst that is not new: bursts are never resent, so it arrived late on an old
+            // connection. The sender resends its messages singly on the new connection.
             if item.rest.is_some() {
                 return false;
             }

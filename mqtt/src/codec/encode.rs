@@ -31,7 +31,7 @@ pub(crate) struct ConnAck {
     pub(crate) reason: Option<&'static str>,
     /// Server Reference: the server that the client should connect to instead.
     pub(crate) reference: Option<Arc<str>>,
-    /// Extra user properties for a connection that belongs to a cluster link.
+    /// Extra CONNACK user properties, sent only if the client is a remote's link connection.
     pub(crate) offer: Option<LinkOffer>,
 }
 
@@ -192,7 +192,7 @@ fn put<C: ntex_codec::Encoder>(codec: &C, packet: C::Item, out: &mut Vec<u8>) {
     let mut pages = BytePages::default();
     match codec.encodev(packet, &mut pages) {
         Ok(()) => pages.iter().for_each(|page| out.extend_from_slice(page)),
-        // Not expected: the broker never builds a packet above the maximum MQTT packet size.
+        // Only log it: encoding fails only for oversized packets, which the broker never builds.
         Err(error) => tracing::error!(?error, "an outgoing packet could not be encoded"),
     }
 }

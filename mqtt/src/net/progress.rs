@@ -11,7 +11,8 @@ const BACKLOG_BYTES_MIN: u64 = 1_024;
 /// Minimum input between two samples that counts as an upload. Less may be a WebSocket ping, which
 /// does not reset the MQTT keep-alive.
 const UPLOAD_BYTES_MIN: u64 = 256;
-/// Sampling starts a quarter of the keep-alive timeout before it expires, clamped to this range.
+/// Minimum and maximum of how long before a keep-alive timeout the sampling of byte counters
+/// starts. Within these bounds, it is a quarter of the timeout.
 const LEAD: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(30));
 /// How long a connection with a full output buffer may make no progress (L9).
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -110,13 +111,13 @@ mod tests {
     const NONE: Progress = Progress { is_reading: false, is_sending: false };
 
     #[test]
-    fn shrinking_kernel_send_backlog_counts_as_progress() {
+    fn client_counts_as_reading_while_the_kernel_send_queue_shrinks() {
         assert_eq!(samples(800_000, false, |it| it.acknowledged += 2_500), [READING; 10]);
         assert_eq!(samples(800_000, false, |_| {}), [NONE; 10]);
     }
 
     #[test]
-    fn immediate_tcp_acks_count_as_progress_only_if_the_output_buffer_is_full() {
+    fn immediate_tcp_acks_show_a_reading_client_only_if_the_output_buffer_is_full() {
         let prompt = |it: &mut Traffic| {
             it.acknowledged = it.written;
             it.written += 5_000;
@@ -126,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn small_input_counts_as_progress_only_while_reading_is_paused() {
+    fn few_received_bytes_show_a_live_client_only_while_the_broker_has_paused_reading() {
         assert_eq!(samples(0, false, |it| it.received += 6), [NONE; 10]);
         assert_eq!(samples(0, true, |it| it.received += 2), [SENDING; 10]);
         assert_eq!(samples(0, false, |it| it.received += 1_400), [SENDING; 10]);
     }
 
     #[test]
-    fn report_from_the_relaying_node_counts_as_progress() {
+    fn relayed_client_counts_as_reading_when_the_relaying_node_reports_progress() {
         assert_eq!(samples(0, false, |it| it.reports += 1), [READING; 10]);
     }
 

@@ -68,7 +68,8 @@ pub enum Authenticated {
         principal: Arc<str>,
         /// Whether the client is exempt from the ACL.
         is_superuser: bool,
-        /// Replaces the user name from CONNECT, which may contain the token.
+        /// If set, replaces the user name from CONNECT, because that may contain a secret login
+        /// token.
         username: Option<Arc<str>>,
         /// The ACL rules, client attributes and expiry time that the login granted.
         grant: Arc<Grant>,
@@ -84,7 +85,8 @@ pub trait Authenticate: Send + Sync + 'static {
     /// Authenticates one CONNECT. The future is dropped if the client disconnects.
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated>;
 
-    /// Whether every node that may serve a client enforces mountpoints.
+    /// Whether all members run a release that enforces mountpoints (per-client topic prefixes). If
+    /// not, listeners with a mountpoint refuse clients.
     fn knows_mountpoints(&self) -> bool {
         true
     }
@@ -157,7 +159,8 @@ pub enum Action {
         /// The retain flag of the PUBLISH.
         retain: bool,
     },
-    /// Subscribe to a topic filter. For a shared subscription, the inner filter is checked (A5).
+    /// Subscribe to a topic filter. For a shared subscription, the filter after `$share/GROUP/` is
+    /// checked (A5).
     Subscribe {
         /// The requested QoS.
         qos: QoS,
@@ -176,9 +179,9 @@ pub trait Authorize: Send + Sync + 'static {
     /// A number that changes with each ACL change. Results may be cached while it stays the same.
     fn revision(&self) -> u64;
 
-    /// Whether the operation is denied without consulting an external service. One that is neither
-    /// allowed nor denied needs [`Self::ask`]. An accepted subscription or will stays in place
-    /// unless it is denied.
+    /// Whether the operation is known to be denied without consulting an external service. If
+    /// neither this nor `allows` is true, call [`Self::ask`]. When the rules change, existing
+    /// subscriptions and wills are removed only if this returns true.
     fn denies(&self, client: &Client, action: Action, topic: &str) -> bool {
         !self.allows(client, action, topic)
     }
@@ -214,8 +217,9 @@ pub struct Ruling {
 /// Why a [`Ruling`] does not allow a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// The reason, for the log.
+    /// Why the operation was refused, as text for the log.
     pub why: String,
-    /// The service gave no usable answer, so the client should try again.
+    /// True if the external authorization service gave no usable answer, so the client should try
+    /// again. False if the operation was really denied.
     pub is_failure: bool,
 }

@@ -1,6 +1,7 @@
 //! A completion callback for a batch.
 
-/// Delivers the single result of a batch. Dropping it unanswered refuses the whole batch.
+/// A callback that receives the one result for a batch of requests. Dropping it without a result
+/// counts as a refusal of every request in the batch.
 pub struct Done<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Done<T> {

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
-/// Maximum existing filters that are registered per lock acquisition when the first stream opens,
-/// so that workers do not wait long for the lock.
+/// When the first subscription stream opens, existing filters are registered in chunks of this
+/// size, with the lock released in between, so that workers do not wait long for it.
 const COUNTED_AT_ONCE: usize = 1_024;
 
 /// A filter, and whether a home gained its first subscriber (true) or lost its last (false).
@@ -49,8 +49,8 @@ pub(crate) struct InterestHub {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of homes that subscribe to each filter. Briefly negative if a home reports a filter's
-    /// removal before its existing filters have all been registered.
+    /// For each filter, the number of homes that have a subscriber for it. Briefly negative if a
+    /// home reports an unsubscribe before its initial list of filters has been counted.
     wanted: HashMap<Subscription, i32>,
     streams: Vec<std::sync::Weak<Stream>>,
 }
@@ -70,7 +70,8 @@ struct Pending {
 }
 
 impl State {
-    /// Updates the count of a filter. Returns whether it gained its first home or lost its last.
+    /// Increments or decrements the number of homes with a subscriber for `filter`. Returns whether
+    /// that number rose to one or fell to zero.
     fn count(&mut self, filter: &Subscription, added: bool) -> bool {
         let step = if added { 1 } else { -1 };
         let count = match self.wanted.entry(filter.clone()) {
@@ -117,8 +118,8 @@ impl InterestHub {
         });
     }
 
-    /// Opens a stream of changes. The first call runs `count`, which must make every home report
-    /// its current filters.
+    /// Opens a stream of changes to this node's subscribed filters. Only the first call runs
+    /// `count`, which must make every home report its current filters.
     pub(crate) fn follow(&self, count: impl FnOnce()) -> InterestStream {
         self.first_count.get_or_init(|| {
             self.is_counting.store(true, Ordering::SeqCst);
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn interest_stream_yields_a_snapshot_then_the_latest_change_per_filter() {
+    fn subscription_stream_yields_a_snapshot_then_the_latest_change_per_filter() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true), ("b", true), ("b", false)]));
         let mut stream = hub.follow(|| ());
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_unsubscribed_while_the_first_stream_opens_is_not_in_its_snapshot() {
+    fn initial_snapshot_of_subscribed_filters_omits_one_unsubscribed_while_it_is_built() {
         let hub = InterestHub::default();
         let mut stream = hub.follow(|| {
             hub.apply(subscribed(&[("a", false), ("b", false), ("b", true)]));
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_interest_stream_is_unregistered() {
+    fn dropped_stream_of_subscription_changes_is_unregistered() {
         let hub = InterestHub::default();
         drop(hub.follow(|| ()));
         hub.apply(subscribed(&[("a", true)]));

@@ -15,7 +15,8 @@ use crate::ports::{NO_MAJORITY, Outcome};
 
 /// How long a message waits for the lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a message waits if the view of routes is known to be stale.
+/// How long a publish waits for the lease if this node knows that its view of routes is stale.
+/// After that, the publish is refused.
 const WAIT_BEHIND_MAX: Duration = Duration::from_secs(10);
 
 /// A message that waits for the lease.
@@ -24,7 +25,8 @@ pub(super) struct AwaitingLease {
     lane: u64,
     ticket: u32,
     since: Instant,
-    /// Whether peers may get the message only after the journal has recorded its QoS 2 flow.
+    /// True if the message may go to peers only after the journal has recorded its QoS 2 packet ID;
+    /// false if it may go at once.
     only_when_stored: bool,
 }
 
@@ -100,7 +102,7 @@ mod tests {
     const SOON: Duration = Duration::from_millis(999);
 
     #[test]
-    fn minority_setting_decides_after_the_lease_wait_times_out() {
+    fn publish_that_times_out_waiting_for_a_lease_is_routed_or_refused_as_configured() {
         for (minority, then) in
             [(Minority::Available, Next::Route), (Minority::Strict, Next::Refuse)]
         {

@@ -20,9 +20,10 @@ use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
 /// The kind of destinations to which a message was routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Only plain subscribers on other nodes. Those nodes remain in `scratch.targets`.
+    /// The message went only to other nodes, for non-shared subscriptions. The caller can still
+    /// read those nodes from `scratch.targets`.
     OnlyPeers,
-    /// Any other set of destinations, no destination, or routing was deferred.
+    /// Any other case: other kinds of destinations, none at all, or the message is not routed yet.
     Other,
 }
 
@@ -122,7 +123,7 @@ impl Worker {
         self.route_to_workers(message, workers, ticket)
     }
 
-    /// Bit mask of the workers that may have plain subscribers for `topic`.
+    /// Bit mask of the workers that may have non-shared subscriptions that match `topic`.
     pub(super) fn workers_for(&mut self, topic: &str) -> u64 {
         if self.shared.workers.len() == 1 { 1 << self.id } else { self.view.workers(topic) }
     }
@@ -234,7 +235,8 @@ impl Worker {
         self.tickets.close_batch(batch);
     }
 
-    /// Proposes the new retained value. The publisher's acknowledgement also waits for this write.
+    /// Proposes the message through Raft as its topic's retained message. The publisher's
+    /// acknowledgement also waits for this write.
     fn keep_retained(&mut self, message: &Arc<Message>, ticket: Option<u32>) {
         let rules = self.shared.config.rules.retainer;
         match super::retained::command(message, self.now, &self.shared.limits, rules) {
@@ -262,7 +264,7 @@ impl Worker {
 fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::forwarded-again", |_| true);
-    // Client events stay in their cluster, whatever a remote subscribes to.
+    // Never forward `$SYS/brokers/` messages, such as client events, even if a remote subscribes.
     message.origin.link().is_none_or(|link| links.is_transit(link))
         && !message.topic.starts_with("$SYS/brokers/")
 }
@@ -294,7 +296,7 @@ impl super::slot::Conn {
         if self.answers.is_empty() {
             self.write_answer(ready);
         } else {
-            // A placeholder flow ID that matches no real flow, so nothing else completes it.
+            // Queue it under a placeholder flow ID, so that no real publish's answer replaces it.
             let flow = FlowId { packet_id: ready.id.get(), qos: QoS::ExactlyOnce, run: u32::MAX };
             self.answers.push_back(PendingAck { flow, ready: Some(ready) });
         }
@@ -311,7 +313,8 @@ impl super::slot::Conn {
         encoder.ack(packet, id, code, self.output.buffer());
     }
 
-    /// Reserves the flow's position in the ordered queue of acknowledgements.
+    /// Reserves a place for this publish's PUBACK or PUBREC, so that acknowledgements are sent in
+    /// the order of the publishes.
     pub(super) fn reserve_ack(&mut self, flow: spanmq_session::FlowId) {
         self.answers.push_back(PendingAck { flow, ready: None });
     }

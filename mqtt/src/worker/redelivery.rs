@@ -50,7 +50,8 @@ impl Worker {
         let (me, here) = (self.shared.ports.identity.node, u64::from(self.id));
         let (view, routes) = (&self.view, &mut self.routes);
         let elsewhere = |filter: &SharedFilter, message: &Message, qos: QoS| {
-            // A crash during redelivery could duplicate QoS 2, so it stays with its session.
+            // Leave a QoS 2 message with its persistent session, because a crash while passing it
+            // to another member could duplicate it.
             if persistent && qos == QoS::ExactlyOnce {
                 return false;
             }
@@ -86,17 +87,17 @@ impl Worker {
         self.release(ticket, Outcome::NoSubscribers);
     }
 
-    /// Handles the outcome of a redelivery. If it failed, the message returns to its original
-    /// session.
+    /// Handles the outcome of passing a shared-group message to another member. If that failed, the
+    /// message returns to its original session.
     pub(super) fn on_redelivered(&mut self, index: u32, outcome: Outcome) {
         if let Some((key, back)) = self.groups.redeliveries.end(index) {
             self.settle(key, back, outcome == Outcome::Held);
         }
     }
 
-    /// Returns pending redeliveries to a session that is about to move. Its next owner rewrites the
-    /// journal without knowing of them, so a crash would otherwise lose them. If another member
-    /// still accepts such a message, it is delivered twice.
+    /// Gives a session that is about to move the shared-group messages back that are still being
+    /// passed to other members. Its next owner rewrites the journal without them, so a crash would
+    /// otherwise lose them. If another member still accepts such a message, it is delivered twice.
     pub(super) fn cancel_redeliveries(&mut self, key: SlotKey) {
         for back in self.groups.redeliveries.cancel(key) {
             self.settle(key, back, false);
@@ -150,8 +151,8 @@ impl Worker {
         }
     }
 
-    /// Routes leftovers until their window is full. The ended session must already be removed from
-    /// the node's routes.
+    /// Routes the undelivered shared-group messages of ended sessions to other members, up to the
+    /// in-flight limit. Those sessions must already be removed from the node's routes.
     pub(super) fn route_leftovers(&mut self) {
         for _ in 0..self.groups.leftovers.room() {
             let Some((filter, message)) = self.groups.leftovers.pop() else { return };

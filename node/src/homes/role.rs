@@ -21,10 +21,11 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(400);
 /// Additional failover delay for each copy that comes earlier in the failover order, so that two
 /// copies rarely try to take over at once.
 const STAGGER: Duration = Duration::from_millis(200);
-/// How long a restarted copy waits for other copies that may have more records. A node that is
-/// unfit to be primary also delays its failover attempt by this long.
+/// How long a node that has restarted delays a failover, to hear from nodes whose copy of the
+/// journal may have more records. A node that is unfit to be primary also waits this much longer.
 const DEFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A copy that is neither in sync nor being filled is deleted after this long.
+/// This node deletes its copy of another home's journal after this long without contact from the
+/// primary, if the home has enough in-sync copies on other nodes.
 const SPARE_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) struct HomeRole {
@@ -34,7 +35,7 @@ pub(super) struct HomeRole {
     registers: watch::Receiver<Registers>,
     /// The last epoch in which this node became primary. No epoch is started twice.
     served: u64,
-    /// The last epoch seen, and since when this copy has had no primary in that epoch.
+    /// The home's latest known epoch, and since when this node has not heard from its primary.
     quiet: (u64, Instant),
 }
 
@@ -44,7 +45,7 @@ impl HomeRole {
         Self { homes, id, copy, registers, served: 0, quiet: (0, Instant::now()) }
     }
 
-    /// Runs for as long as the home exists.
+    /// Serves the home or watches for its failover, for as long as the home exists.
     pub(super) async fn run(mut self, first: Option<Unregistered>) {
         if let Some(first) = first {
             let home = self.register().await;
@@ -107,8 +108,8 @@ impl HomeRole {
         let state = self.homes.raft.state();
         let cluster = state.cluster();
         let is_ready = cluster.features() >= HOMES_LEVEL && cluster.members().len() >= COPIES;
-        // A node that has just joined runs briefly before the replicated state lists it as a
-        // member.
+        // Also wait until the replicated state lists this node as a member, which happens shortly
+        // after it has joined.
         if !is_ready || cluster.member(self.id).is_none() || self.homes.copies_asked() == 1 {
             return None;
         }
@@ -159,16 +160,17 @@ impl HomeRole {
             return;
         }
         if rank == 0 && is_fit && home.in_sync.contains(&own.copy) && !homes.is_up(home.server) {
-            // Start a standby broker instance now. If the dead primary was also the Raft leader,
-            // the instance then loads the sessions during the election.
+            // Start a standby broker instance for the home before the failover. If the dead primary
+            // was also the Raft leader, the sessions then load during the election.
             self.copy.preparation.want(home.epoch + 1);
         }
         holders.remove(rank);
         self.try_to_fail_over(&home, &holders).await;
     }
 
-    /// Whether to skip failover because the home has no persistent sessions and no link messages to
-    /// take over. If its node has only paused, the node's clients then keep their connections.
+    /// Whether to skip failover and wait for the home's own node, because there are no persistent
+    /// sessions or link messages to take over. If that node has only paused, its clients then keep
+    /// their connections.
     fn waits_for_its_node(&self, home: &Home) -> bool {
         let homes = &self.homes;
         let may_owe_links =
@@ -183,9 +185,8 @@ impl HomeRole {
         let mut answers = Vec::new();
         for node in others {
             match self.homes.ask(*node, self.id).await {
-                // This copy keeps declining to be primary. Alter its run ID so that it counts as
-                // restarted: it is no longer a candidate, but its journal position is still
-                // compared.
+                // That node keeps declining to be primary. Alter its run ID so that it looks
+                // restarted: it is then no candidate, but its journal position is still compared.
                 Ok(Report { standing, is_willing: false, .. })
                     if self.quiet.1.elapsed() >= DEFER_TIMEOUT * 2 =>
                 {
@@ -199,7 +200,7 @@ impl HomeRole {
                     return;
                 }
                 Err(Unanswered::Gone) => {}
-                // Do not fail over while a node with a copy is only slow.
+                // Give up this attempt if a node with a copy of the journal is alive but slow.
                 Err(Unanswered::Slow) => return,
             }
         }
@@ -220,7 +221,8 @@ impl HomeRole {
     /// the home's sessions start empty.
     async fn salvage(&self, home: Home, own: CopyStatus) {
         if self.homes.copies_asked() == 1 && own.position != Position::default() {
-            // Delete this copy: it predates `session.copies = 1` and would redeliver old messages.
+            // Delete this node's copy of the journal. It dates from before `session.copies` was set
+            // to 1, and would redeliver old messages.
             let copy = self.copy.clone();
             return blocking(move || copy.delete()).await;
         }

@@ -23,7 +23,7 @@ pub(super) enum Work {
     },
 }
 
-/// Whether the append of the items up to a sequence number succeeded.
+/// The result of one append to the spool: its last sequence number, and whether it succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) upto: u64,
@@ -41,8 +41,8 @@ pub(super) struct SpoolWork {
     held: Option<Box<Held>>,
     round: Option<JoinHandle<(Box<Held>, Vec<Written>)>>,
     waiting: Vec<Work>,
-    /// Number of records on disk after the last batch of operations; reset to 0 when a rewrite is
-    /// queued.
+    /// Number of records in the spool's files after the last batch of disk operations. Reset to 0
+    /// when a compaction is queued.
     records: usize,
 }
 
@@ -92,7 +92,7 @@ impl SpoolWork {
         let (held, mut written) = match round.await {
             Ok(done) => done,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The task was cancelled because the node is shutting down.
+            // Never return if the task was cancelled, which means that the node is shutting down.
             Err(_) => return std::future::pending().await,
         };
         self.records = held.spool.records();
@@ -193,8 +193,8 @@ mod tests {
             kept = written.last().map_or(kept, |of| of.upto);
         }
         drop(work);
-        // The next user of the spool waits for the lock, which is released once the files are
-        // closed.
+        // Wait for the lock before reopening the spool, because it is released only once the files
+        // are closed.
         let _lock = lock.lock().await;
         let held = PeerSpool::open(dir, false).unwrap().held;
         assert_eq!(held.last().map(|item| item.sequence), Some(3));

@@ -69,8 +69,8 @@ pub(crate) fn response_frame(id: u64, answer: Result<Bytes, RequestError>) -> Ou
         RequestError::UnknownKind { kind } => (2, kind, String::new()),
         RequestError::Deadline => (3, 0, String::new()),
         RequestError::HandlerPanicked => (4, 0, String::new()),
-        // Other errors, such as from the handler's own request to a third node, reach the caller as
-        // `Failed`.
+        // Send any other error, such as from the handler's own request to a third node, as text.
+        // The caller sees it as `Failed`.
         other => (0, 0, other.to_string()),
     };
     let head = |head: &mut &mut [u8]| {
@@ -107,7 +107,7 @@ type PendingRequests = HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>
 /// The client side of one established request connection.
 #[derive(Debug)]
 pub(crate) struct RequestClient {
-    /// `None` once the connection has ended.
+    /// The requests that await a response. `None` once the connection has ended.
     waiting: Mutex<Option<PendingRequests>>,
     next_id: AtomicU64,
     first: QueueTx<OutFrame>,

@@ -1,4 +1,5 @@
-//! The leader's side of the membership: admitting, moving, promoting and removing members.
+//! The leader's side of membership changes: admitting a node, changing a member's address,
+//! promoting it to voter, and removing it.
 
 mod address_change;
 mod reconfigure;
@@ -96,8 +97,9 @@ impl Reconfigurer {
         Ok(())
     }
 
-    /// Returns permission to keep routes out of the replicated state, if this node is the only
-    /// member and nothing has needed them there since it started.
+    /// Returns a permit to skip writing this node's routes to the replicated state. `None` if the
+    /// cluster has other members, or if something has required the routes there since the node
+    /// started.
     pub(crate) fn withhold_routes(&self) -> Option<Withholding> {
         self.withheld.permit(|| self.consensus.members().into_keys().eq([self.consensus.me()]))
     }

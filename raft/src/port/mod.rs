@@ -99,12 +99,12 @@ impl ClusterPort {
         })
     }
 
-    /// Sets the cluster ID that new connections present.
+    /// Sets the cluster ID that this node sends in the handshake of new peer connections.
     pub(crate) fn present_cluster(&self, id: Option<[u8; 16]>) {
         self.context.update_identity(|identity| identity.cluster_id = id.map(ClusterId));
     }
 
-    /// Sets the incarnation that new connections present.
+    /// Sets the incarnation that this node sends in the handshake of new peer connections.
     pub(crate) fn present_incarnation(&self, incarnation: u64) {
         self.context.update_identity(|identity| identity.incarnation = incarnation);
     }
@@ -153,7 +153,8 @@ impl ClusterPort {
         self.pool.try_handshake(address).await
     }
 
-    /// Sends one request to the node at `address`, on a join connection of its own.
+    /// Sends one request to the node at `address` over a one-off connection, of the kind that a
+    /// node may open before it is a member.
     pub(crate) async fn ask_joining(
         &self,
         address: &str,
@@ -181,7 +182,8 @@ fn context(
     };
     let security = match &options.security {
         PortSecurity::Given(credentials) => Security::Tls(credentials.clone()),
-        // `ClusterCa` starts as `Dev`, and gets its certificate before the port listens or dials.
+        // Use `Dev` security as a placeholder for `ClusterCa`. The real certificate is installed
+        // before the port listens or dials.
         PortSecurity::ClusterCa | PortSecurity::Dev => Security::Dev,
     };
     let (dial_map, tuning) = (options.dial_map.clone(), options.port.clone());

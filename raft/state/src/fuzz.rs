@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_decode_to_a_state_or_an_error(data in vec(any::<u8>(), 0..400), kind in 0_u8..3) {
+        fn snapshot_and_log_decoders_never_panic_on_random_bytes(data in vec(any::<u8>(), 0..400), kind in 0_u8..3) {
             let data = [&[kind][..], &data].concat();
             super::snapshot_decode(&data);
         }
@@ -97,7 +97,7 @@ mod tests {
         /// Small byte values are valid record kinds, lengths and IDs, so these inputs get further
         /// into the decoder.
         #[test]
-        fn small_byte_values_decode_to_a_state_or_an_error(data in vec(0_u8..24, 0..200), kind in 1_u8..3) {
+        fn snapshot_and_log_decoders_never_panic_on_random_low_valued_bytes(data in vec(0_u8..24, 0..200), kind in 1_u8..3) {
             let length = u16::try_from(data.len() / 2).unwrap().to_le_bytes();
             let data = [&[kind][..], &length, &data].concat();
             super::snapshot_decode(&data);

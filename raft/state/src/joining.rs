@@ -1,5 +1,6 @@
 //! State that controls who may join: issued and revoked join tokens, and an ongoing replacement of
-//! the cluster secret. It is kept in settings and access records, which every release can store.
+//! the cluster secret. It is stored as ordinary replicated settings and access-control records, so
+//! that members on older releases can store it too.
 
 use crate::access::command::AccessCommand;
 use crate::cluster::command::ClusterCommand;
@@ -41,7 +42,7 @@ impl TokenRecord {
         })
     }
 
-    /// All records, by serial number.
+    /// The records of all join tokens, ordered by serial number.
     pub fn all(state: &State) -> impl Iterator<Item = Self> {
         state.cluster().settings().filter_map(|(key, setting)| Self::read(key, &setting.value))
     }
@@ -56,7 +57,7 @@ impl TokenRecord {
         )
     }
 
-    /// The command that stores this record.
+    /// The Raft command that stores this join token's record.
     #[must_use]
     pub fn put(&self) -> Command {
         set(
@@ -65,7 +66,7 @@ impl TokenRecord {
         )
     }
 
-    /// The command that removes this record.
+    /// The Raft command that removes this join token's record.
     #[must_use]
     pub fn forget(&self) -> Command {
         set(format!("{TOKEN}{:08x}", self.serial), None)
@@ -94,11 +95,11 @@ pub enum Step {
 /// An ongoing replacement of the cluster secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replacement {
-    /// The step that the members must currently perform.
+    /// The step of replacing the cluster secret that all members must currently perform.
     pub step: Step,
     /// The new secret.
     pub secret: SecretText,
-    /// The revision at which this step started.
+    /// The revision of the replicated state at which the current step of the replacement started.
     pub revision: Revision,
 }
 
@@ -142,7 +143,8 @@ impl Replacement {
         done.is_some_and(|done| *done.value == self.revision.to_string())
     }
 
-    /// The command that records that `node` has completed the current step.
+    /// The Raft command that records that `node` has completed the current step of replacing the
+    /// cluster secret.
     #[must_use]
     pub fn done_by(&self, node: NodeId) -> Command {
         set(format!("{STEP_DONE}{node}"), Some(self.revision.to_string()))

@@ -207,7 +207,7 @@ fn line_bytes(text: &mut Text, link: &str, line: &LineMetrics) {
     }
 }
 
-/// Adds the counters of failed and dropped messages, by reason.
+/// Adds a link's counters of refused and dropped messages, by reason, to the metrics text.
 fn lost(text: &mut Text, link: &str, forwarding: &ForwardingMetrics) {
     let help = "Messages the remote refused permanently.";
     let named: u64 = forwarding.failed_reasons.values().sum();

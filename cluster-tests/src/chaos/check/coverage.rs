@@ -12,7 +12,8 @@ pub struct Gap {
     pub text: String,
 }
 
-/// The phases in which publishes must succeed, each paired with the phase that follows it.
+/// The phases of a chaos run in which publishes must succeed. Each is paired with the next phase,
+/// whose start marks its end.
 const PHASES: [(&str, &str); 3] = [("load", "faults"), ("faults", "heal"), ("heal", "drain")];
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn ineffective_fault_and_idle_phase_are_coverage_gaps() {
+    fn checker_reports_fault_without_effect_and_phase_without_publishes_as_coverage_gaps() {
         assert_eq!(check(&run(false), &plan()).len(), 1);
         let mut idle = run(true);
         idle.retain(|event| event.op != Op::Publish);

@@ -57,7 +57,7 @@ impl Verdict {
     }
 }
 
-/// Everything that the checkers found in one history.
+/// Everything that the checkers found in the recorded events (history) of one chaos run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Findings {
     pub verdict: Verdict,
@@ -125,7 +125,8 @@ fn judge(plan: &Plan, mut found: Vec<Violation>, gaps: Vec<Gap>, counts: Counts)
     Findings { verdict, violations, not_claimed, gaps, counts }
 }
 
-/// Runs the checks that need only the clients' view (P1–P3, P7 and P8), for an external cluster.
+/// Runs only the checks that rely on what MQTT clients observed (P1–P3, P7 and P8). Used for a
+/// cluster that the chaos suite did not start itself.
 fn check_external(history: &[Event], plan: &Plan) -> Findings {
     let (mut found, mut counts) = delivery::check(history);
     let order = order::check(history);

@@ -82,7 +82,8 @@ pub(crate) struct Overview<'a> {
     pub(crate) disks: Vec<(u64, u64)>,
     /// Start and end of each fault that disabled or deleted the link between the clusters.
     pub(crate) unlinked: Vec<(u64, u64)>,
-    /// Start and end of each bandwidth limit. Unlike other faults, it excuses no loss or duplicate.
+    /// Start and end of each fault that limited bandwidth. Unlike with other faults, the checkers
+    /// tolerate no lost or duplicated message because of it.
     pub(crate) slow_lines: Vec<(u64, u64)>,
     /// For each move of a home to a new primary: its cluster, and the interval in which it
     /// happened.
@@ -131,8 +132,8 @@ impl<'a> Overview<'a> {
     }
 }
 
-/// Finds the moves of homes. Each one lies between the first Raft sample that shows it and the same
-/// node's previous sample.
+/// Finds when homes got a new primary, from the periodic samples of each node's Raft status. A move
+/// lies between the first sample that shows it and the same node's previous sample.
 fn moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
     let (mut highest, mut asked_at, mut moves) = (HashMap::new(), HashMap::new(), Vec::new());
     for event in history.iter().filter(|event| event.op == Op::Raft) {
@@ -163,7 +164,7 @@ impl<'a> Session<'a> {
                 until_us: u64::MAX,
             }),
             (Op::Unsubscribe, Kind::Invoke) => self.end(&event.key, event.t_us),
-            // A retained message sent on subscribing does not count as a delivery of the publish.
+            // Skip deliveries with the retain flag: they result from subscribing, not publishing.
             (Op::Deliver, Kind::Recv) if !event.flag("retain") => {
                 self.receipts.push(Receipt { event, epoch: self.epoch });
             }
@@ -193,8 +194,8 @@ impl<'a> Session<'a> {
     /// Whether the session was certainly on `node` for the whole interval.
     pub(crate) fn stays_at(&self, node: &str, from_us: u64, until_us: u64) -> bool {
         let mut before = self.connects.iter().filter(|(at, _)| *at < until_us);
-        // A session may move to any node that its client connects to, so all connects must go to
-        // `node`.
+        // Require that all CONNECTs until the interval's end went to `node`, because a session may
+        // move to any node that its client connects to.
         before.clone().any(|(at, _)| *at <= from_us) && before.all(|(_, at)| *at == node)
     }
 
@@ -251,7 +252,7 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn filter_matching_follows_the_mqtt_specification() {
+    fn checker_matches_topic_filters_as_the_mqtt_specification_requires() {
         for (filter, topic) in
             [("a/#", "a"), ("a/#", "a/b/c"), ("+/b", "a/b"), ("#", "a"), ("+/", "a/")]
         {

@@ -25,10 +25,10 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /cluster/{node}/invite", "", "{}", 0),
     ("GET /nodes", "", "", 0),
     ("GET /nodes/{name}", "", "", 0),
-    // The nodes already have a cluster here. Other tests call this endpoint on nodes without one.
+    // Called here on nodes that are already in a cluster. Other tests cover nodes that are not.
     ("POST /cluster/init", "", "{}", 0),
     ("POST /cluster/join", "", r#"{"seeds":["127.0.0.1:1"]}"#, 409),
-    // Nodes started with `--dev` join without a token. Other tests cover `cluster token`.
+    // Expect 409, because `--dev` nodes use no join tokens. Other tests cover `cluster token`.
     ("POST /cluster/join_token", "", "{}", 409),
     ("GET /cluster/join_token", "", "", 0),
     ("DELETE /cluster/join_token/{id}", "", "", 404),
@@ -62,7 +62,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ),
     ("GET /sites", "", "", 0),
     ("DELETE /sites/{name}", "", "", 0),
-    // A valid invitation token needs a second cluster; `tests/sites` covers that.
+    // Send an invalid token, as a valid one needs a second cluster; `tests/linking/sites` has one.
     ("POST /cluster/invitation", "", r#"{"token":"none"}"#, 400),
     ("GET /clients", "", "", 0),
     ("GET /clients/{clientid}", "", "", 0),
@@ -105,7 +105,8 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /certificates", "", "", 0),
     ("GET /metrics/history", "?minutes=360", "", 0),
     ("POST /console/publish", "", r#"{"topic":"NAME"}"#, 0),
-    // The browser tests cover a streaming subscription and a real OpenID provider.
+    // This subscribe call and the OIDC logins below test only refusals. The browser tests cover a
+    // working subscription and a real OpenID provider.
     ("POST /console/subscribe", "", r#"{"topic":"$share/g/t"}"#, 400),
     ("GET /login/oidc", "", "", 0),
     ("POST /login/oidc/start", "", r#"{"redirect_uri":"/login/callback"}"#, 404),
@@ -144,10 +145,10 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("POST /backup/retained", "", "{}", 0),
     ("POST /backup/import", "", r#"{"version":1}"#, 0),
     ("GET /openapi.json", "", "", 0),
-    // Names a member that does not exist. The dead member is removed at the end of the test.
+    // Expect 404, because `{node}` names no member here. A real removal is tested at the end.
     ("DELETE /cluster/{node}/force_leave", "", "", 404),
     ("POST /cluster/transfer_leader", "", "{}", 0),
-    // Comes last, because it ends the round's login session.
+    // Log out last, because the other calls need the login session.
     ("POST /logout", "", r#"{"username":"admin"}"#, 0),
 ];
 
@@ -371,7 +372,7 @@ fn every_endpoint_responds_on_each_node_during_peer_failures() -> anyhow::Result
     kept.check_without_majority()?;
     let (shown, warned) = on_node(&cluster.nodes[0], &["link", "ls"], 0)?;
     anyhow::ensure!(shown.contains("kept") && warned.contains("reach a majority"), "{warned}");
-    // Once no election has succeeded in time, `/readyz` fails, so load balancers avoid this node.
+    // Without a leader, `/readyz` must eventually fail, so that load balancers avoid this node.
     eventually(SETTLE, || kept.rest.get("/readyz")?.expect_text(503, "new clients are refused"))?;
     kept.rest.get("/livez")?.expect_text(200, "ok")?;
 

@@ -26,7 +26,7 @@ fn refused_invitation_reports_the_reason_and_creates_no_link() -> Result<()> {
     assert_eq!(hub.sites("invited")?.len(), 3);
     link(&site, &format!("accept {token} --name centre"), 0, "Link centre")?;
     refused(&site, &hub.invite("d --topic t")?, "already connects")?;
-    // This cluster has the same name as the hub, so its link gets another default name.
+    // The cluster `other` is itself named `hub`, so its link to the hub is named `hub-hub` instead.
     link(&other, &format!("accept {}", hub.invite("e --topic t")?), 0, "Link hub-hub")
 }
 
@@ -45,7 +45,7 @@ fn hub_refuses_to_issue_an_unusable_invitation() -> Result<()> {
 }
 
 #[test]
-fn only_one_racing_site_claims_a_token_and_keeps_it_until_revoked() -> Result<()> {
+fn invitation_accepted_by_several_sites_at_once_works_for_only_one_until_revoked() -> Result<()> {
     let (hub, sites) = (hub(3)?, [site()?, site()?, site()?]);
     let token = &hub.invite("a --topic t")?;
     let won = std::thread::scope(|scope| {

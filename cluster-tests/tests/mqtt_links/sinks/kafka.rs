@@ -149,7 +149,7 @@ fn kafka_topic_errors_buffer_messages_and_oversized_records_are_dead_lettered() 
 }
 
 #[test]
-fn a_backlog_keeps_its_order_when_one_of_its_batches_is_refused() -> Result<()> {
+fn buffered_messages_arrive_in_order_when_kafka_refuses_one_batch() -> Result<()> {
     let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
     kafka.command("topic out 1")?;
     let site =

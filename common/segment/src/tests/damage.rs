@@ -17,7 +17,7 @@ fn one_segment() -> SegmentOptions {
     SegmentOptions { record_bytes_max: 1024, ..SegmentOptions::default() }
 }
 
-/// Three synced records, then a batch of three that was never synced.
+/// Writes three synced records, then three that are not synced. Returns the synced file length.
 fn three_and_three(dir: &Path) -> u64 {
     let mut log = open(dir, &one_segment());
     log.append_batch(&[[1u8; 30]; 3]).unwrap();
@@ -132,7 +132,7 @@ fn segment_with_a_newer_format_version_is_refused() {
 }
 
 #[test]
-fn a_renamed_segment_is_refused() {
+fn open_reports_a_renamed_segment_file_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     drop(ten_synced(dir.path()));
     let file = segment_files(dir.path()).remove(0);
@@ -162,7 +162,7 @@ fn preallocated_zeros_are_not_a_torn_tail() {
 }
 
 #[test]
-fn salvage_keeps_intact_records_their_numbers_and_the_old_files() {
+fn salvaging_a_log_keeps_intact_records_their_sequence_numbers_and_the_old_files() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let before = all(&ten_synced(&log));
@@ -217,7 +217,7 @@ fn segment_file(dir: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn any_change_after_clean_close_is_damage_and_left_untouched() {
+fn segment_changed_after_clean_close_is_reported_as_damaged_and_not_repaired() {
     let dir = tempfile::tempdir().unwrap();
     closed_log(dir.path());
     let file = segment_file(dir.path());
@@ -244,7 +244,7 @@ fn any_change_after_clean_close_is_damage_and_left_untouched() {
 }
 
 #[test]
-fn files_missing_after_clean_close_are_damage() {
+fn segment_files_missing_after_clean_close_are_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     ten_synced(dir.path()).close().unwrap();
     let mut files = segment_files(dir.path());
@@ -261,7 +261,7 @@ fn files_missing_after_clean_close_are_damage() {
 }
 
 #[test]
-fn append_after_close_allows_a_torn_tail_again() {
+fn torn_tail_is_tolerated_once_a_cleanly_closed_log_was_reopened_and_appended_to() {
     let dir = tempfile::tempdir().unwrap();
     closed_log(dir.path());
     let mut log = open(dir.path(), &one_segment());

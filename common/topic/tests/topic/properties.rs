@@ -48,7 +48,8 @@ fn naive_match(name: &str, filter: &str) -> bool {
     !(name[0].starts_with('$') && ["+", "#"].contains(&filter[0])) && below(&name, &filter)
 }
 
-/// Topic names with many levels and few distinct words, to exercise matching by hash sums.
+/// Generates topic names with many levels and few distinct words. They exercise the filter table's
+/// separate, hash-based matching of long filters with several `+`.
 fn deep_name() -> impl Strategy<Value = Vec<&'static str>> {
     vec(prop::sample::select(vec!["a", "b", ""]), 10..130)
 }
@@ -73,7 +74,7 @@ fn deep_filter(name: &[&str], plus: &[bool], other: Option<usize>, end: usize) -
 
 proptest! {
     #[test]
-    fn deep_filters_agree_with_naive_matching_t2(
+    fn filter_table_matches_filters_with_many_levels_like_the_naive_reference_t2(
         name in deep_name(),
         shapes in vec((vec(any::<bool>(), 130), prop::option::of(0..130usize), 0..6usize), 1..40),
         gone in vec(any::<bool>(), 40),
@@ -107,12 +108,12 @@ proptest! {
     }
 
     #[test]
-    fn matching_agrees_with_the_naive_reference_t2(n in name(), f in filter()) {
+    fn topic_matching_agrees_with_the_naive_reference_t2(n in name(), f in filter()) {
         prop_assert_eq!(matches(&n, &f), naive_match(&n, &f));
     }
 
     #[test]
-    fn intersection_is_commutative_and_idempotent_t3(a in filter(), b in filter()) {
+    fn filter_intersection_is_commutative_and_idempotent_t3(a in filter(), b in filter()) {
         let both = intersect(&a, &b);
         prop_assert_eq!(&both, &intersect(&b, &a));
         prop_assert_eq!(intersect(&a, &a), Some(a.clone()));
@@ -124,13 +125,13 @@ proptest! {
     }
 
     #[test]
-    fn a_name_matches_an_intersection_when_it_matches_both_t3(n in name(), a in filter(), b in filter()) {
+    fn topic_matches_the_intersection_of_two_filters_exactly_when_it_matches_both_t3(n in name(), a in filter(), b in filter()) {
         let met = intersect(&a, &b).is_some_and(|both| matches(&n, &both));
         prop_assert_eq!(met, matches(&n, &a) && matches(&n, &b));
     }
 
     #[test]
-    fn link_intersections_are_complete_and_not_redundant_t4(
+    fn intersecting_a_subscription_with_link_filters_is_exact_and_not_redundant_t4(
         subscription in filter(), link in vec(filter(), 0..6), n in name(),
     ) {
         let carried = intersections(&subscription, &parsed(&link));
@@ -144,7 +145,7 @@ proptest! {
     }
 
     #[test]
-    fn union_matches_the_same_topics_as_its_input_t5(list in vec(filter(), 0..8), n in name()) {
+    fn union_of_filters_matches_the_same_topics_as_the_original_filters_t5(list in vec(filter(), 0..8), n in name()) {
         let union = union(&parsed(&list));
         prop_assert_eq!(union.effective.len() + union.redundant.len(), list.len());
         let covers = |a: &TopicFilter, b: &TopicFilter| a != b && is_subset(b, a);
@@ -158,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn validation_never_panics_t1(text in any::<String>()) {
+    fn topic_name_and_filter_validation_never_panics_t1(text in any::<String>()) {
         let _ = (check_name(&text), check_filter(&text));
         if let Ok(subscription) = Subscription::parse(&text) {
             prop_assert_eq!(Subscription::parse(&subscription.to_string()), Ok(subscription));
@@ -234,7 +235,7 @@ proptest! {
     }
 
     #[test]
-    fn name_table_agrees_with_a_naive_model(
+    fn topic_name_table_agrees_with_a_naive_model(
         ops in vec((name(), any::<bool>()), 1..60), filters in vec(filter(), 1..6),
     ) {
         let mut table = NameTable::new();

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 /// Burst size of the token bucket, in seconds' worth of the rate.
 const BURST_S: f64 = 0.25;
-/// Minimum credit for sending, in seconds' worth of the rate. Less would produce small packets.
+/// Sending waits until the token bucket holds more than this many seconds' worth of the rate, to
+/// avoid tiny packets.
 const PORTION_S: f64 = 0.05;
-/// A throttle is reported as limiting for this long after it last denied a write.
+/// After the token bucket last denied a write, the link counts as rate-limited for this long.
 const LIMITING_FOR: Duration = Duration::from_secs(1);
 
 /// A token bucket driven by a counter of written bytes. A large message can make the credit
@@ -39,8 +40,8 @@ impl Throttle {
         let Some(rate) = self.rate.map(|rate| rate as f64) else { return usize::MAX };
         let (then, before) = self.last.replace((now, written)).unwrap_or((now, written));
         let earned = now.saturating_duration_since(then).as_secs_f64() * rate;
-        // Most bytes are written right after the previous call, so deduct them before capping the
-        // credit at the burst size.
+        // Deduct the written bytes before capping the credit at the bucket's size, because most of
+        // them were written right after the previous call, before new credit accrued.
         let spent = written.saturating_sub(before) as f64;
         self.credit = (self.credit - spent + earned).min(rate * BURST_S);
         if self.credit <= rate * PORTION_S {
@@ -58,7 +59,8 @@ impl Throttle {
 /// The bandwidth demand that a node reports to its peers. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RateDemand {
-    /// The highest priority among the messages held back by the node's rate share.
+    /// The highest priority among the messages that wait because this node has used up its share of
+    /// the link's rate limit. `None` if none wait.
     pub waiting: Option<u8>,
     pub used: u64,
     pub share: u64,
@@ -96,7 +98,9 @@ pub fn rate_share(rate: u64, own: RateDemand, others: &[Option<RateDemand>]) -> 
 mod tests {
     use super::*;
 
-    /// Returns each node's share of a rate of 48,000 after three rounds of exchanging demands.
+    /// Returns each node's share of a limit of 48,000 bytes per second, after the nodes have
+    /// exchanged their bandwidth demands three times. A node is given as (waiting priority, rate
+    /// used).
     fn shares<const N: usize>(nodes: [(Option<u8>, u64); N]) -> [u64; N] {
         let share = 48_000 / N as u64;
         let mut all = nodes.map(|(waiting, used)| RateDemand { waiting, used, share });
@@ -109,21 +113,21 @@ mod tests {
     }
 
     #[test]
-    fn highest_priority_backlog_gets_the_spare_rate() {
+    fn nodes_with_the_highest_priority_waiting_messages_get_the_unused_bandwidth() {
         assert_eq!(shares([(None, 0); 3]), [16_000; 3]);
         assert_eq!(shares([(Some(5), 0), (None, 0), (None, 4_000)]), [39_000, 2_000, 7_000]);
         assert_eq!(shares([(Some(5), 0), (Some(9), 0), (Some(9), 0)]), [2_000, 23_000, 23_000]);
     }
 
     #[test]
-    fn both_sides_of_a_partition_stay_within_the_rate() {
+    fn node_leaves_an_equal_share_of_the_rate_limit_for_each_unreachable_peer() {
         let backlogged = RateDemand { waiting: Some(5), ..RateDemand::default() };
         assert_eq!(rate_share(48_000, backlogged, &[None, None]), 16_000);
         assert_eq!(rate_share(48_000, backlogged, &[None, Some(backlogged)]), 16_000);
     }
 
     #[test]
-    fn throttle_holds_its_rate_despite_idle_time_and_large_messages() {
+    fn throttle_enforces_its_rate_limit_despite_idle_time_and_large_messages() {
         let (start, mut throttle, mut written) = (Instant::now(), Throttle::default(), 0);
         throttle.set(Some(10_000));
         throttle.available_bytes(start, 0);

@@ -34,18 +34,19 @@ pub use record::{MessageRecord, Qos, Sender};
 use crate::term::TermError;
 use std::sync::Arc;
 
-/// Version of the link protocol that we speak (key 14).
+/// The link protocol version that this build speaks. It is encoded under map key 14.
 pub const PROTOCOL_VERSION: i64 = 1;
 /// Maximum number of entries in an incoming route batch (K2).
 pub const BATCH_ENTRIES_ACCEPTED_MAX: usize = 10_000;
-/// Longest actor name that we accept, in bytes: a node name, or `ps-routes-v1`.
+/// Maximum length in bytes of a remote actor's name. The name is a node name, or `ps-routes-v1` for
+/// the actor that announces the routes of persistent sessions.
 pub const ACTOR_BYTES_MAX: usize = 512;
 
 /// A decoded message, with the number of unexpected bytes that followed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received<T> {
     pub message: T,
-    /// Bytes after the term: ignored, but worth a warning (W-52).
+    /// Number of bytes after the payload's Erlang term. They are ignored with a warning (W-52).
     pub trailing_bytes: usize,
 }
 
@@ -55,7 +56,8 @@ pub struct Received<T> {
 pub struct RouteKey {
     /// Intersection of the subscription with the link's topics.
     pub filter: Arc<str>,
-    /// Identifies the subscription behind the route. The upstream cluster treats it as opaque.
+    /// Identifies the subscription that caused the route. The cluster that receives the route
+    /// treats it as opaque.
     pub id: Arc<str>,
 }
 

@@ -37,7 +37,8 @@ impl Bootstrap {
         }
     }
 
-    /// The next batch, unless one is outstanding or nothing is left.
+    /// The next batch of routes to send. `None` while the previous batch awaits its PUBACK, or if
+    /// no routes are left.
     pub(super) fn next_batch(&mut self) -> Option<Vec<RouteOp>> {
         if self.outstanding.is_some() {
             return None;

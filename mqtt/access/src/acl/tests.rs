@@ -73,7 +73,7 @@ fn rules_can_limit_a_remote_to_its_own_link_topics_a6() {
 }
 
 #[test]
-fn reserved_topics_need_an_explicit_allow_rule_a7_a4() {
+fn sys_and_link_topics_need_an_allow_rule_that_names_them_a7_a4() {
     let paths = ["$LINK/cluster/msg/x", "$LINK", "$SYS/brokers"];
     let filters =
         ["$LINK/#", "$SYS/#", "$SYS/+", "$share/g/$LINK/#", "$queue/$SYS/x", "$exclusive/$SYS/x"];
@@ -104,7 +104,7 @@ fn reserved_topics_need_an_explicit_allow_rule_a7_a4() {
 }
 
 #[test]
-fn placeholder_values_cannot_grant_reserved_topics_a6() {
+fn acl_placeholder_values_cannot_grant_sys_or_link_topics_a6() {
     let text = r#"{allow, all, all, ["${username}/#", "${client_attrs.tenant}/#"]}."#;
     let mut attacker = ClientInfo { username: Some("$LINK".into()), ..client() };
     attacker.client_attrs.insert("tenant".to_owned(), "$SYS".to_owned());
@@ -143,7 +143,7 @@ fn the_first_matching_rule_wins_and_no_match_denies_a5() {
 }
 
 #[test]
-fn every_kind_of_client_condition_is_evaluated_a5() {
+fn acl_rules_select_clients_by_name_id_address_and_other_conditions_a5() {
     let yes = [
         "all",
         r#"{username, "ann"}"#,
@@ -188,7 +188,7 @@ fn ipv4_mapped_address_matches_ipv4_rules() {
 }
 
 #[test]
-fn missing_username_or_certificate_never_matches_a5() {
+fn rule_on_username_or_certificate_never_matches_a_client_without_one_a5() {
     let anonymous = ClientInfo { username: None, cert_common_name: None, ..client() };
     assert!(!matches_client(r#"{username, {re, ""}}"#, &anonymous));
     let text = r#"{allow, all, all, ["u/${username}/#", "c/${cert_common_name}"]}."#;
@@ -197,7 +197,7 @@ fn missing_username_or_certificate_never_matches_a5() {
 }
 
 #[test]
-fn actions_can_require_qos_and_retain_flag_a5() {
+fn acl_rule_can_be_limited_to_a_qos_or_retain_flag_a5() {
     let publish = |qos, retain| Action::Publish { qos, retain };
     let subscribe = |qos| Action::Subscribe { qos };
     let table: [(&str, &[Action], &[Action]); 6] = [
@@ -235,7 +235,7 @@ fn actions_can_require_qos_and_retain_flag_a5() {
 }
 
 #[test]
-fn eq_topics_are_compared_literally_a5() {
+fn acl_topic_marked_eq_is_compared_literally_without_wildcard_matching_a5() {
     for text in [
         r##"{deny, all, subscribe, [{eq, "#"}]}. {allow, all}."##,
         r##"{deny, all, subscribe, ["eq #"]}. {allow, all}."##,
@@ -294,7 +294,7 @@ fn placeholder_value_with_slash_or_wildcard_never_matches_a6() {
 }
 
 #[test]
-fn subscription_filter_is_matched_like_a_topic_name_a5() {
+fn acl_rule_is_matched_against_a_subscription_filter_as_if_it_were_a_topic_name_a5() {
     let deny = r#"{deny, all, subscribe, ["a/+"]}. {allow, all}."#;
     for filter in ["a/b", "a/+", "a/#"] {
         assert!(!allows(deny, &client(), SUBSCRIBE, filter), "{filter}");
@@ -321,7 +321,7 @@ fn allow_rule_does_not_grant_a_wider_filter() {
 }
 
 #[test]
-fn a_shared_subscription_is_checked_by_its_inner_filter_a5() {
+fn shared_subscription_is_authorized_by_its_filter_without_the_share_prefix_a5() {
     let text = r##"{deny, all, subscribe, ["secret/#"]}. {allow, all, subscribe, ["#"]}."##;
     for filter in ["$share/g/secret/x", "$queue/secret/x", "$exclusive/secret/x", "secret/x"] {
         assert!(!allows(text, &client(), SUBSCRIBE, filter), "{filter}");
@@ -340,7 +340,7 @@ fn a_malformed_topic_is_denied() {
 }
 
 #[test]
-fn only_rules_for_the_hardened_profile_apply_a5() {
+fn security_profile_condition_matches_hardened_and_never_legacy_a5() {
     assert!(!allows("{allow, {security_profile, legacy}}.", &client(), PUBLISH, "t"));
     assert!(allows("{allow, {security_profile, hardened}}.", &client(), PUBLISH, "t"));
     assert!(!allows(
@@ -428,7 +428,7 @@ fn a_file_without_rules_is_refused_a8() {
 }
 
 #[test]
-fn nesting_deeper_than_16_is_rejected() {
+fn acl_file_nested_deeper_than_16_levels_is_rejected() {
     for open in ["[", "{"] {
         let error = Acl::parse("acl.conf", &open.repeat(100_000)).unwrap_err();
         assert!(error.to_string().contains("at most 16"), "{error}");

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
-/// An unkeyed digest of A-8; `sha` is SHA-1.
+/// A plain (not HMAC) hash algorithm for passwords, as listed in rule A-8. `sha` is SHA-1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DigestName {

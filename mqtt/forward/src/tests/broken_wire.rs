@@ -112,7 +112,7 @@ impl World {
             Step::Answer => self.answer(Outcome::Held),
             // The peer refuses as busy, although its sessions already have the message in memory.
             Step::Busy => {
-                // Sequence numbers start at 1, message numbers at 0.
+                // Record the refused messages by message number, which is sequence number - 1.
                 self.refused.extend(self.undone.iter().map(|sequence| sequence - 1));
                 self.answer(Outcome::Refused(BUSY));
             }
@@ -128,7 +128,7 @@ proptest! {
     /// No message is lost or reordered, only refused messages are duplicated, and every publisher
     /// is answered exactly once.
     #[test]
-    fn each_item_is_delivered_once_in_order_and_answered_once(
+    fn messages_to_a_peer_arrive_in_order_and_are_answered_once_despite_broken_connections(
         steps in prop::collection::vec(step(), 1..200),
     ) {
         let mut world = World {

@@ -31,7 +31,8 @@ impl Session {
         })
     }
 
-    /// Whether a connected client has QoS 2 flows for [`Self::forget_unreleased`] to check.
+    /// Whether the client is connected and still owes a PUBREL, so that [`Self::forget_unreleased`]
+    /// needs to be called.
     #[must_use]
     pub fn awaits_release(&self) -> bool {
         self.connection.is_some() && self.inbound.awaits_release()
@@ -52,8 +53,8 @@ impl Session {
     }
 
     /// Chooses the message ID for routing a publish: `fresh`, or the earlier ID if the publish was
-    /// routed before without being acknowledged. Any operation added to `ops` must be journaled
-    /// before those of the destinations.
+    /// routed before without being acknowledged. The caller must journal what this adds to `ops`
+    /// before the journal entries of the sessions that receive the message.
     pub fn begin_routing(
         &mut self,
         flow: FlowId,

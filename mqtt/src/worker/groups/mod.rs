@@ -21,13 +21,15 @@ use crate::routing::balancers::GroupBalancers;
 pub(super) use chooser::Chosen;
 pub(super) use dispatches::{Attempt, Dispatch, Next};
 
-/// The stages that a message for a shared group can pass through, in order.
+/// A worker's state for shared subscriptions. Each field is a stage that a message can pass
+/// through, in that order.
 pub(super) struct Groups {
     /// Picks the node, and on this node the worker, that receives a shared-group message.
     pub(super) chooser: Chooser,
     /// Tries other nodes if the chosen one does not accept the message.
     pub(super) dispatches: Dispatches,
-    /// Holds messages while all members of their group on this node are full.
+    /// Keeps messages waiting while all members of their shared group on this node have full
+    /// queues.
     pub(super) backlog: Backlog,
     /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,

@@ -31,7 +31,7 @@ pub(super) async fn exchange(
     let mut input = vec![0; READ_BYTES];
     loop {
         let count = match stream.read(&mut input).await {
-            // Many servers close the connection without a TLS `close_notify`.
+            // Treat a close without TLS `close_notify` as a normal end, as many servers omit it.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             result => result?,
         };

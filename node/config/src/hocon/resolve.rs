@@ -61,8 +61,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Resolves `path` under `slot`, merging its assignments from the newest until one overrides
-    /// the rest.
+    /// Resolves the value at `path` below the key `slot`. Merges the key's assignments from newest
+    /// to oldest, and stops at one that replaces all earlier ones.
     fn value(&mut self, slot: &'a Slot, path: &[String]) -> Resolved {
         self.depth += 1;
         self.spend(0, &slot.origin)?;
@@ -130,8 +130,8 @@ impl<'a> Resolver<'a> {
     ) -> Resolved<(Option<Node>, bool)> {
         let whole = match joined.parts.as_slice() {
             [(_, Piece::Reference(target))] if !path.is_empty() => {
-                // Resolve only the requested path, because other fields of the substituted section
-                // may refer back to this key.
+                // Resolve only `path` within the section that `${…}` refers to, because the
+                // section's other fields may refer back to this key and look like a cycle.
                 return Ok((self.reference(target, path)?, false));
             }
             [(_, piece)] => self.piece(piece, joined, slot)?,

@@ -157,7 +157,7 @@ fn dev_mode_restricts_all_listeners_to_loopback() {
 }
 
 #[test]
-fn init_and_join_exclude_each_other() {
+fn init_and_join_flags_cannot_be_combined() {
     let flags = Flags {
         init: true,
         join: Some("n1:5370".into()),

@@ -31,7 +31,8 @@ struct Sessions {
     names: Vec<Arc<str>>,
     filters: FilterTable<u32>,
     groups: HashMap<(String, String), u32>,
-    /// For each filter or group index, the indexes of its sessions.
+    /// The sessions that subscribe to each topic filter or shared group. Filters, groups and
+    /// sessions are all identified by index.
     of: Vec<Vec<u32>>,
 }
 
@@ -41,7 +42,7 @@ impl Sessions {
         for (client_id, session) in state.sessions().of_node(node, None, usize::MAX) {
             let number = sessions.name(client_id.clone());
             for subscription in session.subscriptions() {
-                // Skip shared subscriptions: a queued message names its groups itself.
+                // Skip shared subscriptions, because each queued message lists its target groups.
                 let Ok(Subscription::Plain(filter)) = Subscription::parse(&subscription.filter)
                 else {
                     continue;
@@ -64,7 +65,8 @@ impl Sessions {
         self.names.len() as u32 - 1
     }
 
-    /// Returns the index of a shared group, adding it if needed. A group counts as one session.
+    /// Returns the index of a shared group, adding it if needed. When choosing whose messages to
+    /// evict, the whole group counts as one session.
     fn group(&mut self, group: &(String, String)) -> u32 {
         if let Some(place) = self.groups.get(group) {
             return *place;
@@ -119,7 +121,7 @@ impl PeerQueue {
         let (sender, choosing) = oneshot::channel();
         self.choosing = Some(choosing);
         tokio::task::spawn_blocking(move || {
-            // The queue may have stopped in the meantime.
+            // Ignore a send error, which means that the peer's queue has stopped meanwhile.
             let _ = sender.send(choose(&state, node, &items));
         });
     }
@@ -140,7 +142,7 @@ impl PeerQueue {
         });
         let commands = self.machine.handle(Instant::now(), Event::Evict(sequences));
         self.perform(commands).await;
-        // Items evicted from the middle of the spool stay on disk until it is compacted.
+        // Compact the spool if it is mostly obsolete records, as evicted items stay on disk.
         if self.spool.records() > 2 * self.machine.stats().spooled + WASTE_MAX {
             let items: Vec<Item> = self.machine.spooled_items().cloned().collect();
             self.spool.rewrite(self.stream, items);

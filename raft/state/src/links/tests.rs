@@ -34,7 +34,7 @@ fn creating_or_deleting_a_link_a_second_time_is_refused_r3() {
 }
 
 #[test]
-fn change_counter_increments_and_survives_link_deletion_c12() {
+fn link_config_change_count_increments_and_continues_after_recreating_the_link_c12() {
     let mut l = Links::default();
     create(&mut l, 1, "eu");
     let disable = LinkCommand::SetEnabled { name: "eu".into(), enabled: false };
@@ -66,7 +66,7 @@ fn changes_in_one_log_entry_get_distinct_revisions_p6() {
 }
 
 #[test]
-fn the_same_server_and_client_id_twice_is_refused_w4() {
+fn second_link_with_the_same_server_and_client_id_is_refused_w4() {
     let mut l = Links::default();
     apply(&mut l, 1, LinkCommand::Create(spec("a", "h")));
     let twin = || spec("b", "h");
@@ -80,7 +80,7 @@ fn the_same_server_and_client_id_twice_is_refused_w4() {
 }
 
 #[test]
-fn link_to_self_and_link_over_the_limit_are_refused_c3() {
+fn link_to_the_own_cluster_and_links_beyond_the_maximum_count_are_refused_c3() {
     let mut l = Links::default();
     assert_eq!(create(&mut l, 1, "us-east"), LinkReply::LinkToSelf);
     for (n, name) in ["a", "b", "c"].iter().enumerate() {
@@ -90,7 +90,7 @@ fn link_to_self_and_link_over_the_limit_are_refused_c3() {
 }
 
 #[test]
-fn replace_all_is_atomic_and_keeps_unchanged_links() {
+fn replacing_the_whole_link_list_is_atomic_and_keeps_unchanged_links() {
     let mut l = Links::default();
     create(&mut l, 1, "a");
     create(&mut l, 2, "b");
@@ -122,7 +122,7 @@ fn link_secrets_are_redacted_in_debug_output_security_a9() {
 }
 
 #[test]
-fn change_counter_saturates_at_its_maximum() {
+fn link_config_change_count_saturates_at_its_maximum() {
     let mut l = Links::default();
     apply(&mut l, 1, LinkCommand::Create(LinkSpec { counter: u64::MAX, ..spec("eu", "eu") }));
     let disable = LinkCommand::SetEnabled { name: "eu".into(), enabled: false };

@@ -197,6 +197,6 @@ fn command_encodings_match_golden_bytes() {
 }
 
 #[test]
-fn encoded_batch_starts_with_its_version() {
+fn encoded_command_batch_starts_with_its_format_version() {
     assert_eq!(encode_batch(&Batch::new(vec![]))[..2], [1, 0], "version 1, no commands");
 }

@@ -82,8 +82,10 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
+    /// Opens a backup file and reads it through, to verify that it is complete.
+    ///
     /// # Errors
-    /// If the file is not a backup of this version, or is truncated.
+    /// The file is not a backup in the supported format version, or is truncated.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let mut documents = read(path)?;
         let first = documents.next().transpose()?.unwrap_or_default();

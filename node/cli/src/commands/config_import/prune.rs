@@ -6,7 +6,8 @@ use spanmq_config::{Inputs, KeyPath, Problem, Warning, load};
 
 use super::draft::{CONFIG, Draft, Level};
 
-/// Number of pruning passes. A renamed section must be checked again, so one pass is not enough.
+/// How often the imported configuration is checked for settings to remove. One pass is not enough,
+/// because a section that a pass renames must be checked again.
 const PASSES: usize = 3;
 /// Listener settings that can be dropped without admitting more clients. Dropping any other setting
 /// disables the listener.
@@ -144,7 +145,7 @@ impl Draft {
                     }
                     (vec![key], advice)
                 }
-                // Other problems are reported when the written files are checked.
+                // Skip other problems here; they are reported when the written files are checked.
                 _ => continue,
             };
             for key in keys {
@@ -197,7 +198,8 @@ fn named_files(value: &Value, at: &KeyPath, found: &mut Vec<(KeyPath, String)>) 
     let last = at.segments().last().map_or("", String::as_str);
     match value {
         _ if ["body", "verify_claims"].contains(&last) => {}
-        // Skip link secrets: their paths are not relative to the configuration folder.
+        // Skip a link's `file://` secrets, whose paths are not relative to the configuration
+        // folder.
         Value::String(text)
             if text.starts_with("file://") && at.starts_with(&KeyPath::of("cluster.links")) => {}
         Value::Object(fields) => {

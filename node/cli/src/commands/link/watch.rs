@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_and_deletions_are_reported_once() {
+    fn link_watch_reports_each_status_change_and_deletion_once() {
         let mut reported = BTreeMap::new();
         let a = json!({ "name": "a", "status": "running" });
         let b = json!({ "name": "b", "status": "running" });

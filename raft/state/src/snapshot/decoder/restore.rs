@@ -25,7 +25,8 @@ pub(super) struct Restore {
     pub(super) payloads: Vec<MovablePayload>,
 }
 
-/// The route counts that an actor's record declares. They are checked against the restored routes.
+/// The route counts stated in a remote actor's snapshot record. They are checked against the routes
+/// that are actually restored.
 struct Claimed {
     name: Arc<str>,
     routes: u64,
