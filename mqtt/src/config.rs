@@ -79,10 +79,11 @@ pub enum Visibility {
 /// How a node without a quorum handles QoS 1/2 publishes: `cluster.minority` (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Minority {
-    /// After one second, publishes are delivered according to the last known routes.
+    /// After waiting one second for a lease, the node delivers publishes according to the last
+    /// known routes.
     Available,
-    /// After one second, publishes are refused with 0x83. A 3.1.1 client is disconnected instead,
-    /// once the node has its lease again.
+    /// After waiting one second for a lease, the node refuses publishes with 0x83. MQTT 3.1.1 has
+    /// no such code, so its clients are disconnected instead, once the node has its lease again.
     Strict,
 }
 

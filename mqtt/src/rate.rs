@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_without_a_rate_limits_nothing() {
+    fn burst_setting_without_a_sustained_rate_imposes_no_limit() {
         let (limit, now) = (RateLimit { rate: None, burst: per(1, 60) }, Instant::now());
         assert!(PublishLimiter::new(&Rates { messages: limit, ..Rates::default() }, now).is_none());
     }

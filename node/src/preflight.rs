@@ -21,7 +21,8 @@ const MEMORY_MIN_MIB: u64 = 64;
 pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
     let lock = File::open(config.node.data_dir.join("raft").join("lock"));
     if lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))) {
-        // The node is already running. Opening the data folder reports that more clearly.
+        // Skip the port check: another process already runs this node, and the error from opening
+        // the locked data folder says so more clearly.
         return Ok(());
     }
     let api = &config.dashboard.listeners;

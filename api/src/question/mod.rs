@@ -63,7 +63,7 @@ pub(crate) enum Question {
     History { minutes: u64, link: Option<String> },
     /// List the certificates that the node presents or trusts.
     Certificates,
-    /// Wait until the node has applied all committed entries.
+    /// Wait until the node has applied all committed Raft entries.
     CatchUp,
     /// Catch up with the leader, then enforce the named ban, or all bans.
     UpdateBans(Option<String>),
@@ -154,7 +154,8 @@ pub(crate) enum Reply {
     LinkStates(Vec<Option<String>>),
     /// A `LinkMetrics` as JSON.
     LinkMetrics(Option<String>),
-    /// Whether the action had an effect or succeeded.
+    /// The result of an action: false if there was nothing to act on (such as an unknown client or
+    /// link), or if the node could not catch up with the leader.
     Done(bool),
     /// Any other result as JSON, usually a list of rows.
     Rows(String),

@@ -54,7 +54,7 @@ fn cluster_update_replicates_the_description_but_refuses_a_new_name() {
 }
 
 #[test]
-fn inviting_a_non_member_explains_how_to_join() {
+fn invite_endpoint_refuses_a_non_member_node_and_explains_how_to_join() {
     let rig = Rig::with(2, |_| {});
     let http = rig.admin_of(0);
     let member = http.put("/cluster/n2@127.0.0.1/invite", &json!({})).expect(200).json();

@@ -278,8 +278,9 @@ impl World {
         if next.version != self.register.version + 1 {
             return Ok(());
         }
-        // A damaged node counts as repaired only when its current run is in sync. Dropping out of
-        // the in-sync set is not enough: a late reply from its previous run may add it back.
+        // Count a node with a damaged journal as repaired only once its current run is in the
+        // in-sync set. Merely leaving that set is not enough, because a late reply from its
+        // previous run may add it back.
         self.damaged.take_if(|at| next.in_sync.contains(&self.nodes[*at].copy));
         self.register = next;
         self.check(self.acknowledged.iter())
@@ -463,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn primary_without_deduplication_is_detected() {
+    fn simulation_detects_a_primary_that_stores_a_resent_message_twice() {
         assert!((0..200).any(|seed| {
             play(seed, Some(Bug::RepeatTakenAgain)).is_err_and(|why| why.contains("twice"))
         }));
@@ -471,7 +472,7 @@ mod tests {
 
     #[test]
     #[ignore = "takes minutes"]
-    fn a_hundred_thousand_schedules_lose_nothing() {
+    fn a_hundred_thousand_schedules_lose_no_acknowledged_message() {
         for seed in 0..100_000 {
             assert_eq!(schedule(seed).err(), None, "seed {seed}");
         }

@@ -191,7 +191,8 @@ impl World {
         }
         self.sender = Sender::new(Limits::default(), first_sequence(self.sender_run));
         self.sender.restore(self.now(), held);
-        // The publishers died with the node, so no earlier message may get an outcome any more.
+        // Mark all earlier messages as answered, so that a further outcome for one is a violation:
+        // their publishers died with the node.
         self.answered.extend(0..self.next_message);
         Ok(())
     }

@@ -29,7 +29,8 @@ fn only_the_routes_of_a_killed_remote_node_expire_after_the_ttl() -> anyhow::Res
     b.nodes[1].kill();
     routes_learnt(&a.nodes[0], "b", 1)?;
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
-    // Routing applies the change slightly later than the REST API shows it.
+    // Retry the publish, because a route's removal affects routing slightly later than the REST API
+    // shows it.
     eventually(SETTLE, || {
         anyhow::ensure!(publisher.publish("g/goes", b"x", 1)? == 0x10, "the route is still there");
         Ok(())
@@ -39,9 +40,9 @@ fn only_the_routes_of_a_killed_remote_node_expire_after_the_ttl() -> anyhow::Res
     Ok(())
 }
 
-// The network cut lasts twice as long as the TTL of remote link actors.
+// The network cut lasts twice as long as the TTL after which a silent remote actor's routes expire.
 #[test]
-fn network_cut_longer_than_the_ttl_causes_no_loss_or_reordering() -> anyhow::Result<()> {
+fn network_cut_longer_than_the_route_ttl_causes_no_loss_or_reordering() -> anyhow::Result<()> {
     survive_a_cut(&Setup::short_ttl(TTL), 1, TTL * 2).map(drop)
 }
 
@@ -54,7 +55,8 @@ fn one_minute_cut_between_three_node_clusters_loses_no_message() -> anyhow::Resu
     Ok(())
 }
 
-// The network cut lasts ten times the default TTL of remote link actors.
+// The network cut lasts ten times the default TTL after which a silent remote actor's routes
+// expire.
 #[test]
 #[ignore = "takes 6 minutes; cargo test -p cluster-tests --test linking outage -- --ignored --nocapture"]
 fn five_minute_cut_between_three_node_clusters_loses_no_message() -> anyhow::Result<()> {
@@ -83,7 +85,8 @@ fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<St
     }
     running(&a, "b")?;
     running(&b, "a")?;
-    // A persistent session stores a backlog that exceeds its memory queue, instead of dropping it.
+    // Use a persistent session, because it stores messages beyond its memory queue on disk instead
+    // of dropping them.
     let connect = Connect::new("sub").persistent();
     let (mut subscriber, _) = Client::connect(b.nodes[size - 1].mqtt_port(), &connect)?;
     subscriber.subscribe("g/#", 1)?;
@@ -101,8 +104,8 @@ fn survive_a_cut(setup: &Setup, size: usize, cut: Duration) -> anyhow::Result<St
     let (sent, healed) = crossed?;
     let received = received.map_err(|_| anyhow::anyhow!("reader died"))??;
     let duplicates = count_duplicates(&received, &sent)?;
-    // Each node detects duplicates only among the messages that it received itself. With several
-    // nodes, a message in flight during the cut may be resent to another one.
+    // Allow duplicates if the clusters have several nodes: a message in flight during the cut may
+    // be resent to another node, and each node detects only duplicates of what it received itself.
     anyhow::ensure!(size > 1 || duplicates == 0, "{duplicates} messages came twice");
     subscriber.expect_silence()?;
     Ok(format!(
@@ -303,7 +306,8 @@ fn alarm_is_active_while_the_remote_refuses_the_link() -> anyhow::Result<()> {
         Ok(names.filter_map(|a| a["name"].as_str().map(str::to_owned)).collect())
     };
     b.nodes[0].rest().delete("/cluster/links/link/a")?.expect(204)?;
-    // The remote refuses the existing connection only when it is used, so cause a route update.
+    // Subscribe to send a route update, because the remote refuses the existing link connection
+    // only when it is used.
     let mut client = Client::simple(a.nodes[0].mqtt_port(), "sub")?;
     client.subscribe("g/x", 1)?;
     link_becomes(&a, "b", |link| link["reason"]["code"] == "unknown_cluster")?;

@@ -30,7 +30,7 @@ fn link_create_and_update_return_the_result_of_the_connection_attempt() -> anyho
     let closed = free_port()?;
     let changed = change_link(&a, "b", &json!({ "server": closed.to_string() }))?;
     assert_eq!(changed["status"], "disconnected", "{changed:#}");
-    // The reason is the new error, not the refusal by the previous server.
+    // The status must give this new error as its reason, not one from the previous server.
     assert_eq!(changed["reason"]["code"], "connection_refused", "{changed:#}");
     // If the server never replies, the API responds after `start_timeout`.
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -202,7 +202,8 @@ fn leader_crash_during_link_update_and_route_sync_leaves_consistent_state() -> a
             a.nodes[dies].kill();
         }
     }
-    // Whatever the response, all nodes must agree on either the old or the new configuration.
+    // Update the link while the leader is dead. Whatever the response, all nodes must then agree on
+    // either the old or the new configuration.
     let rest = a.nodes[asked].rest();
     let mut body = rest.get("/cluster/links/link/b?consistency=local")?.expect(200)?;
     body["topics"] = json!(["t/#", "v/#"]);
@@ -313,7 +314,8 @@ fn link_backlog_latency_and_events_are_gathered_from_all_nodes() -> anyhow::Resu
     routes_learnt(&a.nodes[1], "b", 1)?;
     let rest = a.nodes[0].rest();
     rest.post("/cluster/links/link/b/pause", &json!({}))?.expect(200)?;
-    // The message is buffered on the second node, while the metrics are read from the first.
+    // Wait until the second node has paused the link, so that it buffers the next message. The
+    // metrics are then read from the first node.
     eventually(SETTLE, || {
         let paused = a.nodes[1].rest().get("/cluster/links/b?consistency=local")?.expect(200)?;
         anyhow::ensure!(paused["paused"] == true, "{paused:#}");

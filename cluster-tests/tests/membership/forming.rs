@@ -133,7 +133,7 @@ fn by_secret(count: usize) -> anyhow::Result<(tempfile::TempDir, Vec<Node>)> {
 }
 
 #[test]
-fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<()> {
+fn wiped_node_with_init_flag_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut nodes = founded_by_flag(dir.path(), 3, &["--dev"])?;
     nodes[0].kill();
@@ -149,7 +149,7 @@ fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<(
     refused(&mut nodes[0], "so it serves nobody")?;
     assert_eq!(members(&nodes[1])?, [name(1), name(2), name(3)], "nothing changed");
 
-    // Follow the recovery steps from the log.
+    // Follow the recovery steps that the wiped node printed in its log.
     on_node(&nodes[1], &["cluster", "remove", &name(1), "--yes"], 0)?;
     wipe(&nodes[0])?;
     let seed = nodes[1].addresses().cluster.to_string();
@@ -161,13 +161,14 @@ fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<(
 }
 
 #[test]
-fn wiped_init_node_is_detected_by_its_only_peer_without_a_quorum() -> anyhow::Result<()> {
+fn wiped_node_with_init_flag_is_detected_by_a_peer_without_quorum() -> anyhow::Result<()> {
     let (_dir, mut nodes) = by_secret(2)?;
     nodes[0].kill();
     wipe(&nodes[0])?;
     nodes[0].spawn()?;
     refused(&mut nodes[0], "founded a second cluster and serves nobody")?;
-    // The operator keeps the new cluster, using the command that the next start prints.
+    // Keep the cluster that the wiped node bootstrapped, by running the `recover` command that the
+    // node prints at its next start.
     let folder = nodes[0].data_dir().display().to_string();
     nodes[0].spawn()?;
     refused(&mut nodes[0], &format!("`spanmq cluster recover --data-dir {folder}`"))?;

@@ -1,4 +1,5 @@
-//! Entries by sequence number, and which of them each connection has yet to send.
+//! An outbound queue whose entries are addressed by sequence number. It tracks which entries each
+//! connection has yet to send.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,7 +7,8 @@ use std::ops::Range;
 /// Number of empty slots that are tolerated without compacting the queue.
 const SPARE: usize = 1_024;
 
-/// Which limit an entry counts against.
+/// Where an entry's payload is stored, which decides whether it counts against the memory limit or
+/// the disk limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tier {
     /// The entry's payload exists only in memory.
@@ -15,7 +17,7 @@ pub enum Tier {
     Disk,
 }
 
-/// The current size or the capacity of a tier.
+/// The current size or the capacity of the queue's memory or disk storage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Total number of messages.
@@ -32,7 +34,7 @@ pub trait Queued {
     fn messages(&self) -> usize {
         1
     }
-    /// Entries of one lane stay in order.
+    /// The entry's lane. Entries of the same lane are sent in order.
     fn lane(&self) -> u64;
     /// Whether the entry counts against the memory limit or the disk limit.
     fn tier(&self) -> Tier;
@@ -108,8 +110,9 @@ impl<E: Queued> Queue<E> {
         usage.bytes -= entry.size();
     }
 
-    /// Replaces each entry from `sequence` on with its `parts`, which must have the same lane and
-    /// get its sequence numbers one by one. The parts count as sent if the entry was sent.
+    /// Splits each entry from `sequence` on into the entries that `parts` returns for it. These
+    /// must have the same lane, and get consecutive sequence numbers starting at the original's.
+    /// They count as sent if the original was sent.
     pub fn split_from<P>(&mut self, sequence: u64, mut parts: impl FnMut(E) -> P)
     where
         P: Iterator<Item = E>,
@@ -161,7 +164,8 @@ impl<E: Queued> Queue<E> {
         {}
     }
 
-    /// Undoes [`Queue::mark_sent`]. A connection must return all its sent entries, newest first.
+    /// Undoes [`Queue::mark_sent`] for one entry. The caller must do this for all entries sent on
+    /// that connection, newest first.
     pub fn mark_unsent(&mut self, sequence: u64) {
         if let Some(entry) = self.get(sequence).filter(|_| self.is_sent(sequence)) {
             let connection = self.connection_of(entry);
@@ -262,8 +266,8 @@ impl<E: Queued> Queue<E> {
     }
 
     fn index_of(&self, sequence: u64) -> Option<usize> {
-        // The offset from the first slot is the index, unless sequence numbers in between are
-        // missing.
+        // Try the distance from the first sequence number as the index before searching; it is
+        // right unless sequence numbers in between are missing.
         let guess = usize::try_from(sequence.checked_sub(self.slots.front()?.0)?).ok()?;
         if self.slots.get(guess).is_some_and(|(found, _)| *found == sequence) {
             return Some(guess);

@@ -87,7 +87,7 @@ fn removed_entries_release_their_memory() {
 }
 
 #[test]
-fn full_queue_without_a_reader_does_not_grow() {
+fn full_queue_that_evicts_without_ever_sending_does_not_grow_in_memory() {
     let (mut queue, limit) = (filled(10), Usage { messages: 10, bytes: usize::MAX });
     for sequence in 10..100_000 {
         let admission = queue.admit(10, Tier::Memory, limit, Overflow::DropOldest);
@@ -99,7 +99,7 @@ fn full_queue_without_a_reader_does_not_grow() {
 }
 
 #[test]
-fn full_memory_tier_evicts_only_for_a_memory_message_that_can_fit() {
+fn queue_at_its_memory_limit_evicts_only_for_an_in_memory_message_that_can_fit() {
     let (mut queue, limit) = (filled(10), Usage { messages: usize::MAX, bytes: 100 });
     assert_eq!(queue.admit(101, Tier::Memory, limit, Overflow::DropOldest), Admission::Full);
     assert_eq!(queue.admit(100, Tier::Memory, limit, Overflow::DropOldest), Admission::Evict(0));

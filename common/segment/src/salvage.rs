@@ -104,7 +104,7 @@ fn walk(
     mut each: impl FnMut(u64, &[u8]) -> Result<(), SegmentError>,
 ) -> Result<Inspection, SegmentError> {
     let paths = scan::list(dir)?;
-    // If the log was closed cleanly, this range of records must exist.
+    // Read the range of records noted at the last clean close, if any; all of them must exist.
     let closed = closed::read(dir)?.unwrap_or(Closed { first: u64::MAX, next: 0 });
     let mut found = Inspection { segments: paths.len(), ..Inspection::default() };
     let mut expected = paths.first_key_value().map_or(closed.next, |(base, _)| *base);

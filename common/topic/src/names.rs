@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_removal_frees_all_nodes() {
+    fn removing_the_last_name_frees_all_trie_nodes() {
         let names = ["a", "a/b", "a/b/c", "x//y", "x//z"];
         let mut table = table(&names);
         assert_eq!(table.remove("a/b"), Some(1));

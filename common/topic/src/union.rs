@@ -1,10 +1,10 @@
-//! Lists of filters without redundant members (T-4, T-5).
+//! Removes from a list of topic filters those that another filter in the list covers (T-4, T-5).
 
 use crate::algebra::{intersect, is_subset};
 use crate::filter::TopicFilter;
 use crate::table::FilterTable;
 
-/// A list of filters without its redundant members.
+/// A list of topic filters, split into those that are needed and those that another one covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Union {
     /// The filters that remain, in input order.
@@ -13,7 +13,8 @@ pub struct Union {
     pub redundant: Vec<TopicFilter>,
 }
 
-/// T-5: removes members covered by another one; a duplicate keeps its first copy.
+/// T-5: removes each filter that another filter in the list covers. Of identical filters, the first
+/// is kept.
 ///
 /// Cost: one table lookup per filter.
 pub fn union(filters: &[TopicFilter]) -> Union {
@@ -23,7 +24,8 @@ pub fn union(filters: &[TopicFilter]) -> Union {
     }
     let is_redundant = |index: usize, filter: &TopicFilter| {
         let mut found = false;
-        // Find candidates by matching this filter as a topic name: every covering filter matches.
+        // Find the filters that may cover this one by looking it up as if it were a topic name,
+        // because every covering filter matches it that way.
         first.for_each_match_with_filter(filter, |other, first| {
             found |= if other == filter { *first < index } else { is_subset(filter, other) };
         });
@@ -42,7 +44,7 @@ pub fn union(filters: &[TopicFilter]) -> Union {
 /// results may partly overlap. Their order has no meaning.
 pub fn intersections(subscription: &str, link_filters: &[TopicFilter]) -> Vec<TopicFilter> {
     let met = link_filters.iter().filter_map(|filter| {
-        // `/#` and `+` intersect in the empty string, which is not a valid filter.
+        // Skip invalid results: `/#` and `+` intersect in the empty string, which is not a filter.
         TopicFilter::new(intersect(subscription, filter)?).ok()
     });
     let met: Vec<TopicFilter> = met.collect();

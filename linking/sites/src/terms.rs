@@ -25,7 +25,8 @@ pub struct Terms {
     /// The prefix that the site's topics have at the hub.
     pub prefix: String,
     pub sync_retained: bool,
-    /// The site sends only the part of `from_site` that the hub wants.
+    /// If true, the site sends only those `from_site` topics that have a subscriber at the hub;
+    /// otherwise it sends all of them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub on_demand: bool,
 }

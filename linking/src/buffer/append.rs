@@ -12,10 +12,12 @@ use super::log_name::LogName;
 use super::record::{Append, Buffered};
 use super::{Dropped, LinkBuffer};
 
-/// Identifies a log: the index of its traffic class, and its index within that class.
+/// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
+/// within that class.
 pub(super) type Place = (usize, usize);
 
-/// The messages admitted to one log, with their indexes in the appended batch.
+/// The messages of one batch that were accepted for one log of the link buffer, with their indexes
+/// in that batch.
 struct Admitted {
     place: Place,
     entries: Vec<Buffered>,
@@ -108,7 +110,7 @@ impl LinkBuffer {
                 }
                 _ => {
                     self.classes[class].counted.dropped_queue_full += 1;
-                    // The drop is counted, but the publisher is still acknowledged.
+                    // Report "no subscribers", so that the publisher gets no error for the drop.
                     return Err(Outcome::NoSubscribers);
                 }
             }
@@ -168,7 +170,8 @@ impl LinkBuffer {
             let Inserted { connection, replaced } = log.insert(entry, cache_max);
             self.drain.added(priority, size.saturating_sub(replaced.map_or(0, |old| old.1)));
             class.counted.dropped_replaced += u64::from(replaced.is_some());
-            // Remember a replaced in-flight message: if it is acknowledged, it counts as sent.
+            // If the replaced message is already in flight, remember it, so that it counts as sent
+            // if the remote acknowledges it.
             if let Some((sequence, _)) = replaced.filter(|_| connection.is_some()) {
                 self.dropped_in_flight.insert(sequence, Dropped::Replaced);
             }

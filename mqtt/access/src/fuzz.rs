@@ -38,7 +38,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_text_never_panics(text in "[{}\\[\\],.\"a-z0-9%$#+/ \n]{0,200}") {
+        fn acl_parser_never_panics(text in "[{}\\[\\],.\"a-z0-9%$#+/ \n]{0,200}") {
             acl_rules(text.as_bytes());
         }
 
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_corpus_passes() {
+    fn acl_fuzz_target_passes_on_its_stored_corpus() {
         let corpus =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/acl_rules");
         for entry in std::fs::read_dir(corpus).unwrap() {

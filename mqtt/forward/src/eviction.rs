@@ -9,7 +9,7 @@ const ITEM_OVERHEAD_BYTES: u64 = 512;
 /// One eviction frees this fraction (1/n) of the queued bytes.
 const EVICTION_DIVISOR: u64 = 8;
 
-/// One item of the queue.
+/// One message in the outbound queue for a peer, as a candidate for eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
     /// The item's sequence number.
@@ -24,7 +24,8 @@ pub struct Held {
 /// *kind*. Sessions, filters and kinds are identified by index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interest {
-    /// The number of sessions.
+    /// The number of sessions on the peer that are considered; they are identified by indexes below
+    /// it.
     pub sessions: usize,
     /// For each filter, the sessions that subscribe to it.
     pub filters: Vec<Vec<u32>>,
@@ -37,7 +38,7 @@ pub struct Interest {
 pub struct Choice {
     /// Sequence numbers of the evicted items, in ascending order.
     pub sequences: Vec<u64>,
-    /// The sessions that lose at least one message.
+    /// The sessions for which at least one queued message is evicted.
     pub losers: Vec<u32>,
 }
 
@@ -75,7 +76,7 @@ pub fn choose_evictions(held: &[Held], interest: &Interest) -> Choice {
         mark += 1;
         interest.each(kind, &mut seen, mark, |session| backlog[session as usize] += sum);
     }
-    // Rank each message by the smallest backlog among its subscribers.
+    // Rank each message for eviction by the fewest bytes queued for any of its subscribers.
     let mut least = vec![u64::MAX; interest.kinds.len()];
     for (kind, least) in (0..).zip(&mut least) {
         mark += 1;
@@ -124,14 +125,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_session_with_the_largest_backlog_loses_messages() {
+    fn eviction_takes_messages_only_from_the_session_with_the_most_queued() {
         let choice = choose_evictions(&held(80), &interest());
         assert_eq!(choice.sequences, [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         assert_eq!(choice.losers, [0]);
     }
 
     #[test]
-    fn several_wildcard_subscribers_cause_no_loss_for_other_sessions() {
+    fn eviction_spares_other_sessions_when_several_wildcard_subscribers_fill_the_queue() {
         let filters = vec![vec![0, 2, 3], vec![1]];
         let choice = choose_evictions(&held(80), &Interest { sessions: 4, filters, ..interest() });
         assert_eq!(choice.sequences.len(), 10);
@@ -149,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn sessions_with_equal_backlogs_lose_their_oldest_messages() {
+    fn eviction_takes_the_oldest_messages_of_sessions_with_equally_many_queued() {
         let held: Vec<_> = held(100).into_iter().filter(|held| held.kind == ALARMS).collect();
         let choice = choose_evictions(&held, &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![0, 10], vec![0, 1]));
     }
 
     #[test]
-    fn empty_queue_or_unknown_message_kind_does_not_panic_the_eviction_choice() {
+    fn eviction_does_not_panic_on_an_empty_queue_or_a_message_with_unknown_filters() {
         assert_eq!(choose_evictions(&[], &Interest::default()), Choice::default());
         let choice = choose_evictions(&[Held { sequence: 7, size: 0, kind: 9 }], &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![7], vec![]));

@@ -42,7 +42,7 @@ pub(crate) fn sent(commands: &[Command<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn reconnect_resends_unanswered_items_in_order() {
+fn messages_without_an_outcome_are_resent_in_order_after_a_reconnect() {
     let now = Instant::now();
     let mut sender = Sender::new(Limits::default(), 1);
     sender.handle(now, Event::Up);
@@ -83,7 +83,7 @@ fn message_for_a_silent_peer_is_spooled_and_then_acknowledged() {
 
 // Covers the guarantee of message order over a link (docs/guarantees.md).
 #[test]
-fn spooled_link_message_is_not_acknowledged_while_the_peer_is_only_slow() {
+fn spooled_message_from_a_link_stays_unacknowledged_while_the_peer_is_slow_but_up() {
     let now = Instant::now();
     let limits = Limits::default();
     let spooled = |sender: &mut Sender<u8>, byte| {
@@ -134,7 +134,7 @@ fn messages_for_an_unreachable_peer_are_spooled_immediately() {
 }
 
 #[test]
-fn full_queue_with_refuse_policy_answers_quota_exceeded() {
+fn full_outbound_queue_with_refuse_policy_refuses_messages_as_quota_exceeded() {
     let now = Instant::now();
     let limits = Limits { items_max: 1, overflow: Overflow::Refuse, ..Limits::default() };
     let mut sender = Sender::new(limits, 1);
@@ -208,7 +208,7 @@ fn shared_group_message_for_a_busy_peer_is_returned_for_rerouting() {
 }
 
 #[test]
-fn failed_spool_write_keeps_messages_that_the_peer_may_still_answer() {
+fn failed_spool_write_does_not_refuse_messages_that_the_peer_may_still_acknowledge() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
@@ -320,7 +320,7 @@ fn sequence_numbers_are_not_reused_after_a_crash() {
 }
 
 #[test]
-fn duplicate_is_answered_but_not_delivered_again() {
+fn resent_message_gets_its_earlier_outcome_and_is_not_delivered_again() {
     let mut receiver = Receiver::default();
     let first = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(first.deliver.len(), 1);
@@ -332,7 +332,7 @@ fn duplicate_is_answered_but_not_delivered_again() {
 }
 
 #[test]
-fn item_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
+fn message_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
     let mut receiver = Receiver::default();
     let frame = || vec![Item { sequence: 5, ..item(5) }, Item { sequence: 6, ..item(6) }];
     receiver.items(9, frame());
@@ -345,7 +345,7 @@ fn item_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
 }
 
 #[test]
-fn item_queued_for_a_whole_tick_releases_its_batch_buffer() {
+fn message_queued_for_a_whole_tick_no_longer_keeps_its_shared_byte_buffer_alive() {
     let (mut sender, now) = (Sender::<u8>::new(Limits::default(), 1), Instant::now());
     let batch = bytes::Bytes::from(vec![7; 1_000]);
     let rest =

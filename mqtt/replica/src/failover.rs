@@ -8,7 +8,8 @@ use crate::history::Position;
 /// The state of a node's copy of a journal, as the node reports it to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyStatus {
-    /// Identifies the copy by its node and run ID.
+    /// Identifies the journal copy by its node and its run ID, which changes whenever the copy is
+    /// reopened.
     pub copy: Replica,
     /// The end of the copy's journal.
     pub position: Position,
@@ -49,8 +50,9 @@ pub fn fail_over(
     Some(next)
 }
 
-/// Returns the register that makes the in-sync copy on node `to` the next primary. That copy starts
-/// serving only if its run ID still matches the register.
+/// Returns the home's new register, which makes the in-sync copy on node `to` the next primary.
+/// That copy starts serving only if it has not been reopened since the register recorded its run
+/// ID.
 #[must_use]
 pub fn move_to(home: &Home, to: NodeId) -> Home {
     Home { version: home.version + 1, epoch: home.epoch + 1, server: to, ..home.clone() }

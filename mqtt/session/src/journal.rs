@@ -10,8 +10,8 @@ use crate::{InboxEntry, Message, MessageId, SessionExpiry, SubscriptionOptions};
 
 /// One change to a persistent session that must survive a restart.
 ///
-/// A session writes them in the order of its changes; [`crate::Session::replay`] reads them back.
-/// The order of the variants and their fields is the stored format of version 1.
+/// A session writes these operations in the order of its changes; [`crate::Session::replay`] reads
+/// them back. The order of the variants and their fields is the stored format of version 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JournalOp {
     /// Sets owner, epoch and expiry. A session's journal always begins with this operation.
@@ -120,7 +120,8 @@ impl JournalOp {
 /// A session's metadata: its state other than subscriptions and messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionMeta {
-    /// Increases with each takeover in the cluster, and fences copies with a lower epoch.
+    /// Increases each time a connection claims the client ID anywhere in the cluster, so that a
+    /// copy of the session with a lower epoch is recognised as outdated.
     pub epoch: u64,
     /// The principal that created the session, and the only one that may take it over (A6). `None`
     /// for an anonymous client.
@@ -150,8 +151,9 @@ impl SessionExport {
         self.messages.iter().map(|message| (message.id, Arc::clone(message))).collect()
     }
 
-    /// The IDs that `ops` refer to but `messages` lacks. The new owner's store needs these messages
-    /// before the imported session requests them ([`crate::Session::refill`]).
+    /// The IDs of the messages that `ops` refer to but `messages` lacks. The new owner's store must
+    /// have these messages before the moved session loads them into memory
+    /// ([`crate::Session::refill`]).
     #[must_use]
     pub fn missing(&self) -> Vec<MessageId> {
         let known = self.by_id();

@@ -45,8 +45,9 @@ impl Default for Window {
 }
 
 impl Window {
-    /// The number of flows that count against the client's Receive Maximum: unfinished and sent on
-    /// this connection. To be safe, released flows from earlier connections count too.
+    /// The number of QoS 1/2 flows that count against the client's Receive Maximum: those that are
+    /// unfinished and were sent on this connection. To be safe, flows from earlier connections that
+    /// await PUBCOMP count too.
     pub(crate) fn in_use(&self) -> usize {
         self.sent + self.released.len()
     }
@@ -208,7 +209,8 @@ pub(crate) struct Released {
 /// The result of handling a PUBACK or PUBCOMP from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// The flow is complete. The window has space again, so call `Session::pump`.
+    /// The flow is complete and the in-flight window has space again, so call `Session::pump` to
+    /// send more queued messages.
     Done,
     /// The packet ID is unknown. This is harmless, for example a late duplicate.
     Unknown,
@@ -222,7 +224,7 @@ pub enum PubrecOutcome {
     /// Send PUBREL 0x00 [MQTT-4.3.3-4], also to a repeated PUBREC.
     Release,
     /// The client refused the message, which ends the flow. Send no PUBREL, but call
-    /// `Session::pump`.
+    /// `Session::pump` to send more queued messages.
     Ended,
     /// The packet ID is unknown: send PUBREL 0x92 (plain PUBREL in 3.1.1), unless the PUBREC was a
     /// refusal.

@@ -1,5 +1,5 @@
-//! Handles requests from other nodes during a session hand-over. To be deleted with
-//! `worker::handover`.
+//! Handles requests from other nodes during a session hand-over. Delete this module if
+//! `worker::handover` is ever removed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -109,7 +109,8 @@ impl BrokerHandle {
         batches
     }
 
-    /// Calls [`BrokerHandle::take_late`] on the broker instance of this node that serves `home`.
+    /// Queues a batch of messages from a session's previous owner in that session, by calling
+    /// [`BrokerHandle::take_late`] on this node's broker instance for `home`.
     pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
         match self.serving(home) {
             Some(broker) => broker.take_late(batch).await,
@@ -142,8 +143,8 @@ impl BrokerHandle {
     }
 
     /// Records that `node` holds no more messages for the sessions that had moved away when
-    /// `pending_sources` returned `mark`. Call it when a fence from `node`, requested after that
-    /// moment, has arrived here.
+    /// `pending_sources` returned `mark`. Call it once `node`, asked after that moment, has
+    /// confirmed that all messages it routed to this node have arrived.
     pub async fn settled(&self, node: NodeId, mark: u64) {
         let shared = &self.shared();
         // Wait for every worker, as any of them may still have messages from `node` in its mailbox.

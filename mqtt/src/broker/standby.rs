@@ -20,8 +20,9 @@ impl Standby {
         self.starting.catch_up()
     }
 
-    /// Loads the remaining changes and starts to serve the home. Unless that is another node's
-    /// home, this instance replaces [`BrokerHandle::front`], which the caller must then stop.
+    /// Loads the remaining journal changes and starts to serve the home. If it is this node's own
+    /// home, the new broker instance replaces the current one ([`BrokerHandle::front`]), which the
+    /// caller must then stop.
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.

@@ -6,8 +6,8 @@ use ntex_io::{Io, Sealed};
 pub(super) async fn gone(io: &Io<Sealed>) {
     let mut closed = io.on_disconnect();
     std::future::poll_fn(|cx| {
-        // A close is detected only by reading. Data sent after the CONNECT stays in the read
-        // buffer.
+        // Poll for input, because a close is detected only by reading. Data sent after the CONNECT
+        // stays in the read buffer.
         let _ = io.poll_read_ready(cx);
         std::pin::Pin::new(&mut closed).poll(cx)
     })

@@ -292,8 +292,8 @@ async fn admit(
     }
 }
 
-/// Returns a callback that handles packets directly in the socket's task, until a packet has to
-/// wait.
+/// Returns a callback that lets the worker handle packets directly in the socket's task. When the
+/// worker cannot take more input at once, the callback wakes the connection's task instead.
 fn packet_reader(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> PacketReader {
     let (worker, io) = (worker.clone(), io.get_ref());
     Box::new(move |input| {

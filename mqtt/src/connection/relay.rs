@@ -37,11 +37,12 @@ use crate::worker::{Close, WorkerCell};
 
 /// The first byte that the other node sends if it accepts the relayed connection.
 const ACCEPTED: u8 = 1;
-/// How long the other node may take to accept a relay. After that, the session is handed over.
+/// How long the node that has the session may take to accept a relayed connection. After that, the
+/// session is handed over to this node instead.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client waits for the next primary of a replicated home.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
-/// Pause between two relay attempts to a replicated home.
+/// Pause before trying again to relay a client to the primary of a replicated home.
 const OFFER_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum bytes forwarded to the client in one step.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -265,8 +266,8 @@ impl RelayedConnection {
 }
 
 /// Whether this home accepts relayed clients that it has no session for. A replicated home does,
-/// for two cases: its original node relays all clients here while it serves no home itself, or the
-/// previous primary did not finish a client's CONNECT.
+/// because such clients arrive in two cases: the node that the home originally belongs to serves no
+/// home and relays all its clients here, or the previous primary did not finish a client's CONNECT.
 fn accepts_any_client(shared: &Shared) -> bool {
     shared.ports.peers.is_replicated(shared.ports.identity.node)
 }

@@ -15,8 +15,9 @@ use crate::ports::{ControlKind, ControlPublish, Done, LinkClient, Outcome, Verdi
 
 const PREFIX: &str = "$LINK/cluster/";
 
-/// Converts a PUBLISH to a control publish if it has a control topic, ignoring the retain flag.
-/// `last` caches the previous cluster name, which is usually the same.
+/// Converts a PUBLISH to a link control message if its topic is a control topic below
+/// `$LINK/cluster/`. The retain flag is ignored. `last` caches the cluster name from the previous
+/// such topic, which is usually the same.
 pub(super) fn intercept(
     topic: &str,
     packet: &PublishIn<'_>,
@@ -44,7 +45,8 @@ pub(super) fn intercept(
 }
 
 impl Worker {
-    /// Queues a control publish. The batch is passed to `linking` at the end of the tick.
+    /// Queues a PUBLISH that a remote sent to a link control topic. The queued ones are passed to
+    /// the `linking` crate as one batch at the end of the tick.
     pub(super) fn on_control(
         &mut self,
         key: SlotKey,
@@ -86,8 +88,8 @@ impl Worker {
         self.shared.ports.link_in.receive(client, batch, done);
     }
 
-    /// Acknowledges a batch of control publishes according to their verdicts. A protocol error
-    /// closes the connection without PUBACK (W-25).
+    /// Acknowledges a batch of publishes to link control topics, according to the result of
+    /// processing each (`verdicts`). A protocol error closes the connection without PUBACK (W-25).
     pub(super) fn on_verdicts(
         &mut self,
         key: SlotKey,
@@ -96,7 +98,8 @@ impl Worker {
         verdicts: Option<Vec<Verdict>>,
     ) {
         let Some(verdicts) = verdicts else {
-            // `linking` has stopped, so none of the publishes was processed.
+            // Close the connection, because `linking` has stopped and processed none of the
+            // publishes.
             if self.conn(key, connection).is_some() {
                 let text = "cluster linking is not available";
                 self.close(key, Close::code(ReasonCode::SERVER_BUSY, text));

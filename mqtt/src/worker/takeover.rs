@@ -33,12 +33,14 @@ use crate::ports::{BUSY, Client, Outcome};
 /// A session that has left its old worker.
 pub(crate) struct Transfer {
     pub(crate) export: Box<SessionExport>,
-    /// IDs of the messages that the session received during the move.
+    /// IDs of the messages that the session received on its old worker during the takeover, so that
+    /// the new worker can skip duplicates.
     pub(crate) seen: HashSet<MessageId>,
 }
 
 impl Worker {
-    /// Takeover step 1, on the old worker: closes the connection and starts to record message IDs.
+    /// Takeover step 1, on the old worker: closes the connection and starts to record the IDs of
+    /// the messages that the session still receives. Returns the session's subscriptions.
     pub(crate) fn freeze(&mut self, client_id: &str) -> Option<Subscriptions> {
         let place = self.shared.clients.place(client_id)?;
         if place.worker != self.id {
@@ -56,8 +58,9 @@ impl Worker {
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
     }
 
-    /// Takeover step 3, on the new worker: creates a placeholder that buffers messages. Returns its
-    /// slot, and the number of the route batch that makes its subscriptions visible.
+    /// Takeover step 3, on the new worker: creates a placeholder session that buffers messages
+    /// until the real one arrives. Returns its slot, and the number of the batch of route changes
+    /// that makes its subscriptions visible to publishers.
     pub(crate) fn expect_session(
         &mut self,
         client: &Arc<Client>,
@@ -74,12 +77,14 @@ impl Worker {
         let mut session = Session::new(client.client_id.clone(), meta, limits);
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions {
-            // Ignore errors: if the subscription limit was lowered, the last ones are lost.
+            // Ignore errors: subscriptions beyond a since-lowered limit are left out of the
+            // placeholder.
             let _ = session.subscribe(filter, options, &mut ignored);
         }
         let mut slot = Slot::new(session, client.clone());
         slot.residence = Residence::Expected(Buffer::default());
-        // Mark the placeholder persistent: links get those subscriptions from the directory.
+        // Mark the placeholder as persistent, so that this worker does not report its subscriptions
+        // to links: links read persistent subscriptions from the directory.
         slot.transient = false;
         self.adopt(slot)
     }
@@ -127,7 +132,8 @@ impl Worker {
         }
     }
 
-    /// Installs a moved session as offline, because the connection that requested it has ended.
+    /// Installs a session that arrived from another worker as offline, because the connection that
+    /// requested the takeover has ended.
     pub(crate) fn keep_arrived(
         &mut self,
         buffer: SlotKey,
@@ -168,7 +174,8 @@ impl Worker {
         key
     }
 
-    /// Refuses the buffered messages with `BUSY` after a failed move.
+    /// Refuses with `BUSY` the messages that were buffered for a session whose move to this worker
+    /// failed.
     pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
         for (_, _, ticket) in self.take_buffer(key).into_deliveries() {
             if let Some(ticket) = ticket {
@@ -177,7 +184,8 @@ impl Worker {
         }
     }
 
-    /// Buffers a delivery for a placeholder, or refuses it if the buffer is full.
+    /// Buffers a message for a session that is still moving to this worker, or refuses the message
+    /// if the buffer is full.
     pub(super) fn buffer_delivery(
         &mut self,
         index: u32,

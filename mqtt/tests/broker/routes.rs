@@ -4,7 +4,7 @@ use crate::support::node::Step;
 use crate::support::{TestBroker, client, eventually};
 
 #[test]
-fn subscribe_that_depends_on_another_clients_failed_route_is_refused() {
+fn both_clients_subscribing_to_a_filter_are_refused_if_adding_its_route_fails() {
     for step in [Step::Propose, Step::Visible] {
         let broker = TestBroker::start();
         let [mut first, mut second] = ["a", "b"].map(|id| client::v5(broker.address(), id));

@@ -35,7 +35,7 @@ const UNANSWERED_MAX: u32 = 3;
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
-    // The runtime's blocking threads are needed for DNS lookups.
+    // Allow several blocking threads, because DNS lookups run on them.
     builder.worker_threads(1).max_blocking_threads(16).thread_name("auth-http").enable_all().build()
 });
 
@@ -54,13 +54,13 @@ pub(crate) enum Failure {
     Response(#[from] BadResponse),
 }
 
-/// The queueing priority of a request, which depends on whether the client is expected to be this
-/// service's user.
+/// The queueing priority of a request to an HTTP auth service. It depends on whether this service
+/// or a later authenticator in the chain is expected to know the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
     Normal,
-    /// A later authenticator knows the client. The request skips the queue, and does not wait for a
-    /// service that is down.
+    /// A later authenticator in the chain knows the client, so this service is asked only because
+    /// it comes first. The request skips the queue, and fails at once if the service is down.
     PassThrough,
 }
 
@@ -148,7 +148,8 @@ impl Service {
         }
         let runtime = RUNTIME.as_ref().map_err(|error| Failure::Transport(error.to_string()))?;
         let service = self.clone();
-        // The request completes even if the client disconnects, so the connection stays reusable.
+        // Send in a separate task, so that the request completes even if the MQTT client
+        // disconnects, and the HTTP connection stays reusable.
         let sending = runtime.spawn(async move {
             let _permits = permits;
             let result = service.send(&request, parse).await;

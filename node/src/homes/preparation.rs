@@ -1,4 +1,5 @@
-//! Holds the standby broker instance of a home, and tracks requests for one.
+//! Holds a home's standby: a broker instance on a mirror that loads the sessions in advance, so
+//! that it can take over quickly. Also tracks the requests to start one.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,8 @@ pub(crate) const READY_LIMIT: Duration = Duration::from_millis(500);
 /// A standby broker instance is stopped if it has not been requested for this long.
 pub(crate) const WANTED_FOR: Duration = Duration::from_secs(5);
 
-/// The standby broker instance of one journal copy, and the requests for it.
+/// A mirror's standby broker instance, which loads a home's sessions before the mirror becomes the
+/// primary, and the requests to start that instance.
 #[derive(Default)]
 pub(super) struct Preparation {
     /// The epoch and time of the latest request for a standby.
@@ -21,13 +23,15 @@ pub(super) struct Preparation {
     /// The standby broker instance, and how many times it has read new journal records to catch up.
     /// Locked during each read.
     pub(crate) standby: Mutex<Option<(Prepared, u32)>>,
-    /// The epoch that the standby is ready to serve.
+    /// The home's epoch for which the standby broker instance has caught up and can take over, if
+    /// any.
     pub(crate) ready: watch::Sender<Option<u64>>,
 }
 
 impl Preparation {
-    /// Takes the standby, after waiting for its current catch-up round. Call this after the copy's
-    /// files are lent to the broker, so that no further round starts.
+    /// Removes and returns the standby broker instance, after waiting for its current read of the
+    /// journal. Call this only after the journal's files were passed to the broker that will serve
+    /// the home, so that no further read starts.
     pub(super) fn take(&self) -> Option<Prepared> {
         #[cfg(feature = "testing")]
         fail::fail_point!("homes::serve");
@@ -41,7 +45,8 @@ impl Preparation {
         self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
     }
 
-    /// Requests a standby for `epoch`, or extends the lifetime of the existing one.
+    /// Requests a standby broker instance for the home's `epoch`, or keeps the existing one alive
+    /// longer.
     pub(super) fn want(&self, epoch: u64) {
         *self.wanted.lock() = Some((epoch, Instant::now()));
         self.asked.notify_one();

@@ -24,26 +24,26 @@ const REPLACE_AFTER: Duration = Duration::from_secs(30);
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// A disk that takes this long for one write counts as failed.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
-/// How long a planned move waits for wills to be published, and for the last records to be
-/// confirmed.
+/// How long a planned move of a home waits for wills to be published, and for the mirrors to
+/// confirm the last journal records.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
-/// From this many sessions, freeing a stopped broker instance keeps a core busy, so it is delayed
-/// until the home's move is complete.
+/// With at least this many sessions, freeing the memory of a stopped broker instance keeps a core
+/// busy, so the freeing is delayed until the home has moved to its next primary.
 const MANY_SESSIONS: u64 = 10_000;
 const FREE_AFTER: Duration = Duration::from_secs(1);
 
-/// Why an epoch ends.
+/// Why this node stops being the primary of a home.
 enum End {
     Deposed,
     MoveTo(NodeId),
 }
 
-/// The primary's state for maintaining the copies of a home.
+/// The state that a home's primary needs to replicate the journal to the mirrors.
 struct Serving {
     homes: Arc<Homes>,
     feeds: Arc<Feeds>,
     streams: BTreeMap<NodeId, JoinHandle<()>>,
-    /// The time since which each node has been unable to keep a copy.
+    /// For each node whose mirror of the journal is failing, the time at which it began to fail.
     unhealthy: BTreeMap<NodeId, Instant>,
     /// The pending proposal to change the home's register, if any.
     proposing: JoinSet<()>,
@@ -58,7 +58,8 @@ impl HomeRole {
     /// Starts replicating a journal that the running broker has so far written without copies.
     pub(super) async fn serve_first(&mut self, home: Home, first: Unregistered) {
         let Unregistered { served, journal } = first;
-        // This node may no longer be the primary, if the register dates from its previous run.
+        // Check first that this node is still the primary, because the home's register may date
+        // from this node's previous run.
         while self.is_primary(&home) {
             let copy = self.copy.clone();
             match blocking(move || copy.begin_first()).await {
@@ -128,7 +129,8 @@ impl HomeRole {
         }
         serving.end().await;
         self.copy.end(&journal);
-        // If this proposal fails, the mirrors notice that there is no primary, and one takes over.
+        // Propose the successor as the next primary. If the proposal fails, the mirrors notice that
+        // there is no primary, and one takes over.
         if let Some((successor, now)) = successor.zip(homes.router.register(self.id))
             && now.epoch == home.epoch
             && now.is_on(successor)
@@ -202,8 +204,9 @@ impl Serving {
         }
     }
 
-    /// Reconciles the replication streams and the home's register with the desired placement.
-    /// Returns false if this node is stuck and has closed its streams so that a mirror takes over.
+    /// Updates the replication streams and the home's register to match the nodes that should hold
+    /// a copy. Returns false if this primary has been unable to write its journal or the register
+    /// for too long, and has closed its streams so that a mirror takes over.
     async fn reconcile(&mut self, home: &Home, served: Option<&Served>) -> bool {
         let (homes, now) = (self.homes.clone(), Instant::now());
         let members = homes.members();
@@ -215,7 +218,7 @@ impl Serving {
         self.count_missing(copies.saturating_sub(healthy));
         let usable = self.usable(&members, now, healthy == 1);
         let wanted = homes.place(home, &usable);
-        // Keep trying unhealthy nodes, so that they get their copy back when they recover.
+        // Also try to replicate to unhealthy nodes, so that they become mirrors again on recovery.
         let mut fed = [wanted.clone(), homes.place(home, &members)].concat();
         fed.extend(home.in_sync.iter().map(|copy| copy.node));
         fed.retain(|node| *node != home.server);
@@ -281,8 +284,9 @@ impl Serving {
         }
     }
 
-    /// Starts a search for the next primary: the home's own node, or any in-sync mirror if this
-    /// node is stopping or drained.
+    /// Starts a search for a mirror to move the home to. Normally only the node that the home
+    /// originally belongs to qualifies; if this node is stopping or drained, any in-sync mirror
+    /// does.
     fn search_successor(&mut self, home: &Home) {
         let (homes, id) = (self.homes.clone(), home.id);
         let leaves = (homes.is_stopping() || homes.broker.is_drained())

@@ -5,8 +5,8 @@ use spanmq_raft::RaftNode;
 use spanmq_state::command::{SessionCommand, SessionReply};
 use spanmq_state::{Command, Reply};
 
-/// Proposes `Detached` commands, and publishes an event for each that took effect. Returns false
-/// without a quorum.
+/// Proposes `Detached` commands, which mark sessions as disconnected in the directory, and
+/// publishes a `disconnected` event for each that took effect. Returns false without a quorum.
 pub(crate) async fn detach(raft: &RaftNode, broker: &BrokerHandle, commands: Vec<Command>) -> bool {
     let clients: Vec<_> = commands.iter().map(|command| client_of(raft, command)).collect();
     let Ok(replies) = raft.propose(commands).await else { return false };

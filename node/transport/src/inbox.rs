@@ -1,4 +1,4 @@
-//! Receives messages from peers, and sends back their outcomes as answers.
+//! Receives messages from peers, and sends the outcome of each message back to its peer.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +29,7 @@ struct Reply {
     urgency: Urgency,
 }
 
-/// The queue of answer frames for one wire from a peer.
+/// The queue of outcome frames that wait to be sent back to a peer on one wire.
 struct Answers {
     sender: mpsc::Sender<Reply>,
     /// Notified to flush the outcome frames that are being held back for batching.
@@ -40,9 +40,9 @@ struct Answers {
 }
 
 impl Answers {
-    /// Queues an answer frame. If the queue is full, the frame is dropped and the wire is closed.
-    /// The peer then resends the items on a new wire, and gets the outcomes that the receiver
-    /// remembers.
+    /// Queues a frame of outcomes for the peer. If the queue is full, the frame is dropped and the
+    /// wire is closed. The peer then resends the messages on a new wire, and gets the outcomes that
+    /// this node has remembered for them.
     fn give(&self, sequence: u64, frame: &Frame, urgency: Urgency) {
         let reply = Reply { sequence, body: frame.encode(*self.version.lock()), urgency };
         if let Err(TrySendError::Full(_)) = self.sender.try_send(reply) {
@@ -101,8 +101,9 @@ impl Inbox {
         (answers, outgoing)
     }
 
-    /// Records outcomes and sends them on every wire. The peer may have abandoned the wire that
-    /// carried the items, and a duplicate of an item in flight gets no answer of its own.
+    /// Records the outcomes of a peer's messages, and sends them on every wire from that peer. All
+    /// wires are needed because the peer may have abandoned the original one, and a message resent
+    /// while still being processed gets no outcome of its own.
     fn done(&mut self, stream: u64, outcomes: Vec<RangeOutcome>, urgency: Urgency) {
         for answer in &outcomes {
             self.receiver.done(stream, answer.clone());
@@ -185,8 +186,8 @@ fn deliver(
             push_answer(&mut known, (sequence..sequence + 1, outcome(index)));
         }
         inbox.lock().done(stream, known, urgency);
-        // Keep the wire open until here, so that a home that is moving still sends its last
-        // answers.
+        // Close the wire only now, so that these outcomes are still sent if the home is moving to
+        // another node.
         drop(wire);
     });
     broker.receive_peer(from, messages, done);
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_outcome_is_flushed_by_an_urgent_outcome_or_when_the_wire_closes() {
+    async fn outcome_held_for_batching_is_flushed_by_an_urgent_one_or_when_the_wire_closes() {
         let mut inbox = Inbox::default();
         let (mut session, answers) = wire(&mut inbox, Duration::from_secs(3_600));
         let urgent = [(Outcome::Held, Urgency::Now), (Outcome::Refused(BUSY), Urgency::Soon)];

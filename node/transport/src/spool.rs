@@ -15,15 +15,17 @@ pub(super) struct PeerSpool {
     /// Whether to sync writes, so that messages acknowledged from the spool survive a power loss.
     fsync: bool,
     files: Option<Spool>,
-    /// Tells how far the files may be trimmed. One entry per live item: the oldest record that this
-    /// or any later item still needs, and the item's sequence number.
+    /// One entry per message that is still queued: the number of the oldest on-disk record that
+    /// this or any later message needs, and the message's sequence number. Older records may be
+    /// deleted.
     records: VecDeque<(u64, u64)>,
 }
 
 /// An opened spool and the items recovered from it.
 pub(super) struct Opened {
     pub(super) spool: PeerSpool,
-    /// The ID of the stream that the items' sequence numbers belong to.
+    /// Identifies the run of sequence numbers that the recovered messages belong to. The peer
+    /// detects duplicates within one such stream.
     pub(super) stream: u64,
     pub(super) held: Vec<Item>,
 }
@@ -39,8 +41,8 @@ impl Drop for PeerSpool {
 }
 
 impl PeerSpool {
-    /// Opens the spool and recovers its items. An empty spool starts a new stream, because the
-    /// state of the old stream is lost.
+    /// Opens the spool and recovers its queued messages. An empty spool gets a new stream ID,
+    /// because the sequence numbers used under the old ID are no longer known.
     ///
     /// # Errors
     /// [`SegmentError`]: its files cannot be read.
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_compaction_neither_loses_nor_restores_items() {
+    fn interrupted_spool_compaction_loses_no_message_and_revives_no_removed_one() {
         let dir = tempfile::tempdir().unwrap();
         let open = || PeerSpool::open(dir.path().join("2"), false).unwrap();
         open().spool.append(7, &[1, 2, 3, 4, 1, 2].map(item)).unwrap();

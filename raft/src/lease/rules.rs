@@ -106,8 +106,8 @@ pub(super) struct Grantor {
     /// Members whose routes are being garbage-collected. They get no lease until they have applied
     /// the removal.
     collecting: BTreeSet<NodeId>,
-    /// The highest log index that was reported as applied by all lease holders. A member must have
-    /// applied it to get a lease.
+    /// The highest Raft log index that this leader has declared applied by all lease holders. A
+    /// member must have applied it to get a lease.
     released: u64,
     /// Log indexes that callers wait for all lease holders to apply, each with the wait's start
     /// time.
@@ -139,8 +139,9 @@ impl Grantor {
         }
     }
 
-    /// Denies leases to members that have not applied index `last`, the end of the log at the
-    /// election. The previous leader may have reported changes up to there as visible.
+    /// Denies leases to members that have not applied index `last`, the end of the log at this
+    /// leader's election, because the previous leader may have declared changes up to there as
+    /// applied by all lease holders.
     pub(super) fn requiring_applied(self, last: u64) -> Self {
         Self { released: last, ..self }
     }
@@ -205,8 +206,9 @@ impl Grantor {
         due && self.collecting.insert(member)
     }
 
-    /// Records that the removal of `member`'s routes was applied at `index`. `None`: nothing was
-    /// written.
+    /// Records that the removal of `member`'s routes was applied at Raft log `index`, so that the
+    /// member may get a lease again once it has applied that index. `None` means that no removal
+    /// was written to the log.
     pub(super) fn collected(&mut self, member: NodeId, index: Option<u64>) {
         self.collecting.remove(&member);
         self.released = self.released.max(index.unwrap_or(0));

@@ -69,7 +69,7 @@ impl Opaque {
     }
 }
 
-/// The table that an access record belongs to.
+/// The kind of an access control record in the replicated state: user, API key or ACL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AccessKind {
     /// MQTT and dashboard users, by name; password hashed.
@@ -84,6 +84,7 @@ pub enum AccessKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
     pub node: NodeId,
-    /// The epoch that the node includes in its writes.
+    /// The epoch of the node's claim. The node includes it in its changes to the session, so that
+    /// changes from an earlier owner can be rejected.
     pub epoch: Epoch,
 }

@@ -1,6 +1,6 @@
 //! P13: availability, so that a broker cannot pass by refusing everything. Publishes through nodes
 //! that no fault affects must be acknowledged within one second, scaled by the machine's slowness
-//! factor. A window around the start and the end of each fault is exempt.
+//! factor. Publishes shortly before or after the start or end of a fault are not checked.
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
@@ -47,7 +47,8 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
     let until = phase(history, "drain").unwrap_or(u64::MAX);
     let excused = |o: &Operation<'_>| {
         let (start, node) = (o.start_us(), o.invoke.node.as_str());
-        // Exempt publishes during overlapping faults: it is unknown which nodes have a majority.
+        // Do not check publishes made during overlapping faults, because it is then unknown which
+        // nodes have a majority.
         let active = faults.iter().filter(|(begun, ended, _)| (*begun..*ended).contains(&start));
         if active.count() > 1 {
             return true;
@@ -107,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn refused_publishes_without_a_fault_violate_availability() {
+    fn availability_checker_reports_publishes_refused_without_a_fault() {
         assert_eq!(check(&publishes(5_000), 3_000, 1.0), []);
         assert_eq!(check(&publishes(900), 3_000, 1.0).len(), 1);
         assert_eq!(longest_pause_ms(&publishes(5_000)), 10);
     }
 
     #[test]
-    fn refused_publishes_around_the_time_of_a_fault_are_allowed() {
+    fn availability_checker_allows_refused_publishes_around_the_time_of_a_fault() {
         let mut history = publishes(900);
         history.push(event(880, Kind::Nemesis, "n", Op::Fault, "1", json!({})));
         assert_eq!(check(&history, 3_000, 1.0), []);

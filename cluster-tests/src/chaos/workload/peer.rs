@@ -30,8 +30,8 @@ pub(super) fn next(client: &mut Client, limit: Duration) -> Next {
     }
 }
 
-/// Connects to node `place` and records the result. Returns the client and the Session Present
-/// flag.
+/// Connects to the node with index `place` and records the result in the history. Returns the
+/// client and the Session Present flag.
 pub(super) fn connect(
     arena: &Arena,
     connect: &Connect,

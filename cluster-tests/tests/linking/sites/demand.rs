@@ -25,7 +25,8 @@ fn linked(
 fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
     let verdict = if expected { "hub: forwarded" } else { "the hub has no subscriber" };
     eventually(WAIT_TIMEOUT, || link(site, &format!("explain {topic}"), 0, verdict))?;
-    // `explain` reads the replicated state. The link itself applies that state only every 100 ms.
+    // Wait for the link to catch up: `explain` reads the replicated state directly, but the link
+    // applies that state only every 100 ms.
     std::thread::sleep(Duration::from_millis(500));
     Ok(())
 }
@@ -33,7 +34,8 @@ fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
 #[test]
 fn on_demand_site_sends_only_topics_subscribed_at_the_hub_even_after_an_outage() -> Result<()> {
     let (hub, mut site, line) = linked(3, 1, "--on-demand --prefix p/a/ --topic data/#")?;
-    // The site's own subscription at the hub must not make the site send these topics.
+    // A subscriber at the site makes the site subscribe at the hub. That subscription must not
+    // count as the hub's demand for these topics.
     let _device = subscriber(&site, "data/#")?;
     eventually(WAIT_TIMEOUT, || {
         hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#")
@@ -59,7 +61,7 @@ fn on_demand_site_sends_only_topics_subscribed_at_the_hub_even_after_an_outage()
 }
 
 #[test]
-fn on_demand_site_sends_for_hub_clients_and_links_but_not_for_itself() -> Result<()> {
+fn on_demand_site_sends_topics_wanted_by_hub_clients_or_links_not_only_by_itself() -> Result<()> {
     let (hub, site, _line) = linked(1, 1, "--on-demand --topic data/#")?;
     let _device = subscriber(&site, "data/1")?;
     eventually(WAIT_TIMEOUT, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;
@@ -108,9 +110,10 @@ fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() ->
 }
 
 #[test]
-fn site_status_report_from_another_client_is_rejected() -> Result<()> {
+fn hub_rejects_a_site_status_report_from_a_client_that_is_not_the_site() -> Result<()> {
     let (hub, _site, _line) = linked(1, 1, "--from-site data/#")?;
-    // The test ACL allows this client ID to use `$LINK/#`, so only the site check can refuse it.
+    // Use a client ID that the test ACL allows on `$LINK/#`, so that the publish can be refused
+    // only because the client is not the site.
     let mut stranger = Client::simple(hub.nodes[0].mqtt_port(), "clink-stranger")?;
     stranger.send_publish("$LINK/cluster/site/a", br#"{"messages":777}"#, 0, false, &[])?;
     stranger.expect_close(WAIT_TIMEOUT)?;

@@ -31,7 +31,8 @@ fn narrower_invitation_revokes_the_site_subscriptions_at_the_hub() -> Result<()>
     link(&site, "edit hub --local-prefix hub/", 0, "")?;
     let mut device = subscriber(&site, "hub/#")?;
     routed(&hub, "dropped")?;
-    // Unlike the site's link, this client does not unsubscribe when its permissions shrink.
+    // Log in with the site's credentials as a plain client which, unlike the site's link, does not
+    // unsubscribe when its permissions shrink.
     let stubborn = || {
         let login = Connect::new("spanmq-site:a:x").login("spanmq-site:a", &password(&site)?);
         anyhow::Ok(Client::connect(hub.cluster.nodes[0].mqtt_port(), &login.persistent())?.0)

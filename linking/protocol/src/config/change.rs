@@ -6,7 +6,8 @@ use super::LinkConfig;
 /// restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restarts {
-    /// Restart the replication actors, which gives them a new incarnation.
+    /// Restart the actors that send this cluster's routes to the remote, which gives them a new
+    /// incarnation.
     pub replication: bool,
     /// Restart the pool of forwarding connections.
     pub pool: bool,

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aliases_resolve_correctly_and_move_from_idle_to_busy_topics() {
+    fn topic_aliases_resolve_correctly_and_are_reassigned_from_idle_to_busy_topics() {
         let (mut aliases, mut remote, mut uses) = (Aliases::new(10), HashMap::new(), [0; 3]);
         for number in 0..30_000 {
             let topic: Arc<str> =

@@ -49,7 +49,8 @@ struct Rig {
     subscribed: Filters,
     /// Filters that the subscriptions must cover at all times; checked after each command.
     needed: Vec<TopicFilter>,
-    /// The ID of the current stream, and the number of messages offered on it.
+    /// The ID of the current test batch (a stream), and the number of messages in it that were
+    /// passed to the link.
     stream: (u64, u64),
 }
 
@@ -133,8 +134,8 @@ impl Rig {
         commands
     }
 
-    /// Offers `records` on a new stream. Returns the packet ID and first payload byte of each
-    /// message that is sent immediately.
+    /// Passes `records` to the link's state machine for sending, under a new stream ID. Returns the
+    /// packet ID and first payload byte of each message that is sent immediately.
     fn offer_records(&mut self, records: Vec<MessageRecord>) -> Vec<(NonZeroU16, u8)> {
         self.stream = (self.stream.0 + 1, records.len() as u64);
         let messages = records.into_iter().map(|record| Some(offered(record)));
@@ -174,7 +175,7 @@ impl Rig {
 
 proptest! {
     #[test]
-    fn subscriptions_track_demand_without_gaps_or_overlaps_across_failovers(
+    fn remote_subscriptions_cover_wanted_filters_without_gaps_or_overlaps_after_failover(
         steps in prop::collection::vec((prop::collection::vec("t(/[abc+]){1,3}(/#)?", 0..8), any::<bool>()), 1..6),
     ) {
         let mut rig = Rig::new(|_| {});
@@ -224,7 +225,7 @@ fn message_is_dropped_only_if_it_repeatedly_causes_a_disconnect() {
 }
 
 #[test]
-fn temporary_refusal_is_retried_a_limited_number_of_times() {
+fn publish_temporarily_refused_by_the_remote_is_retried_a_limited_number_of_times() {
     let mut rig = Rig::new(|_| {});
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
@@ -234,7 +235,7 @@ fn temporary_refusal_is_retried_a_limited_number_of_times() {
 }
 
 #[test]
-fn quota_exceeded_is_retried_indefinitely() {
+fn publish_refused_with_quota_exceeded_is_retried_indefinitely() {
     let mut rig = Rig::new(|_| {});
     for _ in 0..outbox::REFUSALS_MAX * 3 {
         let id = rig.offer(1)[0];
@@ -276,7 +277,7 @@ fn message_that_expires_while_queued_is_not_sent() {
 }
 
 #[test]
-fn filter_of_a_delayed_suback_is_subscribed_before_it_is_replicated() {
+fn filter_awaiting_a_local_suback_is_subscribed_at_the_remote_before_its_route_exists() {
     let mut rig = Rig::new(|_| {});
     let filters = || vec![TopicFilter::new("t/reply").unwrap()];
     assert!(!rig.machine.confirm(rig.now, filters()));
@@ -302,7 +303,7 @@ fn higher_priority_messages_from_any_node_are_admitted_and_sent_first() {
         rig.machine.collect(node, Allowance { unsent_bytes: 20, volume: Some(50) }, &mut receipt);
         receipt
     };
-    // Each message counts as 11 bytes.
+    // Each message uses 11 bytes of the limits above (20 unsent bytes, 50 bytes of volume).
     let receipt = offer(1, &[(1, 1), (2, 1), (3, 9)]);
     assert_eq!((receipt.room[1], receipt.room[2], receipt.volume), (0, 9, Some(17)));
     offer(2, &[(4, 5), (5, 5)]);

@@ -162,7 +162,8 @@ impl Input<'_> {
     fn fill(&mut self) {
         if let Some(next) = self.rest.first_chunk() {
             self.held |= u64::from_le_bytes(*next) << self.count;
-            // Consume only the bytes that fit completely; the next refill loads the rest again.
+            // Consume only the input bytes that fit completely into the bit buffer; the next refill
+            // loads the partial byte again.
             let bytes = (u64::BITS - 1 - self.count) / 8;
             self.rest = &self.rest[bytes as usize..];
             self.count += bytes * 8;
@@ -218,7 +219,7 @@ pub(super) fn unpack(packed: &[u8], most: usize, out: &mut Vec<u8>) -> Option<()
     let begin = out.len();
     out.reserve(most);
     loop {
-        // A match needs at most 32 bits.
+        // Refill below 32 bits, the most that one length and distance pair needs.
         if input.count < u32::BITS {
             input.fill();
         }

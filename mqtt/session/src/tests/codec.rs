@@ -118,8 +118,8 @@ fn socket_address_encoding_matches_the_serde_encoding() {
     }
 }
 
-/// Builds a list that alternates the test message from `rich` with copies that each differ in one
-/// part.
+/// Builds a list that alternates one test message (from the `rich` helper) with variants of it that
+/// each have some field changed.
 fn series(now: Instant) -> Vec<Message> {
     let changes: [fn(&mut Message); 13] = [
         |_| {},
@@ -162,7 +162,7 @@ fn batch_writer_produces_the_same_records_as_single_encoding() {
 }
 
 #[test]
-fn writer_and_reader_stay_usable_after_a_failed_record() {
+fn record_writer_and_reader_stay_usable_after_an_encoding_or_decoding_error() {
     let now = Instant::now();
     let good = rich(now);
     let large = Message { payload: vec![0; RECORD_BYTES_MAX].into(), ..good.clone() };
@@ -183,7 +183,7 @@ fn writer_and_reader_stay_usable_after_a_failed_record() {
 }
 
 #[test]
-fn repeated_flag_survives_an_encoding_round_trip() {
+fn flag_that_marks_a_message_as_resent_survives_an_encoding_round_trip() {
     let (now, mut bytes) = (Instant::now(), Vec::new());
     let message = Message { repeated: true, ..rich(now) };
     encode_message(&message, now, &mut bytes).unwrap();
@@ -227,7 +227,7 @@ fn truncated_or_padded_records_and_unknown_versions_fail_to_decode() {
 }
 
 #[test]
-fn forged_length_is_rejected_without_allocating() {
+fn decoder_rejects_a_huge_declared_length_without_allocating() {
     // Version, 16 bytes of id, then a topic that claims 2^63 bytes.
     let mut bytes = vec![1; 17];
     bytes.extend([0xFD, 0, 0, 0, 0, 0, 0, 0, 0x80]);

@@ -1,4 +1,5 @@
-//! Follows a message for a group that spans several nodes until one of them accepts it.
+//! Tracks a message for a shared subscription with members on several nodes, and tries one node
+//! after another until one accepts the message.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use super::chooser::Chosen;
 use crate::ports::{BUSY, Outcome, UNREACHABLE};
 use crate::worker::ticket::Tickets;
 
-/// A message in transit to a member of a group that spans several nodes. Their number is bounded,
-/// like that of tickets, by the publishers' limits on unacknowledged messages.
+/// A message in transit to a member of a shared subscription that spans several nodes. The
+/// publishers' limits on unacknowledged messages bound how many of these exist.
 pub(crate) struct Dispatch {
     message: Arc<Message>,
     filter: Arc<SharedFilter>,
@@ -20,9 +21,11 @@ pub(crate) struct Dispatch {
     /// The ticket that receives the final outcome.
     ticket: u32,
     tried: Vec<NodeId>,
-    /// The first unreachable node with members. The message is queued for it if no other accepts.
+    /// The first unreachable node that has members of the shared subscription. The message is
+    /// queued for it if no other node accepts the message.
     unreachable: Option<NodeId>,
-    /// The refusal code, if a node's members were all full or busy.
+    /// The refusal code, if a node refused the message because all its subscribers in the shared
+    /// group had full queues or were busy.
     full: Option<ReasonCode>,
     /// Whether all nodes were tried, and the message is being queued for the unreachable one.
     kept: bool,
@@ -66,7 +69,8 @@ pub(crate) struct Attempt {
 /// What the worker must do after the outcome of an attempt.
 pub(crate) enum Next {
     Try(Attempt),
-    /// Release the ticket. `dropped` is the group, if the worker must count a drop for it.
+    /// No further node is tried: release the ticket with `outcome`. `dropped` names the shared
+    /// subscription if the worker must count the message as dropped for it.
     End {
         ticket: u32,
         outcome: Outcome,
@@ -84,7 +88,8 @@ impl Dispatches {
         Self { node, open: slab::Slab::new() }
     }
 
-    /// Starts a dispatch, keeps its ticket open until it ends, and returns the first send attempt.
+    /// Starts to track a shared-subscription message, and keeps the publisher's ticket open until a
+    /// final outcome is known. Returns the first send attempt.
     pub(crate) fn begin(
         &mut self,
         dispatch: Dispatch,
@@ -97,8 +102,9 @@ impl Dispatches {
         entry.insert(dispatch).attempt(index, to, self.node)
     }
 
-    /// Handles the outcome from the chosen node or worker. If its members have left, are full or
-    /// are unreachable, asks `choose` for a node that is not in the given list of tried ones.
+    /// Handles the outcome of sending a shared-subscription message to the chosen node or worker.
+    /// If the subscribers there have left, have full queues or are unreachable, calls `choose` with
+    /// the nodes already tried to pick another one.
     pub(crate) fn on_outcome(
         &mut self,
         index: u32,
@@ -108,7 +114,8 @@ impl Dispatches {
         let dispatch = self.open.get_mut(index as usize)?;
         match outcome {
             Outcome::NoSubscribers => {}
-            // The chosen node has dropped this QoS 0 message and counted the drop.
+            // Try no other node: the chosen one has dropped this QoS 0 message and counted the
+            // drop.
             Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
                 if !dispatch.message.qos.is_acknowledged() =>
             {
@@ -133,7 +140,7 @@ impl Dispatches {
             dispatch.kept = true;
             return Some(Next::Try(dispatch.attempt(index, Chosen::Node(node), self.node)));
         }
-        // If only one node was tried, that node has counted the drop itself.
+        // Count the drop here only if several nodes were tried; a single node counts it itself.
         let is_uncounted =
             dispatch.full == Some(ReasonCode::QUOTA_EXCEEDED) && dispatch.tried.len() > 1;
         let outcome = dispatch.full.map_or(Outcome::NoSubscribers, Outcome::Refused);
@@ -151,8 +158,8 @@ mod tests {
     use super::*;
     use crate::worker::groups::sample;
 
-    /// Dispatches to node 2, then node 3, which answer with these outcomes. Returns the next
-    /// action.
+    /// Sends a shared-subscription message to node 2, then to node 3, which answer with these
+    /// outcomes. Returns the worker's next action.
     fn after(first: Outcome, second: Outcome) -> Option<Next> {
         let ((message, filter), mut dispatches) = (sample(), Dispatches::new(1));
         let dispatch = Dispatch::new(&message, &filter, 0, 7, Vec::new());
@@ -173,13 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn dispatching_worker_counts_the_drop_if_several_nodes_are_full() {
+    fn sending_worker_counts_shared_message_as_dropped_if_all_member_nodes_are_full() {
         let full = Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
         assert!(matches!(after(full, full), Some(Next::End { ticket: 7, dropped: Some(_), .. })));
     }
 
     #[test]
-    fn dispatch_reports_busy_if_one_node_is_busy_and_another_is_full() {
+    fn shared_message_is_refused_as_busy_if_one_node_is_busy_and_another_is_full() {
         let busy = Outcome::Refused(BUSY);
         let next = after(busy, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         assert!(matches!(next, Some(Next::End { outcome, dropped: None, .. }) if outcome == busy));

@@ -1,5 +1,5 @@
-//! The former owner's side of a hand-over: serves the claiming node's requests, and keeps late
-//! messages for forwarding.
+//! The former owner's side of a hand-over: serves the claiming node's requests, and keeps the
+//! messages that still arrive here for the moved session, to forward them to its new node.
 
 use std::sync::Arc;
 
@@ -16,8 +16,9 @@ use crate::worker::shared::Shared;
 use crate::worker::takeover::Transfer;
 
 /// Removes the local copy of a session if it is older than `epoch`. If `has_moved` is true, another
-/// node has the session, and the messages that only this node has are forwarded to it; with
-/// `whole`, the entire queue is. The caller must hold the lock on the client ID.
+/// node has the session, and the messages that only this node has are forwarded to it. If `whole`
+/// is also true, all queued QoS 1/2 messages are forwarded. The caller must hold the lock on the
+/// client ID.
 pub(crate) async fn forget(
     shared: &Shared,
     client_id: &Arc<str>,
@@ -79,12 +80,13 @@ pub(crate) async fn copy(
     complete(shared, &mut transfer.export).await.then_some(transfer)
 }
 
-/// Adds the messages that were spilled to the store. Returns false if the store has stopped.
+/// Completes `export` with the session's messages that are only in the on-disk store. Returns false
+/// if the store has stopped.
 pub(crate) async fn complete(shared: &Shared, export: &mut SessionExport) -> bool {
     let missing = export.missing();
     if let Some(store) = shared.store.as_ref().filter(|_| !missing.is_empty()) {
         let (tell, loaded) = oneshot::channel();
-        // Sending fails only if the requesting node no longer waits.
+        // Ignore a failure of `tell.send`: it only means that the requester no longer waits.
         store.load(missing, move |messages| drop(tell.send(messages)));
         let Ok(loaded) = loaded.await else { return false };
         export.messages.extend(loaded.into_iter().filter_map(|(_, message)| message));
@@ -92,7 +94,8 @@ pub(crate) async fn complete(shared: &Shared, export: &mut SessionExport) -> boo
     true
 }
 
-/// Restores the late messages journaled by an earlier run. Must run before peers deliver messages.
+/// Restores the messages that an earlier run had journaled for forwarding to sessions that moved to
+/// another node. Must run before peers deliver messages.
 pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
     let kept: Updates =
         found.extract_if(.., |(client_id, _)| is_late_messages_id(client_id)).collect();
@@ -109,7 +112,8 @@ pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
         complete(shared, &mut export).await;
         let (subscriptions, backlog) = (subscriptions_of(&export), queued(&export, 0));
         tracing::info!(%client_id, ?pending_sources, waiting = backlog.len(), "resuming the forwarding of late messages to a moved session");
-        // No sender waits for an outcome yet, so the returned list is empty.
+        // Ignore the returned list of senders to answer: at startup none is waiting, so it is
+        // empty.
         let _ = shared.late_messages.keep(&client_id, subscriptions, pending_sources, backlog);
     }
 }

@@ -14,7 +14,8 @@ use crate::worker::slot::{Slot, Slots};
 #[derive(Default)]
 pub(super) struct Unsaved {
     waiting: VecDeque<SlotKey>,
-    /// The sessions being rewritten, and the number of their store batch.
+    /// The number of the store batch that is writing full snapshots of sessions after a failed
+    /// journal write, and those sessions.
     rewriting: Option<(u64, Vec<SlotKey>)>,
 }
 
@@ -23,8 +24,8 @@ impl Unsaved {
         self.waiting.is_empty() && self.rewriting.is_none()
     }
 
-    /// Marks a session as unsaved after a failed journal write. `refused` are that write's
-    /// messages.
+    /// Marks a session as needing a full snapshot, because a write to its journal failed. `refused`
+    /// are the messages of that write, which their senders will retry.
     pub(super) fn add(&mut self, key: SlotKey, slot: &mut Slot, refused: Vec<MessageId>) {
         slot.session.expect_again(refused);
         if !std::mem::replace(&mut slot.unsaved, true) {
@@ -32,7 +33,8 @@ impl Unsaved {
         }
     }
 
-    /// Takes up to `count` sessions to rewrite. `None` if there are none, or a rewrite is under way.
+    /// Takes up to `count` sessions whose full snapshot must be written to the journal. Returns
+    /// `None` if there are none, or if earlier snapshots are still being written.
     pub(super) fn next_to_rewrite(&mut self, count: usize) -> Option<Vec<SlotKey>> {
         let count = count.min(self.waiting.len());
         (count > 0 && self.rewriting.is_none()).then(|| self.waiting.drain(..count).collect())
@@ -42,8 +44,9 @@ impl Unsaved {
         self.rewriting = Some((batch, keys));
     }
 
-    /// Ends the rewrite if the store has answered its batch. If that write failed, the caller adds
-    /// the sessions again.
+    /// Marks the sessions whose snapshots were being written as saved, if the store has finished
+    /// that batch (`answered` is the last finished one). If the write failed, the caller marks them
+    /// as unsaved again.
     pub(super) fn end_rewrite(&mut self, answered: u64, slots: &mut Slots) {
         let Some((_, keys)) = self.rewriting.take_if(|(of, _)| *of <= answered) else { return };
         for key in keys {

@@ -1,4 +1,5 @@
-//! Ends sessions that another node has taken over. To be deleted with `handover`.
+//! Ends this node's outdated copies of sessions that another node has taken over. Delete this
+//! module if `handover` is ever removed.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use crate::sessions::handover::requests::{others, send_late};
 use crate::sessions::wills;
 
 impl DirectoryFollower {
-    /// Sends the remaining messages of a session that another node took over while this node was
-    /// down to its current owner, then removes the local session.
+    /// Cleans up a session that another node took over while this node was down: sends the messages
+    /// still queued here to the new owner, then removes the local session.
     pub(crate) fn drain(&self, client_id: Arc<str>, orphan: Holder) {
         let follower = self.clone();
         self.spawn(async move {
@@ -30,13 +31,15 @@ impl DirectoryFollower {
         };
         let Some(owner) = owner else { return true };
         if owner.node == self.home {
-            // The session is back on this node, so its old messages are delivered locally.
+            // The session is back on this node with its old messages, so only record that nothing
+            // is left to forward.
             return self.nothing_owed(client_id, orphan).await;
         }
         // First close the session's old connection, if it is still open.
         let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
         wills::end_former(&self.raft, self.home, &self.broker, client_id, orphan, end).await;
-        // Any peer may still have spooled messages for the session that are addressed to this node.
+        // Expect more messages for the session from every peer, because any of them may still have
+        // some in its spool for this node.
         let pending_sources = others(&self.raft);
         let (name, epoch) = (client_id.clone(), owner.epoch);
         for batch in self.broker.late_batches(name, epoch, pending_sources).await {

@@ -32,7 +32,7 @@ const TRANSFERS_MAX: usize = 16;
 struct HandoverRequest {
     epoch: Epoch,
     offset: u64,
-    /// Nodes that may still hold messages for the session.
+    /// Nodes that may still hold messages for the session that are addressed to its previous owner.
     pending_sources: Vec<NodeId>,
     client_id: Arc<str>,
 }
@@ -141,14 +141,16 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     }
 }
 
-/// Handles the request sent by [`fence_of`].
+/// Handles the request sent by [`fence_of`]: catches up with the requester's Raft index, then
+/// flushes this node's messages to the named node. Returns true if both succeeded.
 async fn handle_fence(raft: &RaftNode, broker: &BrokerHandle, request: &[u8]) -> bool {
     let Some((&VERSION, rest)) = request.split_first() else { return false };
     let Some((to, applied)) = rest.split_first_chunk::<8>() else { return false };
     let Ok(applied) = applied.try_into().map(u64::from_be_bytes) else { return false };
     let mut here = raft.applied();
     let caught_up = here.wait_for(|next| *next >= applied);
-    // After this timeout the requester has given up, and assumes that we may still hold messages.
+    // Stop waiting after `FENCE_LIMIT`, because by then the requester has given up and assumes that
+    // this node may still hold messages.
     let caught_up = tokio::time::timeout(FENCE_LIMIT, caught_up).await.is_ok_and(|up| up.is_ok());
     let passed = broker.fence(NodeId::from_be_bytes(*to)).await;
     caught_up && passed
@@ -161,8 +163,8 @@ pub(crate) fn others(raft: &RaftNode) -> Vec<NodeId> {
     members.filter(|id| *id != raft.id()).collect()
 }
 
-/// Sends late messages to the home that now owns their session. Returns false if they were not
-/// accepted.
+/// Sends messages that were left on a session's previous owner to the home that now owns the
+/// session. Returns false if they were not accepted.
 pub(crate) async fn send_late(
     raft: &RaftNode,
     broker: &BrokerHandle,

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// Number of sessions read per lock acquisition. Writers of the replicated state wait meanwhile.
 const PAGE: usize = 4_096;
 
-/// Fans out changes of persistent subscriptions to its streams, one per link.
+/// Distributes changes in the subscriptions of persistent sessions to one stream per link.
 pub(crate) struct DurableHub {
     raft: RaftNode,
     streams: Mutex<Vec<Weak<Stream>>>,
@@ -30,8 +30,8 @@ struct Stream {
     changed: Notify,
 }
 
-/// The changes that a stream has not consumed yet. Bounded by the number of subscriptions, because
-/// a newer change replaces an older one.
+/// The subscription changes that a link has not read yet. Their number is bounded by the number of
+/// subscriptions, because a newer change to a subscription replaces an older one.
 #[derive(Default)]
 struct Pending {
     /// The stream needs a fresh snapshot of the session directory.
@@ -49,7 +49,8 @@ impl DurableHub {
 
     async fn run(self: Arc<Self>) {
         let mut events = self.raft.events(|it| matches!(it, Event::PersistentSubscribed { .. }));
-        // Events may have been missed while this task was restarting.
+        // Give every link a fresh snapshot, because events may have been missed during a restart of
+        // this task.
         self.resync();
         loop {
             match events.next().await {
@@ -59,7 +60,8 @@ impl DurableHub {
         }
     }
 
-    /// Makes every stream start over with a fresh snapshot.
+    /// Makes every link's stream of subscription changes start over with a fresh snapshot of the
+    /// directory.
     fn resync(&self) {
         self.each(|pending| *pending = Pending { needs_snapshot: true, changes: HashMap::new() });
     }
