@@ -1,5 +1,6 @@
-//! Traffic class workloads. lwanalarm: the latency of an urgent message behind a backlog. llatest:
-//! how many of a million updates a class with `latest` still sends.
+//! Workloads for traffic classes. `lwanalarm` measures the latency of an urgent message while many
+//! others are buffered. `llatest` counts how many of a million updates are sent by a class that
+//! keeps only the latest message per topic.
 
 use std::time::{Duration, Instant};
 
@@ -111,7 +112,8 @@ fn clients(a: &Fleet, b: &Fleet, version: Version) -> anyhow::Result<Net> {
     Ok(net)
 }
 
-/// Publishes random payloads on random topics, and optionally alarms at random intervals.
+/// Publishes random payloads on random topics, and optionally urgent messages (alarms) at random
+/// intervals.
 struct Traffic {
     version: Version,
     payload: Vec<u8>,

@@ -1,5 +1,5 @@
-//! lwan20k, lwan256k, lwan10m: a backlog's throughput on a slow line, compared with one plain TCP
-//! connection.
+//! The workloads `lwan20k`, `lwan256k` and `lwan10m`: how fast a link transfers many queued
+//! messages over a slow line, compared with one plain TCP connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -26,13 +26,15 @@ const TIME_FACTOR_MAX: u32 = 3;
 /// The default of mosquitto's `max_inflight_messages`.
 const MOSQUITTO_WINDOW: u16 = 20;
 
-/// The mechanism that moves the backlog from the near side of the line to the far side.
+/// How the messages cross the slow line, from the publishers' (near) side to the subscriber's (far)
+/// side.
 #[derive(Debug, Clone)]
 pub(crate) enum Transport {
     ClusterLink(String),
-    /// An MQTT link that is configured on the near side and publishes to the far side.
+    /// An MQTT link that is configured on the publishers' broker and publishes to the subscriber's.
     MqttLinkOut(String),
-    /// An MQTT link that is configured on the far side and subscribes at the near side.
+    /// An MQTT link that is configured on the subscriber's broker and subscribes at the
+    /// publishers'.
     MqttLinkIn(String),
     Bridge {
         window: u16,
@@ -75,7 +77,8 @@ pub(crate) fn line(workload: &str) -> Option<Line> {
     Some(Line { kbit_per_s: Some(kbit_per_s), round_trip_ms, loss_one_in })
 }
 
-/// Transfers a backlog that would take `length` at the raw line rate.
+/// Measures the transfer of as much data as the line could carry in the time `length` if there were
+/// no protocol overhead.
 pub(crate) fn run(
     line: Line,
     transport: &Transport,
@@ -92,7 +95,7 @@ pub(crate) fn run(
         Transport::Bridge { window } => {
             let recipe = || Recipe::mosquitto_with("mosquitto", *window);
             let remote = Broker::start_at(&recipe(), far)?;
-            // 60 s is mosquitto's default keep-alive.
+            // Give the bridge a keep-alive of 60 s, which is mosquitto's default.
             let local = Broker::start_at(&recipe().bridged(FILTER, remote.address, 60), near)?;
             transfer(local.address, remote.address)?
         }
@@ -174,7 +177,8 @@ fn messages(
     net.connect(&[from], version, &names, PUBLISHERS, false)?;
     net.connect(&[to], version, &["bench-s".to_owned()], 1, false)?;
     net.run(&mut Subscribing::new(version, PUBLISHERS, vec![vec![FILTER.to_owned()]], 1), SETTLE)?;
-    // Probe with one publisher only, because the probes of all ten would form a backlog themselves.
+    // Send probe messages until one reaches the subscriber. Use only one publisher, because probes
+    // from all ten would congest the slow line.
     let mut probing = Probing::new(version, vec![topic(0)], 1, 1);
     probing.first_subscriber = PUBLISHERS;
     net.run(&mut probing, SETTLE)?;
@@ -199,7 +203,8 @@ fn topic(publisher: usize) -> String {
     format!("bench/{publisher}")
 }
 
-/// Drains the remaining probe messages, and ends after 3 s without one.
+/// Discards leftover probe messages, which tested the route before the measurement. Ends after 3 s
+/// without one.
 struct Settling {
     received_at: Instant,
 }
@@ -223,7 +228,8 @@ impl Scenario for Settling {
     }
 }
 
-/// Publishes all messages as fast as the near broker accepts them, and counts those that arrive.
+/// Publishes all messages as fast as the publishers' broker accepts them, and counts those that
+/// reach the subscriber across the line.
 struct Backlog {
     version: Version,
     end: Instant,
@@ -259,7 +265,7 @@ impl Scenario for Backlog {
         while self.sent < self.has_arrived.len() && self.unacknowledged < UNACKNOWLEDGED_MAX {
             let publisher = self.sent % PUBLISHERS;
             let id = (self.sent / PUBLISHERS % usize::from(u16::MAX)) as u16 + 1;
-            // Random, so that compression gains nothing.
+            // Use a random payload, so that compression gains nothing.
             let mut payload = [0; PAYLOAD_BYTES];
             rand::fill(&mut payload);
             payload[..8].copy_from_slice(&self.sent.to_be_bytes());

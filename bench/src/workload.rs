@@ -162,7 +162,7 @@ fn messages(
     let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
     net.run(&mut subscribing, Duration::from_secs(30))?;
     let topics: Vec<String> = (0..shape.publishers).map(|i| format!("bench/{i}")).collect();
-    // A short warm-up, then the measured window.
+    // Publish for a short warm-up first, and measure only the run after it.
     let limit = length + Duration::from_secs(30);
     let warm_up = Duration::from_secs(1).min(length / 5);
     let mut warming = Messages::new(shape.clone(), version, topics, warm_up);

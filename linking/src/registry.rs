@@ -25,8 +25,8 @@ use crate::status::Status;
 use crate::subacks::Coverage;
 use crate::warnings::Warnings;
 
-/// How long a refusal of the remote is reported. A refused remote retries within seconds, so an
-/// older refusal is outdated.
+/// How long the link's status shows that this node refused a client of the remote. Such a client
+/// retries within seconds, so an older refusal is outdated.
 const REFUSAL_SHOWN: Duration = Duration::from_secs(60);
 
 /// One link's entry in the replicated list of links.
@@ -46,12 +46,12 @@ impl LinkEntry {
     }
 }
 
-/// Notifies a connection's actor that the buffer has messages for it.
+/// Tells the task of a forwarding connection that the link's buffer has messages for it.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Wake;
 
-/// A handle for waking the actor of a forwarding connection.
+/// A handle for waking the task that sends a link's buffered messages over one connection.
 #[derive(Clone)]
 pub(crate) struct Waker {
     pub(crate) woken: Arc<AtomicBool>,
@@ -69,7 +69,7 @@ pub(crate) struct LinkState {
     class_metrics: Mutex<Vec<ClassMetrics>>,
     pub(crate) wakers: RwLock<Vec<Waker>>,
     pub(crate) seen: Mutex<DedupWindow>,
-    /// The configuration revision that the link's actors have applied.
+    /// The revision of the link's configuration that its tasks on this node have applied.
     pub(crate) applied: AtomicU64,
     pub(crate) skew: Mutex<SkewEstimate>,
     pub(crate) speakers: Mutex<Speakers>,
@@ -80,8 +80,8 @@ pub(crate) struct LinkState {
     pub(crate) mqtt: RwLock<Option<Arc<MqttHandle>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<SuspectTopics>,
-    /// Recently queued retained messages, to detect superseded ones. Used only with traffic
-    /// classes.
+    /// The retained messages recently added to the link's buffer, used to detect those that a newer
+    /// one on the same topic has replaced. Used only with traffic classes.
     pub(crate) recent_retained: Mutex<RecentRetained>,
     /// The volume usage at the last check. `None` if the link has no volume cap.
     pub(crate) volume: Mutex<Option<Volume>>,
@@ -129,7 +129,7 @@ impl LinkState {
         *self.refused.lock() = Some((Instant::now(), reason));
     }
 
-    /// The reason for the last refusal of the remote, if it was recent.
+    /// Why this node last refused a client of the remote, unless that was over `REFUSAL_SHOWN` ago.
     pub(crate) fn refused(&self) -> Option<Reason> {
         let refused = self.refused.lock();
         refused.as_ref().filter(|(at, _)| at.elapsed() < REFUSAL_SHOWN).map(|(_, why)| why.clone())
@@ -164,7 +164,8 @@ impl LinkState {
         metrics.clone()
     }
 
-    /// The highest priority that has a backlog.
+    /// The highest priority among the classes whose oldest buffered message has waited long enough
+    /// to count as late; `None` if no message has.
     pub(crate) fn highest_waiting_priority(&self) -> Option<u8> {
         let (classes, now_ms) = (self.class_metrics(), spanmq_clock::wall_ms());
         let waits = |oldest_at_ms: Option<u64>| oldest_at_ms.is_some_and(|at| is_late(at, now_ms));
@@ -198,8 +199,8 @@ pub struct Speaker {
 impl Speaker {
     pub(crate) fn of(client: &ClientIdentity) -> Self {
         let id = client.client_id.as_str();
-        // The prefix ends where the suffix of a replication, forwarding or test client begins
-        // (W-4).
+        // Cut off the suffix that names the connection's role (route sync, message forwarding or
+        // probe), to get the prefix that all client IDs of the remote share (W-4).
         let ends = [":routesync", ":msg:", ":probe:"];
         let end = ends.iter().filter_map(|end| id.find(end)).min();
         Self {
@@ -209,8 +210,8 @@ impl Speaker {
     }
 }
 
-/// The client identity that has claimed the remote's name on this node, and the open connections
-/// that keep the claim alive.
+/// The client identity that is connected to this node under the remote's name, and its open
+/// connections. The name is reserved for that identity while any of them is open.
 #[derive(Debug, Default)]
 pub(crate) struct Speakers {
     holder: Option<Speaker>,

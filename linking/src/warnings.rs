@@ -6,17 +6,19 @@ use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::SyncReport;
 
-/// How long an incident is shown in the link's status.
+/// How long a warning about a one-time event stays in the link's status.
 const SHOWN: Duration = Duration::from_secs(60);
-/// How long an incident that lost messages is shown, so that an operator has time to notice it.
+/// How long a warning about lost messages stays in the link's status, so that an operator has time
+/// to notice it.
 const LOSS_SHOWN: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    /// The last incident of each kind, and until when it is shown.
+    /// The last warning about each kind of one-time event, and until when the link's status shows
+    /// it.
     incidents: Vec<(Reason, Instant)>,
-    /// The session of an MQTT link connected from this node, and the features that its remote
-    /// lacks.
+    /// If this node holds the connection of an MQTT link: the state of the link's session at the
+    /// remote, and a warning for each feature that the remote lacks.
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
     /// The progress of retained sync, while this node runs it for the cluster.
     pub(crate) retained_sync: Option<SyncReport>,

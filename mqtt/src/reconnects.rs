@@ -1,4 +1,4 @@
-//! Counts the recent connects of each client ID, to find clients in a reconnect loop. Pure.
+//! Counts the recent connects of each client ID, to find clients in a reconnect loop. Does no I/O.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use spanmq_clock::Instant;
 
 /// Length of a counting window. Counts cover the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(300);
-/// Maximum client IDs in one window; reaching it starts the next window early.
+/// Maximum client IDs counted in one time window; reaching it starts the next window early.
 const IDS_MAX: usize = 50_000;
 /// Maximum length in bytes of a client ID whose reconnects are counted.
 const ID_BYTES_MAX: usize = 256;

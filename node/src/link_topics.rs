@@ -142,7 +142,7 @@ Clients cannot publish to `$SYS`, with one exception: a rule can let a mosquitto
 "#;
 
     #[test]
-    fn sys_topic_reference_is_up_to_date() {
+    fn documentation_of_sys_topics_matches_the_published_topics() {
         let mut wanted = HEAD.to_owned();
         for topic in SysTopic::statistics().chain([STATUS, METRICS]) {
             writeln!(wanted, "| `{}` | {} |", topic.name, topic.payload).unwrap();

@@ -85,7 +85,7 @@ pub(crate) fn run(
         let node = tokio::select! {
             node = starting => node.map_err(|error| preflight::advise(error, &data_dir))?,
             never = systemd::while_starting() => match never {},
-            // Startup can wait for the cluster indefinitely, so it must be interruptible.
+            // Exit on a stop signal even now, as startup can wait for the cluster indefinitely.
             () = &mut stop => return Ok(()),
         };
         node.announce()?;

@@ -25,7 +25,8 @@ pub(crate) struct Checked {
 /// # Errors
 /// All problems that would prevent a node from starting.
 pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
-    // All TLS code in this process uses `ring`. A second installation fails harmlessly.
+    // Make `ring` the process's TLS crypto provider. Ignore the error that one is installed
+    // already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut loaded = load(inputs, spanmq_text::read)?;
     let advice = file_warnings(&loaded.config).into_iter().map(|(key, message)| Warning::Advice {

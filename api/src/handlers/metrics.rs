@@ -60,7 +60,8 @@ async fn stats(
     query: web::Query<AggregateQuery>,
 ) -> ApiResult<HttpResponse> {
     let mut rows = rows(&shared, is_gauge).await;
-    // The replicated values are the same on every node, so add them once instead of summing them.
+    // Take the gauges of the replicated state from this node only, instead of summing them over all
+    // nodes, because every node has the same values.
     let replicated = replicated(&*shared.node);
     if query.aggregate == Some(true) {
         let mut sum = sum(rows);

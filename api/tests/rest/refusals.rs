@@ -93,7 +93,7 @@ fn a_viewer_reads_everything_and_changes_nothing_a4() {
     let rig = Rig::start();
     for (method, path, _) in operations() {
         if path == "/events" {
-            // This endpoint streams indefinitely; the `events` module tests it.
+            // Skip `/events`, whose response never ends; the `events` module tests it.
             continue;
         }
         let answer = call(&rig.viewer(), &method, &path);

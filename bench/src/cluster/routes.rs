@@ -1,4 +1,5 @@
-//! xroute: how fast many routes reach all nodes, and how fast a node that joins later catches up.
+//! The `xroute` workload: how fast many routes reach all nodes, and how fast a node that joins
+//! later catches up.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,8 @@ pub(super) fn run(binary: &str, count: usize, version: Version) -> anyhow::Resul
     let all = each * CLIENTS;
     fleet.wait_for_routes(all, LIMIT)?;
     let (took, cpu) = (start.elapsed(), fleet.cpu()?.saturating_sub(cpu));
-    // Bytes per route and node. This includes each node's share of the subscriptions.
+    // Compute the memory growth per route and node. It includes the subscriptions behind the
+    // routes.
     let memory = fleet.memory()?.saturating_sub(before) as f64 / (all * nodes) as f64;
     let joining = Instant::now();
     fleet.grow(binary)?;

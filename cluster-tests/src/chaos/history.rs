@@ -43,7 +43,8 @@ pub enum Op {
     LinkUpdate,
     LinkDelete,
     LinkRead,
-    /// A link opened a connection to `node`, at most `value.within_us` before this event.
+    /// The observer saw that a link opened a connection to `node`. It was opened at most
+    /// `value.within_us` microseconds before this event.
     LinkDialed,
     /// A fault begins. `key` is its step number, and `value` names it and the affected nodes.
     Fault,
@@ -76,10 +77,10 @@ pub struct Event {
     pub key: String,
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub value: Value,
-    /// `cluster/node`, when the event belongs to one.
+    /// The node that the event concerns, as `cluster/node`; empty if it concerns no single node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Revision of a link, which is a Raft index.
+    /// The revision of a link's configuration: the Raft index of its last change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rev: Option<u64>,
 }
@@ -200,8 +201,8 @@ pub fn faults(history: &[Event]) -> Vec<(u64, u64, &Event)> {
     begun.map(|event| (event.t_us, ended(event), event)).collect()
 }
 
-/// The link connections that may have been opened in the interval, given the observer's sampling
-/// delay.
+/// The `LinkDialed` events whose connection may have been opened between `from_us` and `until_us`.
+/// Connections are detected by polling, so an event may be later than the opening.
 pub fn dials(history: &[Event], from_us: u64, until_us: u64) -> impl Iterator<Item = &Event> {
     history.iter().filter(move |event| {
         event.op == Op::LinkDialed

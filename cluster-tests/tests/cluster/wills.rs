@@ -112,7 +112,8 @@ fn will_from_a_dead_node_precedes_messages_of_the_new_connection() -> anyhow::Re
         cluster.nodes[dies].kill();
         let again = connect_online(&cluster.nodes[next], &connect)?;
         expect(&mut watcher, &["offline", "online"])?;
-        // Disconnect first: moving the home back would close this connection and publish its will.
+        // Disconnect before restarting the dead node: its home moves back to it, which would close
+        // this connection and publish its will.
         again.disconnect()?;
         // The restarted node must not publish the old will again.
         cluster.nodes[dies].start()?;

@@ -13,7 +13,7 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/membership/dat
 const WAITING: u64 = 3;
 
 #[test]
-fn a_data_folder_of_the_first_release_is_read() -> anyhow::Result<()> {
+fn node_starts_from_a_data_folder_written_by_the_first_release() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = node(dir.path(), 1, "a", &["--dev"])?;
     std::fs::create_dir_all(node.data_dir())?;
@@ -23,8 +23,8 @@ fn a_data_folder_of_the_first_release_is_read() -> anyhow::Result<()> {
     node.start()?;
     let cluster = node.rest().get("/cluster")?.expect(200)?;
     assert_eq!(cluster["description"], "0 of n1@127.0.0.1", "an entry after the snapshot");
-    // The successful start shows that the journal was read. Its session has expired and cannot be
-    // checked.
+    // Check the retained message and the link buffer, but not the journal's session, which has
+    // expired. That the node started shows that it could read the journal.
     let mut client = Client::simple(node.mqtt_port(), "reader")?;
     client.subscribe("r", 1)?;
     assert_eq!(client.payload()?, b"retained");

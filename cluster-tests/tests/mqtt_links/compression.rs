@@ -48,7 +48,7 @@ fn is_compressed(bytes_each: u64) -> bool {
 }
 
 #[test]
-fn a_cluster_link_compresses_until_it_is_turned_off() -> Result<()> {
+fn cluster_link_compresses_until_compression_is_turned_off() -> Result<()> {
     let (site, hub) = (single("site")?, single(HUB)?);
     let mut reader = listener(port(&hub), "up/#")?;
     create_link(&site, &link_body("site", &hub, &[]))?;
@@ -65,7 +65,7 @@ fn a_cluster_link_compresses_until_it_is_turned_off() -> Result<()> {
 }
 
 #[test]
-fn mqtt_link_compresses_both_directions_also_when_relayed() -> Result<()> {
+fn mqtt_link_compresses_both_directions_even_if_a_hub_node_relays_it() -> Result<()> {
     let hub = Setup::default().start(HUB, 2)?;
     let line = proxy(port(&hub))?;
     let site = site(line.address().port(), json!({}))?;
@@ -126,7 +126,7 @@ fn corrupt_compressed_packet_closes_only_its_own_connection() -> Result<()> {
 }
 
 #[test]
-fn mosquitto_gets_topic_aliases_and_new_ones_after_a_reconnect() -> Result<()> {
+fn link_to_mosquitto_uses_topic_aliases_and_redefines_them_after_a_reconnect() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (line, topic) = (proxy(broker.port)?, format!("up/{}", "long/".repeat(60)));
     let site = site(line.address().port(), json!({}))?;

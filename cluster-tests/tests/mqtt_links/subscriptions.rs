@@ -26,7 +26,7 @@ fn link_subscribes_at_the_remote_only_while_local_subscribers_exist() -> Result<
 }
 
 #[test]
-fn first_link_of_a_single_node_subscribes_for_existing_subscribers() -> Result<()> {
+fn first_link_of_a_single_node_subscribes_to_filters_that_clients_already_have() -> Result<()> {
     let (hub, site) = (single(HUB)?, single("site")?);
     let mut early = listener(port(&site), "down/early")?;
     link(&site, port(&hub), json!({}))?;
@@ -38,7 +38,7 @@ fn first_link_of_a_single_node_subscribes_for_existing_subscribers() -> Result<(
 }
 
 #[test]
-fn session_at_the_remote_follows_offline_topic_changes_and_link_deletion() -> Result<()> {
+fn remote_session_drops_filters_removed_while_offline_and_ends_with_the_link() -> Result<()> {
     let hub = single(HUB)?;
     let line = proxy(port(&hub))?;
     let mut site = site(line.address().port(), json!({ "topics": ["old/#", "/kept/#"] }))?;
@@ -59,7 +59,7 @@ fn session_at_the_remote_follows_offline_topic_changes_and_link_deletion() -> Re
 }
 
 #[test]
-fn overlapping_subscribers_cause_no_duplicates_and_a_lost_session_is_rebuilt() -> Result<()> {
+fn link_resubscribes_after_session_loss_and_overlapping_filters_deliver_once() -> Result<()> {
     let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let site = single("site")?;
     let mut listeners = [listener(port(&site), "down/+/b")?, listener(port(&site), "down/a/+")?];

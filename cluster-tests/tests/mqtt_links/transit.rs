@@ -17,7 +17,7 @@ pub(crate) fn half(local: &Cluster, remote: &Cluster, more: Value) -> Result<()>
 }
 
 #[test]
-fn prefixes_separate_sites_with_equal_topics_and_apply_to_response_topics() -> Result<()> {
+fn topic_prefixes_keep_sites_apart_and_also_apply_to_response_topics() -> Result<()> {
     let (hub, one) = (single(HUB)?, single("one")?);
     half(&hub, &one, json!({ "topics": ["up/#"], "local_prefix": "p1/" }))?;
     half(&one, &hub, json!({ "topics": ["down/#"] }))?;
@@ -44,7 +44,7 @@ fn prefixes_separate_sites_with_equal_topics_and_apply_to_response_topics() -> R
             request.property(RESPONSE_TOPIC),
             Some(&Property::Text(RESPONSE_TOPIC, reply.clone()))
         );
-        // The reply copies all properties of the request, as some frameworks do.
+        // Reply with all properties of the request copied, as some client frameworks do.
         let id = centre.send_publish(&reply, name.as_bytes(), 1, false, &request.properties)?;
         centre.finish_publish(id, 1)?;
         expect_messages(plant, &[&format!("down/reply={name}")])?;

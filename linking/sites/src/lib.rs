@@ -41,8 +41,8 @@ impl Identity {
         Some(Self { name: identity.name.to_string(), id: identity.cluster_id })
     }
 
-    /// A public ID for this cluster as a hub. It hides the cluster ID, from which the cluster
-    /// derives its keys when it is a site.
+    /// A public ID for this cluster as a hub. It is a hash, because the cluster ID must stay
+    /// secret: when the cluster is a site, it derives its keys from that ID.
     fn hub_id(&self) -> String {
         digest(&format!("hub {}", self.id))
     }

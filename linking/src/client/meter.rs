@@ -22,9 +22,11 @@ pub(crate) struct Meter {
     pub(super) written: AtomicU64,
     pub(super) read: AtomicU64,
     pub(crate) throttle: Mutex<Throttle>,
-    /// A random ID for this meter, and its byte total when the link first had a volume cap.
+    /// The baseline of `counter`, set when the link first has a volume cap: the bytes transferred
+    /// until then, and a random ID that tells this meter from one after a restart.
     first_capped: OnceLock<Counter>,
-    /// The byte total at which the volume cap blocks all non-exempt classes.
+    /// The total of bytes written and read at which the volume cap stops all classes, except those
+    /// configured as `exempt` from the cap.
     allowed_total: AtomicU64,
 }
 
@@ -112,7 +114,7 @@ impl Meter {
         self.allowed_total.store(total.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Bytes that non-exempt classes may still use under the volume cap.
+    /// Bytes left under the volume cap. Classes configured as `exempt` may send beyond it.
     pub(crate) fn volume_left(&self) -> usize {
         let left = self.allowed_total.load(Ordering::Relaxed).saturating_sub(self.total());
         usize::try_from(left).unwrap_or(usize::MAX)

@@ -19,9 +19,11 @@ use crate::context::LinkContext;
 
 /// The retained messages count as complete when none has arrived for this long plus a round trip.
 pub(super) const QUIET: Duration = Duration::from_millis(300);
-/// Replaces `QUIET` if the remote may rate-limit retained messages. EMQX pauses for up to 10 s.
+/// How long to wait for further retained messages, instead of `QUIET`, if the remote may rate-limit
+/// them. EMQX pauses for up to 10 s.
 pub(super) const PACED_QUIET: Duration = Duration::from_secs(12);
-/// Delay before an unanswered barrier UNSUBSCRIBE is resent. It doubles after each resend.
+/// Delay before resending an unanswered UNSUBSCRIBE whose UNSUBACK is to mark the end of the
+/// remote's queued packets. It doubles after each resend.
 const BARRIER_PAUSE: Duration = Duration::from_secs(2);
 /// Timeout for a SUBACK or UNSUBACK while the connection makes no progress.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
@@ -33,8 +35,9 @@ fn login(context: &LinkContext) -> Login {
     context.login().with_suffix(READER_SUFFIX).without_bridge_bit()
 }
 
-/// Connects and disconnects without Clean Start, so that an existing session is preserved. The next
-/// [`Reader`] discards any session that this creates.
+/// Tests whether the remote accepts the login for reading retained messages, by connecting and
+/// disconnecting. Clean Start is off, so that an existing session is preserved. The next [`Reader`]
+/// discards any session that this creates.
 pub(super) async fn trial(context: &LinkContext) -> Result<(), Reason> {
     let opened = client::open(&login(context)).await.map_err(|failed| failed.reason)?;
     opened.connection.disconnect();
@@ -150,7 +153,8 @@ impl<'c> Reader<'c> {
         Ok(())
     }
 
-    /// Reads until no value has arrived for `quiet` plus a round trip, or until `is_done` is true.
+    /// Reads until no retained message has arrived for `quiet` plus a round trip, or until
+    /// `is_done` returns true.
     pub(super) async fn until_quiet(
         &mut self,
         quiet: Duration,

@@ -50,8 +50,9 @@ pub enum Event<T> {
     Up,
     /// The connection to the peer is down.
     Down,
-    /// The next connection leads to this process (`None` for the local one). If the previous one
-    /// led to another process, QoS 0 items already sent are dropped to avoid duplicates.
+    /// Names the node and incarnation that the next connection leads to (`None` for this process).
+    /// If the previous connection led to another one, QoS 0 items already sent are dropped instead
+    /// of resent, because the new receiver could not detect them as duplicates.
     Reached(Option<Process>),
     /// The peer reported the outcomes of some items.
     Answers(Vec<RangeOutcome>),

@@ -68,7 +68,8 @@ impl Item {
         self.message.len() + self.rest.as_ref().map_or(0, |rest| rest.bytes.len())
     }
 
-    /// The bytes charged to the sender's queue: an upper bound on the size after splitting a burst.
+    /// The bytes that this item counts against the size limit of the outbound queue. For a burst,
+    /// it is an upper bound on the size of its messages once they are split into single items.
     #[must_use]
     pub fn weight(&self) -> usize {
         let first = self.message.len();
@@ -94,7 +95,8 @@ pub fn push_answer(answers: &mut Vec<RangeOutcome>, (sequences, outcome): RangeO
 pub enum Frame {
     /// Messages from the publisher's node to the destination node.
     Items {
-        /// ID of the sending queue. It changes when the sender has lost its state.
+        /// ID of the sender's outbound queue, to which the sequence numbers belong. It changes when
+        /// the sender has lost that queue's state.
         stream: u64,
         /// The items, ordered by sequence number.
         items: Vec<Item>,

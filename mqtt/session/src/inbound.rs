@@ -25,17 +25,19 @@ use crate::{MessageId, QoS};
 #[derive(Debug, Clone, Copy)]
 struct Flow {
     packet_id: u16,
-    /// The number of the connection on which the flow began.
+    /// The connection on which the PUBLISH first arrived. A session numbers its connections in
+    /// order.
     begun: u32,
-    /// The number of the last connection that sent this PUBLISH. The acknowledgement is sent only
-    /// on that connection.
+    /// The sequence number of the client's last connection that sent this PUBLISH. The
+    /// acknowledgement is sent only on that connection.
     asked: u32,
     qos2: bool,
     /// Whether all destinations have accepted the message.
     held: bool,
     /// Since when the flow has been waiting for PUBREL on the current connection.
     missed_since: Option<Instant>,
-    /// The message ID used for routing, set once it is recorded in the journal.
+    /// The broker's own ID for this QoS 2 message, under which it is routed. `None` unless the ID
+    /// is recorded in the journal.
     message: Option<MessageId>,
 }
 
@@ -54,7 +56,7 @@ pub(crate) struct Inbound {
     is_unordered: bool,
     /// Number of the current connection, incremented on each reconnect.
     run: u32,
-    /// How many of `flows` were sent or resent on the current connection.
+    /// How many of `flows` have a PUBLISH that the client sent or resent on the current connection.
     current_flows: usize,
     /// How many of `flows` are still being routed.
     routing: usize,
@@ -94,7 +96,9 @@ impl Inbound {
         self.flows.iter().filter(|flow| flow.qos2 && flow.held).map(|flow| flow.packet_id)
     }
 
-    /// Decides how to handle a PUBLISH. Calls `forgotten` with each old packet ID evicted for it.
+    /// Decides whether a QoS 1 or 2 PUBLISH is routed, is a duplicate, or exceeds a limit. To make
+    /// room, it may evict flows of earlier connections, and calls `forgotten` with their packet
+    /// IDs.
     pub(crate) fn on_publish(
         &mut self,
         packet_id: u16,
@@ -145,7 +149,7 @@ impl Inbound {
     /// Whether the current connection has at least `max` QoS 2 packet IDs in use.
     fn has_unreleased(&self, max: usize) -> bool {
         let run = self.run;
-        // Fast path: the count of QoS 1 and 2 flows is an upper bound, so a scan is rarely needed.
+        // Scan the flows only if `current_flows`, which also counts QoS 1, has reached `max`.
         self.current_flows >= max
             && self.flows.iter().filter(|flow| flow.qos2 && flow.asked == run).count() >= max
     }
@@ -224,7 +228,8 @@ impl Inbound {
         (message, earlier.is_none())
     }
 
-    /// The unacknowledged QoS 2 flows that have a message ID, which must survive a restart.
+    /// The packet ID and message ID of each unacknowledged QoS 2 publish that has a message ID.
+    /// These pairs must survive a restart, so that a retransmission gets the same message ID.
     pub(crate) fn named(&self) -> impl Iterator<Item = (u16, MessageId)> + '_ {
         let routing = self.flows.iter().filter(|flow| !flow.held);
         let routing = routing.filter_map(|flow| Some((flow.packet_id, flow.message?)));
@@ -245,9 +250,9 @@ impl Inbound {
         self.unanswered.len() < before
     }
 
-    /// Ends a refused flow, so that a retransmission is routed again. If the client is not notified
-    /// it may retransmit, so up to `max` message IDs are kept. Calls `discard` with each
-    /// packet ID whose message ID is discarded.
+    /// Ends the flow of a refused PUBLISH, so that a retransmission is routed again. A client that
+    /// is not told of the refusal may retransmit, so the message IDs of up to `max` such publishes
+    /// are kept for reuse. Calls `discard` with each packet ID whose message ID is not kept.
     pub(crate) fn on_refused(
         &mut self,
         flow: FlowId,
@@ -353,7 +358,8 @@ pub struct FlowId {
     pub packet_id: u16,
     /// QoS of the PUBLISH: 1 or 2.
     pub qos: QoS,
-    /// The number of the session's connection on which the flow began.
+    /// The connection on which the PUBLISH first arrived. A session numbers its connections in
+    /// order.
     pub run: u32,
 }
 

@@ -227,7 +227,8 @@ impl MatchedOptions {
     }
 }
 
-/// The retain flag of a delivery (MQTT 5.0 §3.3.1.3). Ordered: the later one wins a merge.
+/// The retain flag of a delivery (MQTT 5.0 §3.3.1.3). If several subscriptions match, the variant
+/// that is declared last applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum RetainFlag {
     /// The retain flag is 0, as in an ordinary delivery [MQTT-3.3.1-12].
@@ -240,7 +241,7 @@ pub enum RetainFlag {
 }
 
 impl RetainFlag {
-    /// The flag to send for a message that was published with `published`.
+    /// The retain flag to send, given the retain flag that the publisher set (`published`).
     #[must_use]
     pub const fn apply(self, published: bool) -> bool {
         match self {

@@ -26,7 +26,8 @@ pub(crate) struct Opened {
     /// Direct access to the socket, if there is no TLS or WebSocket layer.
     pub(crate) plain: Option<PlainSocket>,
     pub(crate) listener: Arc<ListenerState>,
-    /// `None` for a relayed connection, which counts against the limits of the relaying node.
+    /// This connection's reservation under the connection limits. `None` for a relayed connection,
+    /// which counts against the limits of the relaying node.
     pub(crate) permit: Option<Permit>,
     pub(crate) peer: SocketAddr,
     pub(crate) subject: Option<Subject>,

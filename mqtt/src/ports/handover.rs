@@ -16,9 +16,9 @@ pub trait HandoverPeers: Send + Sync + 'static {
     /// `None` if the node is unreachable or does not have the session.
     fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>>;
 
-    /// Asks each other node to catch up with this node's applied state, and then to confirm that
-    /// all messages it has routed to `to` have arrived (`BrokerHandle::fence`). Returns the nodes
-    /// that did not confirm in time, which may still hold messages.
+    /// Asks each other node to catch up with this node's applied Raft state, and then to confirm
+    /// that all messages it has routed to node `to` have arrived (`BrokerHandle::fence`). Returns
+    /// the nodes that did not confirm in time, which may still have undelivered messages for `to`.
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>>;
 
     /// Fetches a copy of a frozen session from its previous owner, by calling

@@ -62,7 +62,8 @@ pub(crate) type Loaded = Vec<(MessageId, Option<Arc<Message>>)>;
 enum Request {
     Write(StoreBatch),
     Load(Box<dyn FnOnce(&Journal) + Send>),
-    /// Stops the store thread. The sender is dropped once the files are released.
+    /// Stops the store thread. It drops the enclosed sender once it has closed the journal files,
+    /// which wakes the caller.
     Stop(Option<oneshot::Sender<()>>),
 }
 
@@ -85,7 +86,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Waits for requests. While the journal is failing, returns after `RETRY` at the latest.
+    /// Waits for requests and moves them to `into`. While journal writes are failing, it returns
+    /// after `RETRY` even without a request, so that the write is retried.
     fn take(&self, into: &mut Vec<Request>) {
         let mut waiting = self.requests.lock();
         while waiting.is_empty() {
@@ -127,7 +129,8 @@ impl StoreHandle {
         self.0.home.is_replicated()
     }
 
-    /// Whether the journal is replicated and records that the session received this QoS 2 message.
+    /// Whether the journal records that the session of `client_id` received this QoS 2 message.
+    /// Always false if the journal is not replicated.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.is_replicated() && self.0.home.index.received.lock().contains(message, client_id)
     }
@@ -175,10 +178,11 @@ pub(crate) struct Opened {
     pub(crate) sessions: Updates,
     /// The writer thread; `None` with `durability = memory`.
     pub(crate) thread: Option<StoreThread>,
-    /// Obsolete journal files, to be removed once the workers have their sessions.
+    /// The journal of an earlier run that this run does not continue. It is removed once the
+    /// workers have the sessions recovered from it.
     pub(crate) over: Option<ObsoleteJournal>,
-    /// Journal ops that a standby instance had read and no longer needs. Freeing them is slow, so
-    /// it is deferred until clients are served.
+    /// Journal operations that were read in advance for a failover and are no longer needed.
+    /// Freeing them is slow, so they are dropped only once clients are served.
     pub(crate) spent: Option<Box<dyn Send>>,
 }
 
@@ -219,7 +223,8 @@ impl Drop for StoreThread {
     }
 }
 
-/// Opens the store for `handle`, if there is one, and recovers the sessions of an earlier run.
+/// Recovers the sessions of an earlier run. With a `handle`, also starts the thread that writes its
+/// requests to the journal.
 ///
 /// # Errors
 /// [`StoreError`] if no folder is configured or the files are corrupt.
@@ -309,7 +314,8 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
         queue.failing.store(journal.is_failing(), Ordering::Relaxed);
         let end = journal.end();
         answer(&batches, written, workers, |worker, stored| queue.home.answer(end, worker, stored));
-        // Loads run after the writes, so they see every record that was submitted before them.
+        // Read messages from the journal only after the writes, so that each read sees every record
+        // that was submitted before it.
         for load in loads {
             load(&journal);
         }

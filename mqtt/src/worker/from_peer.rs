@@ -44,7 +44,8 @@ impl Worker {
     fn take_from_peer(&mut self, mut arrival: Arrival<'_>, mut first: Message) {
         first.repeated |= arrival.forward.is_repeated;
         let (first, end) = (Arc::new(first), arrival.index + arrival.forward.messages());
-        // Match once per burst: it has fully arrived, so later subscribers need not receive it.
+        // Find the workers with subscribers up front, not before each delivery: the whole burst has
+        // arrived, so clients that subscribe later need not receive it.
         let workers = self.workers_for(&first.topic);
         let PeerMessage { rest, plain, groups, .. } = arrival.forward;
         if let Some(rest) = rest
@@ -82,7 +83,7 @@ impl Worker {
     ) {
         let Arrival { forward, batch, index, .. } = arrival;
         let all = index..index + forward.messages();
-        // QoS 0 messages get no tickets, so that the peer never resends them.
+        // Await the outcomes of QoS 1 and 2 only, so that the peer never resends QoS 0.
         let (awaited, others) = if first.qos.is_acknowledged() { (all, 0..0) } else { (0..0, all) };
         let owners = awaited.map(|index| Owner::of_peer(batch, index));
         if worker == self.id {
@@ -92,7 +93,8 @@ impl Worker {
             let mut tickets = tickets.map(|ticket| TicketAddress { worker: self.id, ticket });
             let (ticket, tickets) = (tickets.next(), tickets.collect());
             let (count, bytes) = (rest.count, first.payload.len() + rest.bytes.len());
-            // Copy the bytes: a slice would pin the whole frame, which the mailbox limit ignores.
+            // Copy the burst's bytes: a slice would keep the whole frame in memory, while only the
+            // slice would count against the size limit of the other worker's mailbox.
             let messages = BurstRest { count, bytes: Bytes::copy_from_slice(&rest.bytes) };
             let rest = Some(Box::new(DeliveryRest { messages, tickets }));
             let delivery = Delivery { message: first, group: None, passed: 0, ticket, rest };
@@ -102,8 +104,8 @@ impl Worker {
         others.for_each(|index| self.tickets.answer_batch(batch, index, Outcome::Held));
     }
 
-    /// Delivers a validated burst to this worker's plain subscribers. `owners` yields the recipient
-    /// of each message's outcome, and is empty for QoS 0.
+    /// Delivers a validated burst to this worker's non-shared subscribers. `owners` yields who
+    /// waits for each message's outcome, and is empty for QoS 0.
     pub(super) fn deliver_burst(
         &mut self,
         first: &Arc<Message>,
@@ -129,7 +131,8 @@ impl Worker {
                 self.release(ticket, Matched::of(!matches.is_empty()).outcome());
             }
             if self.count_mail(1, message.payload.len()) {
-                // The tick has ended, which can close sessions, so the cached matches are stale.
+                // Forget the cached subscribers: `count_mail` ended the tick, which can close
+                // sessions.
                 matched = None;
             } else if is_new {
                 matched = Some(message);
@@ -173,7 +176,8 @@ impl Worker {
     }
 }
 
-/// The origin of a peer's message, and its position in the batch that collects the outcomes.
+/// A message from a peer, the node that sent it, and its position in the batch of messages whose
+/// outcomes are reported back together.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
     from: NodeId,

@@ -113,7 +113,7 @@ fn topic_alias_remapped_within_a_batch_resolves_to_the_new_topic() {
 }
 
 #[test]
-fn denied_topic_is_refused_even_if_it_extends_the_preceding_allowed_topic() {
+fn denied_topic_is_refused_even_if_the_previous_allowed_topic_is_its_prefix() {
     let broker = broker(|_| {});
     let mut client = client::v5(broker.address(), "c");
     let topics = ["sec", "sec", "secret", "secret", "sec"];
@@ -152,7 +152,7 @@ fn batch_with_mixed_payload_sizes_is_forwarded_in_order() {
 }
 
 #[test]
-fn last_retained_message_of_a_batch_is_kept() {
+fn last_of_several_retained_publishes_in_one_read_is_stored() {
     let broker = broker(|_| {});
     let mut client = client::v5(broker.address(), "c");
     series(&mut client, 3, 1..=5);
@@ -162,7 +162,7 @@ fn last_retained_message_of_a_batch_is_kept() {
 }
 
 #[test]
-fn local_subscribers_get_all_of_a_batch_that_is_also_forwarded() {
+fn local_subscribers_get_every_message_of_a_batch_that_also_goes_to_a_peer() {
     for (filter, workers) in [("t", 1), ("t", 2), ("$share/g/t", 2)] {
         let broker = broker(|config| config.workers = workers);
         let mut subscriber = client::v5(broker.address(), "s");
@@ -252,7 +252,7 @@ fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
 }
 
 #[test]
-fn worker_flushes_mid_burst_so_that_a_small_inbox_does_not_overflow() {
+fn connected_subscriber_gets_all_messages_of_bursts_that_exceed_its_inbox() {
     for lane in [0, 1] {
         let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 600);
         let mut client = client::v5(broker.address(), "c");

@@ -10,7 +10,7 @@ const OVERDUE: Duration = Duration::from_secs(10);
 /// Identifies a message by its device and its sequence number.
 pub(crate) type Key = (u8, u64);
 
-/// A set of sequence numbers. The contiguous range from 0 is stored as a single bound.
+/// A set of sequence numbers. To save memory, the gapless run from 0 is stored as just its end.
 #[derive(Debug, Default)]
 struct Seen {
     below: u64,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn second_arrival_counts_only_as_a_duplicate() {
+    fn message_that_arrives_twice_counts_once_as_delivered_and_once_as_duplicate() {
         let mut ledger = Ledger::default();
         for number in [3, 0, 3, 1, 2, 0, 2] {
             ledger.arrived((0, number), LATENCY);

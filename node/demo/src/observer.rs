@@ -20,7 +20,7 @@ pub(crate) fn start(layout: &Layout, sender: &Sender<Event>) -> anyhow::Result<(
         let thread = std::thread::Builder::new().name("demo-observer".into());
         let watch = move || {
             loop {
-                // If the cluster does not respond, its last status stays on display.
+                // Send no update if the request fails, so that the last status stays on display.
                 let view = fetch_view(&rest, cluster);
                 if view.is_ok_and(|view| sender.send(Event::Seen(cluster, view)).is_err()) {
                     return;

@@ -107,7 +107,8 @@ impl Feeds {
             changed: Notify::new(),
         });
         feeds.journal.replicate(Arc::<Self>::downgrade(&feeds));
-        // A running broker may have appended records before replication was attached.
+        // Tell the state machine where the journal ends, because a running broker may have appended
+        // records before replication was attached.
         feeds.primary(|primary| primary.appended(feeds.reader.next()));
         Ok(feeds)
     }
@@ -205,7 +206,7 @@ impl Feeds {
         self.changed.notify_one();
         let sending = async {
             loop {
-                // Publishers wait for an in-sync copy, so its catch-up is not rate-limited.
+                // Skip the rate limit for an in-sync mirror, because publishers wait for it.
                 self.catch_up(node, &wire, if is_in_sync { 0 } else { backlog }).await?;
                 behind.notified().await;
             }

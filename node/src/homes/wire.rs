@@ -14,9 +14,9 @@ use spanmq_state::NodeId;
 
 /// Maximum bytes in one frame. A longer append is split across frames.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
-/// The sequence number that marks the last frame of a message.
+/// The value in a frame's sequence number field that marks it as the last frame of a message.
 pub(super) const LAST: u64 = 0;
-/// The sequence number that marks a frame whose message continues in the next frame.
+/// The value in a frame's sequence number field that says its message continues in the next frame.
 pub(super) const MORE: u64 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -33,8 +33,8 @@ pub(super) struct Plan {
     pub(super) elsewhere: Vec<(String, String)>,
 }
 
-/// Compares the API key file of `node` with the stored keys. After the plan is applied, the next
-/// plan is empty unless another node has changed the keys in the meantime.
+/// Returns the commands that bring the stored API keys in line with the key file of `node`. Once
+/// they are applied, another call returns none, unless another node has changed the keys.
 pub(super) fn plan(
     state: &State,
     node: &str,
@@ -56,7 +56,8 @@ pub(super) fn plan(
         state.cluster().members().map(|member| &*member.name).collect();
     members.insert(node);
     let others = || notes.iter().filter(|(name, _)| **name != node && members.contains(*name));
-    // A member without a stored key list may run an older release and have keys of its own.
+    // Revoke keys that no file lists only if every member has stored its key list, because one that
+    // has not may run an older release and still define them.
     let all_reported = members.iter().all(|name| *name == node || notes.contains_key(name));
     let before = notes.get(node);
 
@@ -66,9 +67,9 @@ pub(super) fn plan(
         }
         let was_ours = before.is_some_and(|before| before.contains(&**name));
         let holder = others().find(|(_, theirs)| theirs.contains(&**name));
-        // Only keys from a file parse this way; keys created over REST have another record format.
+        // Tell keys from a file by their record format; keys created over REST do not parse here.
         let of_a_file = ApiKey::from_record(record.record.reveal()).is_ok();
-        // Older releases stored comment lines as keys. No file can define such a key.
+        // Always revoke keys that start with `#`: older releases stored comment lines as keys.
         let is_comment = of_a_file && name.starts_with(COMMENT);
         if let (Some((holder, _)), false) = (holder, is_comment) {
             if was_ours {
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn key_is_revoked_when_its_line_is_removed() {
+    fn api_key_is_revoked_when_its_line_is_removed_from_the_key_file() {
         let mut cluster = Cluster::of(&["n1"]);
         assert!(cluster.start("n1", "ops:a\nme:b").is_empty());
         assert_eq!(cluster.keys(), ["me", "ops"]);
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn key_stays_valid_while_any_member_file_lists_it() {
+    fn api_key_stays_valid_while_the_key_file_of_any_member_lists_it() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start("n1", "both:a\none:a");
         cluster.start("n2", "both:a\ntwo:a");
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn key_removed_on_two_nodes_concurrently_is_revoked() {
+    fn api_key_removed_from_the_files_of_two_nodes_concurrently_is_revoked() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start("n1", "k:a");
         cluster.start("n2", "k:a");
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_keys_are_revoked_only_once_no_member_may_still_define_them() {
+    fn api_key_is_not_revoked_while_a_member_on_an_older_release_may_define_it() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start_former(&[("two", "a"), ("#old", "b")]);
         assert_eq!(cluster.start("n1", "one:a"), ["#old"]);

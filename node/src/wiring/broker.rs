@@ -116,8 +116,8 @@ impl Routes for RaftPort {
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
-    /// Raised when the home moves to another node. From then on nothing is routed, not even the
-    /// wills of its clients.
+    /// A flag that is set when the home moves to another node. From then on this reader routes no
+    /// messages, not even the wills of the home's clients.
     fence: Fence,
     reader: ViewReader,
 }

@@ -20,7 +20,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Joiner {
-    /// Handles `cluster join` on a waiting node. After a failure the node waits again.
+    /// Handles `spanmq cluster join` on a node that is waiting to be told its cluster. After a
+    /// failure, the node returns to waiting.
     pub(crate) async fn join_if_waiting(
         self: &Arc<Self>,
         seeds: &[String],
@@ -90,7 +91,8 @@ impl Joiner {
         let own = self.port.info().addr;
         let others = seeds.iter().filter(|seed| **seed != own).cloned().collect();
         let mut attempt = JoinAttempt::new(Instant::now(), others, timeout);
-        // `cluster init` may make this node a member while the loop polls other waiting nodes.
+        // Stop asking the seeds once this node is a member, which a concurrent `spanmq cluster
+        // init` can also bring about.
         while !self.identity.is_member() {
             match attempt.next(Instant::now())? {
                 Next::Ask(seed) => {
@@ -149,7 +151,8 @@ fn handshake_result(result: Result<PeerId, DialError>) -> HandshakeResult {
     match result {
         Ok(_) => HandshakeResult::Welcome,
         Err(DialError::Refused(Refusal::NotReady)) => HandshakeResult::NoCluster,
-        // The seed is this node under another address, which is no reason to give up.
+        // The seed is this node under another address: treat that as a temporary failure, so that
+        // the other seeds are still tried.
         Err(error @ DialError::Refused(Refusal::Itself)) => {
             HandshakeResult::NotNow(with_causes(&error))
         }

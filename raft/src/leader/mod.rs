@@ -31,7 +31,8 @@ pub(crate) struct Leadership {
     options: Arc<RaftOptions>,
     consensus: Arc<Consensus>,
     port: Arc<ClusterPort>,
-    /// Keeps each member's batches in order.
+    /// Makes each member's batches of commands enter the log in the order in which it proposed
+    /// them.
     sequencer: Sequencer,
     /// Batches waiting to be appended to the log.
     write_queue: WriteQueue,
@@ -81,10 +82,10 @@ impl Leadership {
                 return Err(not_leader());
             }
         }
-        // On a full disk, refuse the batch: its entry and its caller could only block (P11).
+        // Refuse the batch if the disk is full, because appending it would block the caller (P11).
         let written = (!self.consensus.log().disk_full()).then(|| self.enqueue(batch));
-        // Record refused batches too: they are not retried, and later batches must not wait for
-        // them.
+        // Mark the batch as done even if it was refused: it is not retried, and the member's later
+        // batches must not wait for it.
         if let Some(of) = &of {
             self.sequencer.mark_done(term, of);
         }

@@ -31,7 +31,7 @@ pub(crate) async fn maintain_certificate(
     if !port.uses_cluster_ca() {
         return;
     }
-    // The node may have no certificate until it is a member.
+    // Wait until the node is a member, because it may have no certificate before that.
     if lifecycle.watch().wait_for(|phase| *phase == Phase::Member).await.is_err() {
         return;
     }
@@ -61,7 +61,8 @@ async fn follow_replacement(
     client: &LeaderClient,
     announcer: &Announcer,
 ) -> Result<(), RotationError> {
-    // Catch up first: a node replaying its log must not redo an old replacement of the secret.
+    // Apply the whole committed log before acting, so that a node that is still replaying its log
+    // does not redo an old replacement of the cluster secret.
     if Replacement::find(&consensus.state()).is_none() || announcer.read_barrier().await.is_err() {
         return Ok(());
     }
@@ -77,7 +78,7 @@ async fn follow_replacement(
     } else {
         return Ok(());
     };
-    // Errors are ignored: the next check retries.
+    // Ignore a failed proposal, because the next periodic check proposes it again.
     let _ = client.propose(command).await;
     Ok(())
 }

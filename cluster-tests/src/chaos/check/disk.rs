@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgement_while_the_disk_is_full_is_a_violation() {
+    fn checker_reports_a_publish_acknowledged_while_the_disk_is_full() {
         assert_eq!(check(&history(150, Kind::Ok)).len(), 1);
         assert_eq!(check(&history(150, Kind::Fail)), []);
         assert_eq!(check(&history(250, Kind::Ok)), []);
     }
 
     #[test]
-    fn ack_during_a_full_disk_is_allowed_if_the_session_may_be_on_another_node() {
+    fn checker_accepts_an_ack_on_a_full_disk_if_the_session_may_be_on_another_node() {
         let mut elsewhere = history(150, Kind::Ok);
         let again = json!({"persistent": true, "present": true});
         elsewhere.push(event(20, Kind::Info, "sub", Op::Connect, "", again).on("a/n2"));

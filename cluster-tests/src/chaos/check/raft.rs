@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn consistent_samples_pass_even_across_a_restart() {
+    fn checker_accepts_consistent_raft_samples_even_across_a_restart() {
         let restarted = json!({"incarnation": 2, "applied": 7, "digest": "07"});
         let history = [
             sample("a/n1", json!({"role": "leader"})),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_raft_inconsistency_is_detected() {
+    fn checker_reports_each_kind_of_raft_inconsistency() {
         let leader = json!({"role": "leader"});
         let two = [sample("a/n1", leader.clone()), sample("a/n2", leader)];
         assert_eq!(found(&two), [Promise::P9]);

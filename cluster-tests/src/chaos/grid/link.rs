@@ -1,4 +1,5 @@
-//! Creates the kind of link that the plan specifies between the two test clusters.
+//! Creates the link between the two test clusters, of the kind that the chaos run is configured
+//! for.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub(in crate::chaos) struct Link {
 }
 
 impl Link {
-    /// Creates all links that `kind` needs, and returns the first.
+    /// Creates a link of this kind in each cluster that needs one, and returns the first of them.
     pub(in crate::chaos) fn start(grid: &Grid, kind: LinkKind) -> anyhow::Result<Self> {
         let mut links = Vec::new();
         for (from, to) in kind.halves() {

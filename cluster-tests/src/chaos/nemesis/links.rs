@@ -23,8 +23,8 @@ const REST_LIMIT: Duration = Duration::from_secs(12);
 const BULK_BYTES_MAX: u64 = 1_000_000;
 
 impl Act<'_> {
-    /// Limits the bandwidth of all links, and sends one message each way that takes 90 % of the
-    /// step to transfer.
+    /// Limits the bandwidth of all links, and sends one message each way, sized so that its
+    /// transfer takes 90 % of the fault's duration.
     pub(super) fn bandwidth(&self, bytes_per_s: u32) {
         let grid = &self.arena.grid;
         let links = |hop: Hop| matches!(hop, Hop::Link { .. });
@@ -53,7 +53,8 @@ impl Act<'_> {
             self.begin(&[]);
             return self.end(false, json!("the plan has no remote cluster"));
         };
-        // An MQTT link's single connection may lead to any node, so select all link proxies.
+        // For an MQTT link, apply the fault to the proxies of all nodes, because its single
+        // connection may lead to any of them.
         let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
         let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if is_mqtt || to == remote);
         let path = &link.path;

@@ -64,7 +64,7 @@ impl Subscriber {
             let place = self.places[self.at];
             let Some((mut client, present)) = connect(arena, &self.connect, place, true) else {
                 thread::sleep(Duration::from_millis(200));
-                // A subscriber that may move tries the next node. The others retry the same node.
+                // The connect failed: try the next node if `self.moves` is set, else the same one.
                 self.step(arena);
                 continue;
             };
@@ -75,7 +75,7 @@ impl Subscriber {
             if (self.subscribed || self.subscribe(arena, &mut client))
                 && self.listen(arena, &mut client)
             {
-                // The subscriber disconnects on purpose, half of the time with a DISCONNECT packet.
+                // Leave on purpose: send DISCONNECT half of the time, else just close the socket.
                 if self.random.random() {
                     let _ = client.disconnect();
                 }
@@ -176,7 +176,8 @@ impl Subscriber {
     fn handle_packet(&mut self, arena: &Arena, client: &mut Client, packet: &Packet) -> bool {
         match packet {
             Packet::Publish { dup, qos, retain, topic, id, payload, .. } => {
-                // A resent QoS 2 PUBLISH before its PUBREL is not a new message (MQTT 5.0 §4.3.3).
+                // Do not record a QoS 2 PUBLISH that is resent before its PUBREL, because it is not
+                // a new message (MQTT 5.0 §4.3.3).
                 let repeat = *qos == 2 && !self.held.insert(*id) && *dup;
                 if !repeat {
                     self.note(
@@ -202,7 +203,8 @@ impl Subscriber {
     }
 
     fn note(&self, arena: &Arena, topic: &str, payload: &[u8], mut value: Value) {
-        // A message that clears a retained value has no payload, so there is no number to record.
+        // Skip a message without JSON: one that clears a retained value has no payload, and so no
+        // sequence number to record.
         let Ok(message) = serde_json::from_slice::<Value>(payload) else { return };
         value["p"] = message["p"].clone();
         value["s"] = message["s"].clone();

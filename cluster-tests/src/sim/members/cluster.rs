@@ -74,8 +74,8 @@ impl World {
         };
         let Some(group) = self.groups.get(&cluster) else { return false };
         let is_first = group.members.get(&member).is_some_and(|info| info.addr == address(FIRST));
-        // The operator does not remove the `--init` node while it is serving an accidental second
-        // cluster.
+        // Do not remove the node started with `--init` while it is running a second cluster that it
+        // bootstrapped by accident; an operator would not either.
         if is_first && self.serves_second() {
             return false;
         }
@@ -83,8 +83,8 @@ impl World {
         // The removal also needs a quorum of the remaining voters.
         let is_decided = after.remove(member) && after.has_quorum(votes);
         if is_decided {
-            // The removed first node rejoins with `--join` instead of `--init`, as its error
-            // message advises.
+            // If the `--init` node was removed, start it with `--join` from now on, as its error
+            // message advises the operator.
             self.first_inits &= !is_first;
             self.groups.insert(cluster, after);
         }

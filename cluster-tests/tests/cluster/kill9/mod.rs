@@ -27,7 +27,7 @@ fn kill_9_never_loses_duplicates_or_reorders_acknowledged_messages() -> anyhow::
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_secs())
     });
     let kills = setting("SPANMQ_KILLS")?.map_or(KILLS, |kills| kills as u32);
-    // Parallel runs slow the machine down, which exposes races that an idle machine hides.
+    // Run several seeds in parallel to slow the machine down, which exposes more races.
     let seeds: Vec<u64> = (0..PARALLEL_RUNS).map(|n| seed.wrapping_add(n)).collect();
     report(&format!("seeds {seeds:?}, {kills} kills each"));
     thread::scope(|scope| {

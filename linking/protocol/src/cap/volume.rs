@@ -8,16 +8,18 @@ use crate::config::Period;
 /// The start of 2025. An earlier time means that the clock is not set yet, as on a device without a
 /// battery-backed clock.
 const CLOCK_SET_S: u64 = 1_735_689_600;
-/// A node stores its count after each 1/`STEPS` of the quota, so a crash loses at most that much.
+/// A node stores its byte count whenever it has used another 1/`STEPS` of the volume cap, so a
+/// crash forgets at most that much usage.
 const STEPS: u64 = 1_000;
 
 /// One node's volume usage, as stored in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
-    /// The start of the period, in Unix seconds.
+    /// The start of the day or month for which the bytes are counted, in Unix seconds.
     pub since_s: u64,
     pub bytes: u64,
-    /// The node's byte counter when `bytes` was computed, so that no traffic is counted twice.
+    /// The reading of the node's traffic counter that `bytes` includes. Only traffic beyond this
+    /// reading is added later, so that none is counted twice.
     pub counter: Counter,
 }
 
@@ -34,13 +36,14 @@ pub struct Counter {
 pub struct Volume {
     pub limit: u64,
     pub used: u64,
-    /// The end of the period, in Unix seconds.
+    /// The end of the current day or month of the volume cap, in Unix seconds.
     pub resets_at_s: u64,
     /// Bytes that this node may use until the next recalculation.
     pub allowance: u64,
     /// This node's current usage record; `None` if the stored one is up to date.
     pub unstored: Option<VolumeRecord>,
-    /// Whether `unstored` should be stored immediately, so that the peers can account for it.
+    /// Whether `unstored` is large enough to be written to the replicated state immediately, so
+    /// that the peers can account for it. If false, the write can wait.
     pub is_urgent: bool,
 }
 
@@ -110,8 +113,8 @@ mod tests {
         VolumeRecord { since_s, bytes, counter: Counter { run, bytes: 100 } }
     }
 
-    /// Returns the quota as seen by one of three nodes, which has counted 130 bytes in run 1. The
-    /// limit is 1,000 bytes per day.
+    /// Returns the state of a cap of 1,000 bytes per day, as seen by one of three nodes whose
+    /// traffic counter reads 130 bytes.
     fn volume(now_s: u64, own: VolumeRecord, others: &[VolumeRecord]) -> Volume {
         Volume::of(
             (1_000, Period::Day),
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn periods_follow_the_calendar() {
+    fn daily_and_monthly_cap_periods_follow_the_calendar() {
         assert_eq!(bounds(Period::Day, MARCH_S - 1), (MARCH_S - DAY_S, MARCH_S));
         assert_eq!(bounds(Period::Month(1), MARCH_S - 1), (MARCH_S - 29 * DAY_S, MARCH_S));
         assert_eq!(bounds(Period::Month(1), MARCH_S), (MARCH_S, MARCH_S + 31 * DAY_S));
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn node_may_use_an_equal_part_of_the_remaining_quota() {
+    fn each_node_may_use_an_equal_part_of_the_remaining_volume_cap() {
         let seen = volume(MARCH_S, record(MARCH_S, 100, 1), &[record(MARCH_S, 600, 7)]);
         assert_eq!((seen.used, seen.allowance), (730, 100 - 30));
         let stored = seen.unstored.unwrap();
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_survives_a_restart_and_resets_in_a_new_period() {
+    fn volume_usage_survives_a_restart_and_resets_in_a_new_period() {
         assert_eq!(volume(MARCH_S, record(MARCH_S, 500, 9), &[]).used, 630);
         assert_eq!(volume(MARCH_S + DAY_S, record(MARCH_S, 500, 1), &[]).used, 30);
     }

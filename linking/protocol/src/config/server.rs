@@ -39,8 +39,10 @@ impl fmt::Display for ServerAddress {
 }
 
 impl Servers {
+    /// Parses the `server` setting: a comma-separated list of the remote's addresses.
+    ///
     /// # Errors
-    /// An error without a path, with one of the reason codes of C-5.
+    /// An address is invalid (C-5). The error does not name the configuration key.
     pub fn parse(text: &str) -> Result<Servers, ValidationError> {
         Self::parse_list(text, MQTT_PORT)
     }

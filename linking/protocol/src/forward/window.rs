@@ -11,15 +11,17 @@ const INITIAL_SIZE: usize = 32;
 /// Maximum window size. Eight connections together stay within a SpanMQ receiver's duplicate window
 /// ([`crate::dedup::WINDOW_IDS`]), so messages resent after a disconnect are delivered once.
 pub(super) const MOST: usize = 4_096;
-/// The remote counts as overloaded if an acknowledgement takes four times the shortest round trip
-/// plus this. A lost packet costs two round trips; a disk or a busy core some milliseconds.
+/// The remote counts as overloaded if an acknowledgement takes longer than four times the shortest
+/// round trip plus this margin. The factor allows for a lost packet, which costs two round trips;
+/// the margin allows for a slow disk or a busy core.
 const OVERLOAD_MARGIN: Duration = Duration::from_millis(100);
 /// Messages per second that a link should reach even to a distant remote with a small Receive
 /// Maximum, by opening more connections.
 const LEAST_RATE: f64 = 5_000.0;
 /// From this round-trip time on, a remote counts as distant and may need more connections.
 const FAR: Duration = Duration::from_millis(20);
-/// Items to prefetch even while the window is smaller, so that they can share packets.
+/// Number of messages to fetch from the link's buffer even while the in-flight window is smaller,
+/// so that several can be sent in one packet.
 const AHEAD: usize = 256;
 
 /// The in-flight window of one connection, from its CONNACK until it closes.
@@ -31,7 +33,8 @@ pub(crate) struct Window {
     /// The size is fixed by the link's `max_inflight` and does not adapt.
     is_set: bool,
     min_rtt: Option<Duration>,
-    /// The window is full and limited by the remote's Receive Maximum.
+    /// Whether the window was full at the last acknowledgement, and a limit below `MOST`, such as
+    /// the remote's Receive Maximum, keeps it from growing.
     is_short: bool,
 }
 
@@ -50,13 +53,14 @@ impl Window {
         self.size
     }
 
-    /// The maximum number of messages to fetch from the buffer, sent or not.
+    /// The maximum number of messages that the connection may have fetched from the link's buffer
+    /// at a time, counting both those in flight and those not sent yet.
     pub(super) fn held(self) -> usize {
         if self.is_set { self.size } else { self.size.max(AHEAD) }
     }
 
-    /// How many connections are needed to fill the path if the remote's limit keeps each window
-    /// small.
+    /// How many parallel connections the link needs to reach `LEAST_RATE` if a distant remote's
+    /// Receive Maximum keeps each window small; otherwise 1.
     pub(super) fn connections(self) -> u32 {
         match self.min_rtt {
             Some(min_rtt) if self.is_short && !self.is_set && min_rtt >= FAR => {
@@ -80,10 +84,10 @@ impl Window {
             return;
         }
         if took > min_rtt.saturating_mul(4).saturating_add(OVERLOAD_MARGIN) {
-            // Shrinks the window by a quarter per round trip.
+            // The remote is overloaded: shrink the window by a quarter per round trip.
             self.size = self.size.saturating_sub(count.div_ceil(4)).max(self.max.min(INITIAL_SIZE));
         } else if was_full {
-            // Doubles the window per round trip.
+            // Grow the window by one per acknowledgement, which doubles it per round trip.
             self.size = self.size.saturating_add(count).min(self.max);
         }
     }
@@ -101,7 +105,8 @@ mod tests {
         for _ in 0..5 {
             window.answered(window.size(), LONG_RTT, true);
         }
-        // Enough for 20,000 messages per second over eight connections.
+        // The window must now allow 20,000 messages per second over eight connections, at a round
+        // trip of 150 ms.
         assert!(window.size() >= 20_000 / 8 * 150 / 1_000, "{}", window.size());
         for _ in 0..5 {
             window.answered(window.size(), LONG_RTT, true);

@@ -21,14 +21,14 @@ fn control_and_bidi_characters_in_remote_text_are_escaped() {
 }
 
 #[test]
-fn long_remote_text_is_truncated() {
+fn long_error_text_from_the_remote_is_truncated() {
     let text = bounded(&"ä".repeat(10_000));
     assert_eq!(text.chars().count(), REMOTE_TEXT_CHARS_MAX + 1);
     assert!(text.ends_with('…'));
 }
 
 #[test]
-fn reason_codes_are_unique() {
+fn link_failure_reasons_have_unique_codes() {
     let mut words: Vec<_> = ReasonWord::ALL.iter().map(|word| word.as_str()).collect();
     words.sort_unstable();
     words.dedup();
@@ -58,7 +58,7 @@ fn heals_by_itself(word: ReasonWord) -> bool {
 }
 
 #[test]
-fn every_reason_that_needs_user_action_has_advice() {
+fn every_link_failure_reason_that_needs_user_action_has_advice() {
     for word in ReasonWord::ALL {
         let advice = Reason::new(*word).advice(&context());
         assert!(heals_by_itself(*word) || !advice.is_empty(), "{}", word.as_str());
@@ -80,7 +80,7 @@ fn acl_denied_advice_contains_the_documented_acl_rule() {
 }
 
 #[test]
-fn unknown_cluster_advice_contains_a_link_as_valid_json() {
+fn advice_for_an_unknown_cluster_contains_the_link_to_create_as_valid_json() {
     let link: serde_json::Value = serde_json::from_str(&counterpart_link(&context())).unwrap();
     assert_eq!(link["name"], "us-east");
     let advice = Reason::new(ReasonWord::UnknownCluster).advice(&context());
@@ -88,7 +88,7 @@ fn unknown_cluster_advice_contains_a_link_as_valid_json() {
 }
 
 #[test]
-fn handshake_refusal_codes_map_to_their_reasons() {
+fn handshake_refusal_codes_map_to_link_failure_reasons() {
     for (text, word) in [
         ("unknown_cluster", ReasonWord::UnknownCluster),
         ("bad_remote_cluster_link_name", ReasonWord::BadRemoteClusterName),

@@ -29,7 +29,7 @@ fn order(queue: &mut CheckQueue<&'static str>, now: Instant) -> Vec<&'static str
 }
 
 #[test]
-fn reconnecting_client_keeps_its_queue_position() {
+fn reconnecting_client_keeps_its_place_in_the_password_check_queue() {
     let (mut queue, now) = (CheckQueue::new(10), Instant::now());
     let early = wait(&mut queue, now, Requester::Client, "early");
     wait(&mut queue, now + SECOND, Requester::Client, "late");
@@ -38,14 +38,14 @@ fn reconnecting_client_keeps_its_queue_position() {
     assert_eq!(queue.waiting(), 1, "a removed request must not stay in the queue");
     wait(&mut queue, now + 2 * SECOND, Requester::Client, "early");
     assert_eq!(order(&mut queue, now), ["early", "late"]);
-    // After a completed check, the client's old position is forgotten.
+    // Once its password is checked, a client loses its place: a new login queues at the back.
     wait(&mut queue, now + 3 * SECOND, Requester::Client, "late");
     wait(&mut queue, now + 4 * SECOND, Requester::Client, "early");
     assert_eq!(order(&mut queue, now), ["late", "early"]);
 }
 
 #[test]
-fn operator_and_client_checks_alternate() {
+fn password_checks_alternate_between_operators_and_mqtt_clients() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
     for _ in 0..8 {
         wait(&mut queue, now, Requester::Client, "client");
@@ -60,7 +60,7 @@ fn operator_and_client_checks_alternate() {
 #[test]
 fn client_with_wrong_passwords_is_delayed_but_not_starved() {
     let (mut queue, now) = (CheckQueue::new(100), Instant::now());
-    // The password-guessing client joins the queue before its failures are recorded.
+    // Queue the guessing client first, and only then record its nine wrong passwords.
     wait(&mut queue, now, Requester::Client, "guesser");
     (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
     for _ in 0..8 {
@@ -103,7 +103,7 @@ struct Storm {
     queue: CheckQueue<usize>,
     events: BinaryHeap<Reverse<(Instant, Event)>>,
     wrong: usize,
-    /// For each client, the ticket of its pending login attempt.
+    /// For each client, the ID that the password check queue gave to its pending login attempt.
     tries: Vec<Option<Ticket>>,
     verified: HashSet<usize>,
     admitted: HashSet<usize>,
@@ -156,7 +156,7 @@ impl Storm {
             return;
         }
         self.verified.insert(client);
-        // A waiting client is admitted now; one that timed out is admitted at its next attempt.
+        // Admit the client if it is still connected; if it timed out, its next attempt is admitted.
         if waits {
             self.admitted.insert(client);
         }
@@ -208,7 +208,7 @@ fn ten_thousand_clients_with_8_s_timeout_log_in_within_5_minutes() {
 }
 
 #[test]
-fn all_clients_log_in_even_if_the_queue_is_small() {
+fn all_clients_log_in_even_if_the_password_check_queue_is_small() {
     let (took, checks) = Storm::run(1_000, 0, 100);
     assert!(took < 30 * SECOND && checks == 1_000, "{took:?}, {checks} checks");
 }

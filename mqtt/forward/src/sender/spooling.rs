@@ -8,8 +8,9 @@ use super::{Sender, SpoolState, Unanswered};
 use crate::event::{Command, Token};
 
 impl<T: Token> Sender<T> {
-    /// Sets whether the peer's sessions are replicated. If so, the single-disk spool is not durable
-    /// enough: publishers wait for the peer's own answer, and a full queue refuses new messages.
+    /// Sets whether the peer's sessions are replicated. If so, a copy in this node's spool is not
+    /// durable enough to acknowledge a message: publishers wait for the peer's own answer, and a
+    /// full queue refuses new messages.
     pub fn set_replicated(&mut self, replicated: bool) {
         self.replicated = replicated;
     }
@@ -69,7 +70,8 @@ impl<T: Token> Sender<T> {
         let Some(last) = self.queue.iter_from(0).rfind(|e| late(e)) else { return };
         self.spool_through(last.item.sequences().end - 1, out);
         if !self.up {
-            // Keep QoS 0 long enough for a reconnect, but not while the peer stays unreachable.
+            // Drop QoS 0 messages only after `spool_delay`, so that they survive a quick reconnect
+            // but do not pile up while the peer stays unreachable.
             let spool_delay = self.limits.spool_delay;
             self.drop_qos_0(|entry| now.saturating_duration_since(entry.since) >= spool_delay);
         }
@@ -82,8 +84,8 @@ impl<T: Token> Sender<T> {
         let asked = self.queue.iter_from(0).rfind(|e| e.spool != SpoolState::Not);
         let first = asked.map_or(0, |entry| entry.item.sequence + 1);
         if !self.up {
-            // Refuse unsent items that another node can take, instead of keeping them for this
-            // peer.
+            // The peer is down: refuse unsent messages that a shared group member on another node
+            // can take, instead of spooling them.
             let can_reroute =
                 |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
             for sequence in self.select(first.max(self.sent_below()), can_reroute) {
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_0_is_resent_only_to_the_same_peer_process() {
+    fn qos_0_is_resent_after_a_reconnect_only_if_the_peer_process_is_the_same() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits::default(), 1);
         let reach = |sender: &mut Sender<u8>, node, incarnation| {

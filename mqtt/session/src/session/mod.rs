@@ -31,13 +31,15 @@ pub struct Session {
     client_id: Arc<str>,
     limits: Arc<Limits>,
     meta: SessionMeta,
-    /// Set on export: another node or worker owns the session, and this copy accepts no messages.
+    /// Whether the session's state was exported to another node or worker, which now owns it. If
+    /// so, this copy accepts no messages.
     moved: bool,
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
     inbound: crate::inbound::Inbound,
-    /// IDs of received messages that their publishers may retransmit ([`JournalOp::Took`]).
+    /// IDs of QoS 2 messages that this session has received and whose publishers may retransmit
+    /// them, kept to detect the duplicates ([`JournalOp::Took`]).
     taken: BTreeSet<MessageId>,
     connection: Option<Connection>,
     next_seq: u64,
@@ -88,7 +90,8 @@ impl Session {
         self.connection.is_some()
     }
 
-    /// Whether the session was exported, after which it should be dropped.
+    /// Whether the session's state was exported to another node or worker. If so, this copy should
+    /// be dropped.
     #[must_use]
     #[cfg(test)]
     pub(crate) const fn has_moved(&self) -> bool {
@@ -165,7 +168,7 @@ impl Session {
         std::mem::take(&mut self.drops)
     }
 
-    /// Appends an op if this session is journaled.
+    /// Appends a journal operation to `ops` if this session is persistent.
     fn log(&self, ops: &mut Vec<JournalOp>, op: impl FnOnce() -> JournalOp) {
         if self.is_persistent() {
             ops.push(op());

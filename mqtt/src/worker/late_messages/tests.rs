@@ -46,7 +46,7 @@ fn parts(left: &LateMessages<u8>) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn message_from_a_pending_source_is_acknowledged_after_forwarding() {
+fn message_for_a_moved_session_is_acknowledged_only_after_it_is_forwarded() {
     let left = LateMessages::new(None, Overflow::DropOldest);
     assert!(!left.any());
     left.keep(&"c".into(), wants(&["a/+", "a/#", "$share/g/b"]), [2, 3], []);
@@ -66,7 +66,7 @@ fn message_from_a_pending_source_is_acknowledged_after_forwarding() {
 }
 
 #[test]
-fn forwarding_ends_once_every_source_node_has_fenced_after_the_move() {
+fn forwarding_to_a_moved_session_ends_once_no_node_routes_to_its_old_node() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     left.keep(&"c".into(), wants(&["a"]), [2, 3], []);
     let (nodes, upto) = left.pending_sources();
@@ -86,7 +86,7 @@ fn forwarding_ends_once_every_source_node_has_fenced_after_the_move() {
 }
 
 #[test]
-fn second_move_keeps_queued_messages_and_replaces_filters() {
+fn session_that_moves_again_keeps_queued_messages_and_uses_its_new_filters() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..MatchedOptions::default() };
     left.keep(&"c".into(), wants(&["a"]), [], [(message("a", 1), options)]);
@@ -122,7 +122,7 @@ fn messages_arriving_during_a_move_are_forwarded_once_in_order() {
 }
 
 #[test]
-fn nothing_is_forwarded_for_a_session_that_has_returned() {
+fn nothing_is_forwarded_for_a_session_that_has_moved_back_to_this_node() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     left.keep(&"c".into(), wants(&["a"]), [2], []);
     let (wanted, _) = left.take(2, &message("a", 1), |client_id| client_id == "c", || 1);
@@ -130,7 +130,7 @@ fn nothing_is_forwarded_for_a_session_that_has_returned() {
 }
 
 #[test]
-fn moved_sessions_are_served_round_robin() {
+fn moved_sessions_take_turns_in_having_their_messages_forwarded() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     for number in 0..PARTS + 2 {
         left.keep(&number.to_string().into(), wants(&["a"]), [2], []);
@@ -145,7 +145,7 @@ fn moved_sessions_are_served_round_robin() {
 }
 
 #[test]
-fn exceeding_the_session_limit_evicts_the_oldest_session() {
+fn too_many_moved_sessions_end_forwarding_for_the_oldest_one() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     for number in 0..=SESSIONS_MAX {
         let refused = left.keep(&number.to_string().into(), wants(&["a"]), [2], []);
@@ -158,7 +158,7 @@ fn exceeding_the_session_limit_evicts_the_oldest_session() {
 }
 
 #[test]
-fn overflow_drops_the_oldest_message_of_the_fullest_session() {
+fn too_many_messages_for_moved_sessions_drop_the_oldest_of_the_longest_queue() {
     let message = message("a", 1);
     let full = |overflow| {
         let left = LateMessages::new(None, overflow);

@@ -18,7 +18,7 @@ fn commented_out_examples_are_valid() {
         .map(|line| {
             let code = line.trim_start();
             let example = code.strip_prefix('#').filter(|rest| !rest.starts_with(' '));
-            // Continuation lines of a commented-out example are indented after the `#`.
+            // Also uncomment an example's continuation lines, which are indented after the `#`.
             let inside = code
                 .strip_prefix("#  ")
                 .filter(|_| line.contains("  #  ") || line.starts_with("#  "));
@@ -48,7 +48,7 @@ fn commented_out_examples_are_valid() {
 }
 
 #[test]
-fn rendered_configuration_loads_unchanged() {
+fn configuration_rendered_as_text_loads_back_to_the_same_settings() {
     let loaded = Files::with_config(
         "mqtt.max_inflight = 5\nlisteners.ws.\"a b\".bind = 0\nauthentication = [{user_id_type = clientid}]\n\
          listeners.tcp.default.bind = \"[::1]:7\"",

@@ -1,4 +1,4 @@
-//! Byte streams of many clients over one wire.
+//! Tests of pipes, which carry the byte streams of many relayed clients over one wire.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -8,8 +8,8 @@ use tokio::{io::ReadBuf, sync::mpsc};
 
 use crate::common::*;
 
-/// Two nodes connected by a wire for pipes. Also returns the opening side and a receiver of the
-/// accepted pipes.
+/// Two nodes connected by a wire that carries pipes (the byte streams of relayed clients). Also
+/// returns the handle that opens pipes, and a receiver of the pipes that the other node accepts.
 async fn pipes() -> (Node, Node, Pipes, mpsc::UnboundedReceiver<(Bytes, Pipe)>) {
     let (a, mut b) = (dev_node(1).await, dev_node(2).await);
     let peer = a.knows(&b);

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_is_bounded_and_drops_the_oldest() {
+    fn alarm_history_is_bounded_and_drops_the_oldest_alarm() {
         let mut alarms = Alarms::default();
         for n in 0..5 {
             alarms.apply(&activate("a", n), 3);

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Revision, SecretText};
 
-/// A proposed link configuration. `linking/protocol` has validated it; the state reads only the key
-/// fields.
+/// A proposed link configuration, already validated by `linking/protocol`. The replicated state
+/// reads only the fields beside `config`, and does not parse `config` itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSpec {
     /// The remote cluster's name. It is the link's key and cannot change (C-1, C-4).
@@ -20,12 +20,13 @@ pub struct LinkSpec {
     pub enable: bool,
     /// The whole configuration as JSON text, secrets included.
     pub config: SecretText,
-    /// The link's count of configuration changes, as imported from a file or backup. It is used if
-    /// it is higher than the stored count (C-12).
+    /// The link's count of configuration changes, as imported from a file or backup. It replaces
+    /// the stored count only if it is higher (C-12).
     pub counter: u64,
 }
 
-/// A change to the link list. Revisions make REST writes linearizable (P6).
+/// A change to the list of links. A command can require a revision (the Raft index of the last
+/// change), which makes REST writes linearizable (P6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkCommand {
     /// Appends a link.
@@ -62,12 +63,13 @@ pub enum LinkCommand {
 pub enum LinkReply {
     /// The change was applied.
     Done {
-        /// The revision of the link, or of the list after a delete or replacement.
+        /// The link's new revision, or that of the list of links after a `Delete` or `ReplaceAll`.
         revision: Revision,
-        /// The link's count of configuration changes; 0 after a delete or replacement.
+        /// The link's count of configuration changes; 0 after a `Delete` or `ReplaceAll`.
         counter: u64,
     },
-    /// The configuration already had this value; revision and counter are unchanged (C-15).
+    /// The command would change nothing, so the link keeps its revision and its count of
+    /// configuration changes (C-15).
     Unchanged {
         /// The current revision.
         revision: Revision,
@@ -76,7 +78,8 @@ pub enum LinkReply {
     AlreadyExists { name: Arc<str> },
     /// No link of that name.
     NotFound { name: Arc<str> },
-    /// The revision is not the expected one.
+    /// Refused: the link, or the list of links, does not have the revision that the command
+    /// expected.
     Conflict {
         /// The current revision.
         revision: Revision,

@@ -37,7 +37,7 @@ pub(crate) struct RemoteShard {
     digest: u64,
 }
 
-/// One remote cluster.
+/// What this cluster knows about one remote cluster: its actors and the routes that they announced.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RemoteCluster {
     pub(crate) view_slot: u16,
@@ -89,8 +89,8 @@ impl RemoteCluster {
         self.actors.iter()
     }
 
-    /// The time since which all actors have been silent, if they are. The routes are kept
-    /// meanwhile, marked stale.
+    /// The time since which none of the remote's actors has been alive, or `None` if one is. The
+    /// remote's routes are kept meanwhile, marked stale.
     #[must_use]
     pub fn held_since_ms(&self) -> Option<Millis> {
         self.held_since_ms
@@ -108,7 +108,8 @@ impl RemoteCluster {
         self.held_since_ms.is_none() && !self.actors.is_empty()
     }
 
-    /// Up to `limit` routes after (filter, id), in shard order.
+    /// One page of the remote's routes: up to `limit` that follow `after`, the (filter, route ID)
+    /// that ended the previous page. The order is by hash shard, not alphabetical.
     #[must_use]
     pub fn page(&self, after: Option<(&str, &str)>, limit: usize) -> Vec<LearntRoute> {
         let mut found = Vec::new();
@@ -169,8 +170,8 @@ impl RemoteCluster {
         lowest_free(self.actors.values().flat_map(both).flatten())
     }
 
-    /// Adds the actor number `edit.add` to a route's announcers, and removes those in
-    /// `edit.remove`.
+    /// Updates the set of remote actors that announce a route: adds the actor number `edit.add`,
+    /// and removes those in `edit.remove`.
     pub(crate) fn edit(
         &mut self,
         filter: &Arc<str>,
@@ -256,7 +257,7 @@ impl RemoteCluster {
         before - self.routes
     }
 
-    /// Every route with its actor slots, in no particular order.
+    /// Every route with the numbers of the remote actors that announced it, in no particular order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SlotSet)> {
         let filters = self.shards.iter().flat_map(|shard| &shard.filters);
         filters
@@ -292,14 +293,14 @@ impl RemoteCluster {
     }
 }
 
-/// The numbers of the actors to add to and remove from one route's announcers.
+/// The remote actors, by number, to add to and remove from the set that announces one route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Edit {
     pub(crate) add: Option<u16>,
     pub(crate) remove: [Option<u16>; 2],
 }
 
-/// The effect of an `Edit`.
+/// Which actors an `Edit` actually added and removed, and whether it created or removed the route.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Edited {
     pub(crate) added: bool,

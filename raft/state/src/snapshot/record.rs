@@ -29,15 +29,17 @@ pub(crate) enum Record {
         key: Arc<str>,
         setting: Setting,
     },
-    /// One node's record in the route table. It precedes the routes, which are counted per node.
+    /// One node's entry in the route table. It comes before the route records, because restoring a
+    /// route updates the route count of its node.
     Node {
         node: NodeId,
         incarnation: Incarnation,
         live: bool,
-        /// The next expected part number, if a route replacement is in progress.
+        /// While the node is resending all its routes in numbered parts: the next part expected.
         replacing: Option<u32>,
     },
-    /// A route that the preceding `Node` has already sent in its ongoing route set replacement.
+    /// A route that the node of the preceding `Node` record has already resent, while it is
+    /// replacing its whole set of routes.
     Seen {
         group: Option<Arc<str>>,
         filter: Arc<str>,
@@ -111,13 +113,15 @@ pub(crate) enum Record {
     Speaker {
         principal: Arc<str>,
     },
-    /// A member's deduplication state, followed by the results of its batches.
+    /// The state that detects a member's repeated proposals. `Answered` records with the results of
+    /// its batches follow.
     Proposer {
         node: NodeId,
         incarnation: Incarnation,
         last: u64,
     },
-    /// An applied batch of the preceding `Proposer`, followed by its replies.
+    /// An applied batch of commands from the member in the preceding `Proposer` record. One `Reply`
+    /// record per command follows.
     Answered {
         number: u64,
         index: u64,
@@ -126,8 +130,8 @@ pub(crate) enum Record {
     /// size limit and a batch's replies do not.
     Reply(Reply),
     Home(crate::Home),
-    /// The write time and origin of a topic's earlier `Retained` record, or a tombstone if the
-    /// topic has none.
+    /// When and where a topic's retained message was written. If the snapshot has no earlier
+    /// `Retained` record for the topic, this is a tombstone that records its deletion.
     Stamp {
         topic: Arc<str>,
         stamp: crate::Stamp,

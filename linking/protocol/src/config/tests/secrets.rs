@@ -36,7 +36,7 @@ fn writing_back_redacted_json_keeps_the_stored_secrets() {
 }
 
 #[test]
-fn an_omitted_secret_is_removed_and_a_new_one_replaces_the_old() {
+fn link_update_removes_an_omitted_secret_and_replaces_a_changed_one() {
     let stored = parse_create(&with_secrets(), CONTEXT).unwrap();
     let removed = parse_update(&body(json!({})), &stored, CONTEXT).unwrap();
     assert_eq!(removed.password, None);
@@ -46,7 +46,7 @@ fn an_omitted_secret_is_removed_and_a_new_one_replaces_the_old() {
 
 // C-10: each node saves inline PEM text to a file.
 #[test]
-fn inline_certificate_is_shown_as_a_path_and_survives_write_back() {
+fn inline_certificate_is_shown_as_a_path_and_kept_if_an_update_repeats_that_path() {
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
     let ssl = |ca: &str| json!({ "ssl": { "enable": true, "cacertfile": ca, "certfile": "own" } });
     let stored = created(ssl(text));
@@ -57,17 +57,18 @@ fn inline_certificate_is_shown_as_a_path_and_survives_write_back() {
         (&json!(path), &json!("own"))
     );
     assert_eq!(parse_update(&shown, &stored, CONTEXT).unwrap(), stored);
-    // The digest distinguishes a renewed certificate from the old one.
+    // The redacted output must differ for a renewed certificate, because it shows a digest.
     let renewed = created(ssl(&text.replace('A', "B"))).to_json(Reveal::Redacted);
     assert_ne!(renewed["certificates"], shown["certificates"]);
-    // A different path replaces the stored text. Without a stored text, a path is taken literally.
+    // An update with a different path replaces the stored inline PEM text. On a new link, which has
+    // no such text, the path is kept as an ordinary file path.
     let other = parse_update(&body(ssl("certs/ca.pem")), &stored, CONTEXT).unwrap();
     assert_eq!(other.ssl.cacertfile.as_deref(), Some("certs/ca.pem"));
     assert_eq!(created(ssl(&path)).ssl.cacertfile, Some(path));
 }
 
 #[test]
-fn create_drops_secrets_set_to_the_redaction_placeholder() {
+fn new_link_treats_a_secret_equal_to_the_redaction_placeholder_as_unset() {
     let link = created(json!({ "password": REDACTED, "ssl": { "password": REDACTED } }));
     assert_eq!((link.password, link.ssl.password), (None, None));
 }
@@ -80,7 +81,7 @@ fn redaction_placeholder_is_literal_in_non_secret_fields() {
 }
 
 #[test]
-fn password_may_be_a_number_or_an_unredacted_file_reference() {
+fn password_may_be_a_number_or_a_file_url_which_is_shown_unredacted() {
     let link = created(json!({ "password": "file:///run/secrets/clink" }));
     assert_eq!(link.to_json(Reveal::Redacted)["password"], "file:///run/secrets/clink");
     let password = link.password.unwrap();

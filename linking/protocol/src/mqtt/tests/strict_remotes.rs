@@ -10,9 +10,9 @@ fn warns(commands: &[Command], word: ReasonWord) -> bool {
     commands.iter().any(|it| matches!(it, Command::Warn(reason) if reason.word == word))
 }
 
-/// Offers `records`, again after each disconnect, to a remote that reads them all but acknowledges
-/// only those selected by `answers`. Returns the results after at most ten minutes, and whether the
-/// link has warned.
+/// Sends `records`, and resends them after each disconnect, to a remote that reads them all but
+/// acknowledges only those selected by `answers`. Returns the result for each record after at most
+/// ten simulated minutes, and whether the link has raised a warning.
 fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<SendResult>>, bool) {
     let mut rig = Rig::new(|_| {});
     let (mut results, mut has_warned) = (vec![None; records.len()], false);
@@ -83,7 +83,7 @@ fn link_stays_mostly_online_despite_filters_that_cause_disconnects() {
 }
 
 #[test]
-fn a_refused_filter_falls_back_to_the_configured_one() {
+fn link_subscribes_to_its_configured_filter_if_the_remote_refuses_a_narrower_one() {
     let mut rig = Rig::new(|_| {});
     rig.acl = |filter| Ok(if filter == "t/#" { 1 } else { 0x87 });
     rig.want(["t/valve"]);

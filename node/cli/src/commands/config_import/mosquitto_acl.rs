@@ -29,7 +29,7 @@ pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
         ensure!(TopicFilter::new(topic).is_ok(), "line {number}: {topic:?} is not a topic filter");
-        // mosquitto treats these topic levels as literal text, which a rule file cannot express.
+        // Replace with `+` the levels that mosquitto reads literally but a rule file would not.
         let is_special = |level: &str| {
             !is_pattern && matches!(level, "%u" | "%c")
                 || level.contains("${")
