@@ -150,8 +150,8 @@ impl Net {
                 let stream = wan::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
-                // Avoid TIME_WAIT: ports left over from one run would slow down the connects of the
-                // next.
+                // Set linger to zero to avoid TIME_WAIT, because ports left in that state by one
+                // benchmark run would slow down the connects of the next run.
                 socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
                 let mut stream = TcpStream::from_std(stream);
                 let token = Token(first + next);
@@ -251,7 +251,8 @@ impl Net {
             match connection.stream.write(&out[written..]) {
                 Ok(count) => written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // The next read reports the closed connection to the scenario.
+                // Discard the output of a closed connection without failing; the next read reports
+                // the close to the scenario.
                 Err(error) if is_closed(&error) => {
                     out.clear();
                     return Ok(());

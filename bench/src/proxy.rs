@@ -37,7 +37,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Blocks during a silent cut. Returns false if the proxy has been dropped.
+    /// Blocks while the link is cut in the mode that holds back bytes but keeps connections open.
+    /// Returns false if the proxy has been dropped.
     fn may_pass(&self) -> bool {
         let silent = |state: &mut State| state.cut == Some(Cut::Silent) && !state.stopped;
         let state = self.changed.wait_while(self.lock(), silent);
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_counts_bytes_and_applies_silent_and_closed_cuts() {
+    fn proxy_counts_bytes_and_cuts_a_link_by_stalling_or_closing_connections() {
         let proxy = Proxy::start(echo()).expect("started");
         let mut stream = TcpStream::connect(proxy.address).expect("connected");
         let mut answer = [0; 4];

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steal_percentage_uses_deltas_and_ignores_guest_columns() {
+    fn cpu_steal_percentage_compares_two_proc_stat_samples_and_ignores_guest_time() {
         let start = Ticks::parse("cpu  100 0 50 800 0 0 0 50 0 0\ncpu0 1 1 1 1 1 1 1 1")
             .expect("a line of ticks");
         let end = Ticks::parse("cpu  200 0 100 830 0 0 0 70 90 0\n").expect("a line of ticks");

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn take_returns_all_queued_mail_in_order() {
+    fn mailbox_returns_all_queued_mail_in_order() {
         let mailbox = Mailbox::new();
         mailbox.send(1);
         mailbox.send(2);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_fails_at_the_limit_and_succeeds_after_release() {
+    fn full_mailbox_refuses_reservations_until_capacity_is_released() {
         let mailbox = Mailbox::<()>::new();
         assert!(mailbox.reserve(MAIL_MESSAGES_MAX, 0));
         assert!(!mailbox.reserve(1, 0));

@@ -85,7 +85,7 @@ pub struct Effect {
     pub bytes: u64,
 }
 
-/// All nodes and proxies.
+/// All nodes of a chaos run, and the fault proxies through which their connections pass.
 pub struct Grid {
     pub places: Vec<GridNode>,
     proxies: Vec<Proxied>,
@@ -189,7 +189,8 @@ impl Grid {
                 _ => {}
             }
         }
-        // Limited runs need a proxy with small socket buffers, or the sender would not notice.
+        // If the run limits bandwidth, use a link proxy with small socket buffers, because large
+        // buffers would hide the limit from the sender.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
         self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
@@ -342,7 +343,7 @@ impl Grid {
         chosen.map(|proxied| proxied.proxy.address().port()).collect()
     }
 
-    /// Applies `fault` to all proxies that `chosen` selects, and returns their number.
+    /// Applies `fault` to all proxies that `chosen` selects, and returns how many proxies that is.
     pub fn apply(&self, step: usize, fault: Fault, chosen: impl Fn(Hop) -> bool) -> usize {
         let mut count = 0;
         for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
@@ -352,7 +353,8 @@ impl Grid {
         count
     }
 
-    /// Removes the faults of plan step `step`, and leaves the others active.
+    /// Removes the faults that step number `step` of the fault schedule applied, and leaves the
+    /// others active.
     pub fn lift(&self, step: usize) {
         self.proxies.iter().for_each(|p| p.change(|faults| faults.retain(|(s, _)| *s != step)));
     }
@@ -446,7 +448,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merged_fault_has_the_effects_of_both() {
+    fn two_simultaneous_faults_on_one_proxy_both_take_effect() {
         let slow = Fault { delay: Duration::from_millis(5), slice_bytes: 9, ..Fault::default() };
         let both = merge(slow, Fault { hold_replies: true, slice_bytes: 4, ..Fault::default() });
         assert!(both.hold_replies && !both.hold_requests && !both.reset);

@@ -93,7 +93,8 @@ pub struct Node {
     dir: PathBuf,
     child: Option<Child>,
     addresses: Option<Addresses>,
-    /// Sockets that reserve the node's ports for its restarts, from the end of its first run.
+    /// Sockets that stay bound to the node's ports once its first run has ended, so that no other
+    /// process takes the ports before a restart.
     reserved: Vec<socket2::Socket>,
     runs: u32,
     /// Set if the caller checks the logs for panics, so that `Drop` does not.
@@ -243,7 +244,8 @@ impl Node {
     pub fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(WAIT_TIMEOUT, || {
             let answer = self.rest().get("/cluster/homes")?;
-            // Look only for bad states, because a 0.1.0 node has no homes and returns an error.
+            // Check for the absence of bad states rather than for a good one, because a node of
+            // version 0.1.0 has no homes and answers this request with an error.
             let unsettled = [r#""copying""#, r#""unavailable""#, r#""in_sync":false"#];
             anyhow::ensure!(
                 !unsettled.iter().any(|word| answer.text.contains(word)),
@@ -293,7 +295,8 @@ impl Node {
         let pid = Pid::from_raw(i32::try_from(child.id())?);
         kill(pid, signal)?;
         if signal == Signal::SIGSTOP {
-            // WNOWAIT leaves an exit status for `Child` to collect.
+            // Pass WNOWAIT, so that if the process has exited, `Child` can still collect its
+            // status.
             let ended_or_stopped = WaitPidFlag::WEXITED | WaitPidFlag::WSTOPPED;
             waitid(Id::Pid(pid), ended_or_stopped | WaitPidFlag::WNOWAIT)?;
         }

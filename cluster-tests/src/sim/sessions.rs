@@ -12,10 +12,10 @@ use spanmq_session::fuzz::session_life;
 
 use super::Trace;
 
-/// Maximum number of random input bytes per schedule. Each step consumes two.
+/// Maximum number of random bytes that drive one simulation run. Each simulated step consumes two.
 const BYTES_MAX: usize = 1_500;
 
-/// Simulates the schedule of `seed`.
+/// Runs one session simulation, whose sequence of events is generated from `seed`.
 ///
 /// # Errors
 /// A description of the violated property.

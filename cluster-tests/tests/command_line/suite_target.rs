@@ -26,7 +26,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn target_mode_checks_two_running_linked_clusters() -> anyhow::Result<()> {
+fn chaos_suite_with_target_flag_checks_two_already_running_linked_clusters() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 3, 1, &["chaos/x/#"])?;
     let dir = tempfile::tempdir()?;
     let target = format!("mqtt = {:?}\nremote = {:?}\nseconds = 6\n", listeners(&a), listeners(&b));
@@ -47,7 +47,7 @@ fn target_mode_checks_two_running_linked_clusters() -> anyhow::Result<()> {
 }
 
 #[test]
-fn invalid_or_unreachable_target_gives_a_one_line_error() -> anyhow::Result<()> {
+fn chaos_suite_gives_a_one_line_error_for_an_invalid_or_unreachable_target_cluster() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     for (target, expected) in [
         ("mqtt = []", "names no node"),
@@ -64,7 +64,7 @@ fn invalid_or_unreachable_target_gives_a_one_line_error() -> anyhow::Result<()> 
 }
 
 #[test]
-fn target_mode_logs_in_with_the_configured_password() -> anyhow::Result<()> {
+fn chaos_suite_with_target_flag_logs_in_with_the_configured_password() -> anyhow::Result<()> {
     let users = "user_id,password,is_superuser\nchaos,right-1,false\n";
     let config =
         "authentication = [{ bootstrap_file = \"DIR/users.csv\", bootstrap_type = plain }]";

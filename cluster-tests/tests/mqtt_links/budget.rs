@@ -32,7 +32,8 @@ fn on_both(nodes: usize, settings: Value, case: fn(Linked) -> Result<()>) -> Res
 impl Linked {
     fn start(protocol: &str, nodes: usize, mut settings: Value) -> Result<Self> {
         let (site, hub) = (Setup::default().start("site", nodes)?, single(HUB)?);
-        // This proxy keeps the large loopback socket buffers, like a TLS proxy or a modem.
+        // Leave the proxy's socket buffers at their large default size, to imitate the buffering of
+        // a TLS proxy or a modem.
         let line = proxy(port(&hub))?;
         let reader = listener(port(&hub), "up/#")?;
         if protocol == "link" {
@@ -133,7 +134,7 @@ fn latest_only_class_sends_one_value_per_topic_after_an_outage_and_crash() -> Re
 }
 
 #[test]
-fn exhausted_volume_cap_blocks_non_exempt_classes_across_a_restart() -> Result<()> {
+fn used_up_volume_cap_passes_only_classes_exempt_from_it_even_after_a_restart() -> Result<()> {
     let settings = json!({ "classes": alarms(), "cap": { "volume": "100KB/month" } });
     on_both(3, settings, |mut linked| {
         linked.site.nodes.iter().try_for_each(|node| noise(node, "up/bulk", 100))?;
@@ -148,7 +149,8 @@ fn exhausted_volume_cap_blocks_non_exempt_classes_across_a_restart() -> Result<(
         while !crossed.contains(&b"fire"[..]) {
             crossed.insert(linked.reader.payload()?);
         }
-        // Logins and routes count towards the cap too, and each node may exceed it by one message.
+        // Accept a range of message counts, because the link's logins and routes also use up the
+        // volume cap, and each node may exceed the cap by one message.
         ensure!((60..=106).contains(&crossed.len()), "{} have crossed", crossed.len());
         linked.metrics(|it| it["volume"]["used"].as_u64() >= Some(102_400))?;
         linked.reader.expect_silence()?;

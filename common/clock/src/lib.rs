@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn arithmetic_saturates_instead_of_wrapping() {
+    fn instant_arithmetic_saturates_instead_of_wrapping() {
         let now = Instant::now();
         assert_eq!(now.checked_add(Duration::MAX), None);
         assert!(now + Duration::MAX > now && now - Duration::MAX < now);
@@ -156,7 +156,7 @@ mod tests {
 
     #[cfg(feature = "testing")]
     #[test]
-    fn both_clocks_advance_during_a_suspend() {
+    fn monotonic_and_wall_clock_advance_during_a_suspend() {
         let (before, wall) = (Instant::now(), wall_ms());
         sleep(Duration::from_secs(7_200));
         assert!(before.elapsed() >= Duration::from_secs(7_200));

@@ -16,15 +16,17 @@ pub enum Overflow {
 pub enum Admission {
     /// The message fits without eviction.
     Fits,
-    /// Remove the entry with this sequence number, then check again.
+    /// To make room, remove the queued message with this sequence number, then check again whether
+    /// the new message fits.
     Evict(u64),
     /// The message cannot be queued.
     Full,
 }
 
 impl<E: Queued> Queue<E> {
-    /// Decides whether a message of `bytes` fits into `tier`, whose capacity is `limit`. Nothing is
-    /// evicted for a message that would not fit into an empty queue.
+    /// Decides whether a message of size `bytes` fits into the queue's memory or disk part
+    /// (`tier`), whose capacity is `limit`. Nothing is evicted for a message that would not fit
+    /// into an empty queue.
     pub fn admit(
         &mut self,
         bytes: usize,

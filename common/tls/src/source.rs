@@ -39,7 +39,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A file that cannot be used.
+/// The error for a certificate, key or revocation list file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct BadFile {

@@ -28,8 +28,8 @@ pub fn link_message(data: &[u8]) {
     }
     if let Ok(received) = MessageRecord::decode(payload, limits) {
         let once = MessageRecord::decode(received.message.encode(true), limits);
-        // The first round trip turns a sender given as an atom into text; later ones change
-        // nothing.
+        // Compare the second round trip with the first, not with the input, because the first one
+        // turns a sender given as an Erlang atom into text.
         if let Ok(once) = once {
             let twice = MessageRecord::decode(once.message.encode(true), limits);
             assert_eq!(twice, Ok(once));

@@ -15,7 +15,8 @@ pub(super) struct Latest {
     by_topic: HashMap<u64, u64>,
     /// Maps an on-disk record number to the sequence number of its message.
     pub(super) by_record: BTreeMap<u64, u64>,
-    /// Writes that are still being replicated, each with the oldest live record before that write.
+    /// Writes that are still being replicated to the mirrors. Each has the number of the oldest
+    /// record that was still queued before that write, which the mirrors must keep until then.
     copying: VecDeque<(Weak<()>, u64)>,
 }
 
@@ -36,8 +37,9 @@ impl Latest {
         }
     }
 
-    /// Keeps other nodes' copies of the records from `oldest` onwards until `pending` is dropped,
-    /// which signals that the newer values replacing those records have been replicated.
+    /// Makes the mirrors keep the buffer's records from number `oldest` onwards until `pending` is
+    /// dropped, which signals that the newer messages that replace those records have been
+    /// replicated.
     pub(super) fn copying(&mut self, pending: &Arc<()>, oldest: u64) {
         self.oldest_needed_copy();
         self.copying.push_back((Arc::downgrade(pending), oldest));

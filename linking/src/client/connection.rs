@@ -34,14 +34,14 @@ pub(crate) struct Connection {
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
-    /// Number of packets returned to the reader. They count as progress for the keep-alive, because
-    /// the reader may pause between buffered packets.
+    /// Number of received packets that were handed to the caller. Each counts as activity for the
+    /// keep-alive check, because the caller may pause while more packets are already buffered.
     taken: Cell<u64>,
     liveness: RefCell<Liveness>,
-    /// The byte counts last reported to the link's shared `Line` state.
+    /// The socket's byte counts as last reported to the state that the link's connections share.
     traffic: Cell<Traffic>,
-    /// Written QoS 0 messages that TCP has not acknowledged yet: (message count, stream end
-    /// offset).
+    /// Batches of written QoS 0 messages that TCP has not acknowledged yet. Each has its number of
+    /// messages, and the offset in the TCP stream at which it ends.
     tracked: RefCell<VecDeque<(usize, u64)>>,
     /// Byte accounting, present only if the link has traffic classes or a cap.
     budget: Option<RefCell<Budget>>,
@@ -191,8 +191,8 @@ impl Connection {
     }
 
     /// Maximum bytes that one node may have taken from its link buffer but not yet sent on this
-    /// connection. The limit is low with classes or a cap, because such messages can no longer be
-    /// replaced by newer values, or overtaken within their class.
+    /// connection. The limit is low if the link has classes or a cap, because a message that has
+    /// left the buffer can no longer be replaced by a newer value, or overtaken within its class.
     pub(crate) fn unsent_bytes_max(&self) -> usize {
         let Some(portion) = self.with_budget(|budget| budget.queue.portion()) else {
             return UNSENT_BYTES_MAX;
@@ -202,7 +202,8 @@ impl Connection {
         usize::try_from(bytes).map_or(UNSENT_BYTES_MAX, |bytes| bytes.min(UNSENT_BYTES_MAX))
     }
 
-    /// Attributes the next packets to `class` in the metrics, until traffic is next measured.
+    /// Counts the bytes of the packets written next towards `class` in the link's metrics, until
+    /// the socket's byte counts are next read.
     pub(crate) fn count_for(&self, class: Option<ClassTag>) {
         self.with_budget(|budget| budget.switch(class, &self.stream, &self.server.meter));
     }

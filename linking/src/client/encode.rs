@@ -92,7 +92,8 @@ pub(super) fn subscribe(
     purpose: Purpose,
 ) -> Encoded {
     let is_live = purpose == Purpose::Live;
-    // Read retained messages at QoS 0, which usually bypasses the session queue and its size limit.
+    // Subscribe at QoS 0 when fetching retained messages, because brokers usually send QoS 0
+    // without putting it in the session's queue, which could overflow.
     let qos = if purpose == Purpose::Retained { QoS::AtMostOnce } else { QoS::AtLeastOnce };
     if variant != Variant::V5 {
         let topic_filters = filters.iter().map(|filter| (text(filter), qos)).collect();

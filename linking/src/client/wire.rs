@@ -17,8 +17,8 @@ use super::decode::{Offers, Packet};
 use super::login::Login;
 use super::open::{Opened, open};
 
-/// A reconnect tries the previous address first only if its connection was opened at least this
-/// long ago.
+/// A reconnect tries the remote address of the previous connection first, but only if that
+/// connection was opened at least this long ago.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Feeds a stream's items to an actor. Dropping it aborts the stream, so no stale item arrives.

@@ -6,7 +6,8 @@
 pub struct Append<'a> {
     /// Sequence number of the first record.
     pub from: u64,
-    /// Once a copy has this append, it may purge the records before this sequence number.
+    /// Once a mirror has stored these records, it may delete the journal records before this
+    /// sequence number.
     pub keep: u64,
     /// The records, in journal order.
     pub records: Vec<&'a [u8]>,
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoding_is_stable_and_truncated_input_is_rejected() {
+    fn journal_append_encoding_is_stable_and_truncated_input_is_rejected() {
         let append = Append { from: 7, keep: 2, records: vec![b"", b"ab"] };
         let golden = b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x02ab";
         assert_eq!(append.encode(), golden);

@@ -11,8 +11,9 @@ use crate::ports::{Action, Client, Refused};
 use crate::worker::bridge::is_notice;
 use crate::worker::shared::Shared;
 
-/// Checks the will and converts it to its stored form. The client connects without a denied will if
-/// that will is only a bridge's status notice, or if `authorization.denied_will` allows it.
+/// Checks the will and converts it to its stored form. A denied will normally refuses the CONNECT.
+/// But the client is accepted without its will if the will only announces a bridge's connection
+/// state, or if `authorization.denied_will` is `drop`.
 pub(super) async fn admit_will(
     shared: &Shared,
     client: &Client,
@@ -43,7 +44,8 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;
-    // Refuse wills under `$LINK/` or `$SYS/`: not even a cluster link needs one there (A4).
+    // Refuse wills on `$` topics such as `$LINK/` and `$SYS/`, whatever the access rules say (A4).
+    // The exception is the topic on which a bridge announces its connection state.
     let is_own = topic.starts_with('$') && !is_notice(&topic);
     let refusal = match is_own {
         true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),

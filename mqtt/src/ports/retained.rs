@@ -37,8 +37,9 @@ pub trait RetainedSource: Send + Sync + 'static {
         self.page(filter, cursor, limit)
     }
 
-    /// Runs `job`, which reads payloads from disk, on a thread that may block. The default is for
-    /// sources that keep all payloads in memory.
+    /// Runs `job`, which reads payloads from disk, on a thread that may block. The default
+    /// implementation runs it on the calling thread, which suits sources that keep all payloads in
+    /// memory.
     fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
         job();
     }

@@ -11,7 +11,8 @@ use crate::ports::{KnownSession, from_stored};
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) session: Session,
-    /// Whether the journal holds exactly this state; otherwise the session must be rewritten.
+    /// True if the journal holds exactly this session state. False if the session must be written
+    /// to the journal again.
     pub(crate) is_written: bool,
 }
 
@@ -48,8 +49,9 @@ impl KnownSession {
         Some(Recovered { session: session.ok()?, is_written: false })
     }
 
-    /// Ops for the current session, plus the queue of its earlier state in the journal. The queued
-    /// messages were acknowledged to their publishers, so they must be kept.
+    /// Returns the journal operations that rebuild the session: its metadata and subscriptions from
+    /// the directory, and its message queue from the `earlier` journal operations. The queued
+    /// messages must be kept, because they were acknowledged to their publishers.
     pub(super) fn ops(self, earlier: Vec<JournalOp>) -> Vec<JournalOp> {
         let subscriptions = self.subscriptions.iter().filter_map(from_stored);
         let subscribed = |(filter, options)| JournalOp::Subscribed { filter, options };

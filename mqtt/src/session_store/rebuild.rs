@@ -19,7 +19,8 @@ use crate::ports::Directory;
 #[derive(Debug)]
 pub(crate) enum Update {
     Whole(Box<Recovered>),
-    /// Only the queue has changed; apply these ops with [`Session::replay_queue`].
+    /// Only the session's message queue has changed; apply these journal operations with
+    /// [`Session::replay_queue`].
     Queue(Vec<JournalOp>),
     Ended,
 }
@@ -27,7 +28,8 @@ pub(crate) enum Update {
 /// Session updates, each with its client ID.
 pub(crate) type Updates = Vec<(Arc<str>, Update)>;
 
-/// One pass over the sessions that have changed.
+/// One pass of recovery, which rebuilds the sessions whose journal records have changed since the
+/// previous pass.
 pub(super) struct Rebuild<'a> {
     log: &'a SegmentReader,
     limits: &'a Arc<Limits>,
@@ -46,7 +48,8 @@ impl<'a> Rebuild<'a> {
         Self { log, limits, directory, is_last: false, loaded: HashMap::new() }
     }
 
-    /// Runs the final pass, in which no session is deferred.
+    /// Runs the final recovery pass, which rebuilds or discards every remaining session instead of
+    /// leaving it for a later pass.
     pub(super) fn finish(mut self, recovery: &mut Recovery) -> Updates {
         self.is_last = true;
         recovery.index.settle_remembered();
@@ -82,8 +85,8 @@ impl<'a> Rebuild<'a> {
         self.limits.spill_messages_max > 0
     }
 
-    /// Rebuilds one session. Returns `None` to defer it if it is inconsistent, which later records
-    /// may resolve.
+    /// Rebuilds one session from its journal records. Returns `None` if they are inconsistent so
+    /// far; the next pass, which has read more records, then tries again.
     fn session(
         &mut self,
         index: &mut Index,
@@ -108,8 +111,8 @@ impl<'a> Rebuild<'a> {
             // Do not expire the session here: the wall clock may have been changed between two
             // runs. The session directory decides when it expires.
             Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
-                // Continue the entry numbering, because ops of finished entries are still in the
-                // journal.
+                // Number new inbox entries after all earlier ones, because the journal still has
+                // operations that refer to the numbers of finished entries.
                 session.number_from(next);
                 return Some(Update::Whole(Box::new(Recovered { session, is_written })));
             }
@@ -128,8 +131,8 @@ impl<'a> Rebuild<'a> {
             self.loaded = in_flight_messages(ops).into_iter().map(|id| (id, load(id))).collect();
             return self.loaded.values().all(Option::is_some);
         }
-        // Without spilling, load all queued messages, once for all sessions. Drop the unreadable
-        // ones, so that the rest can still be delivered.
+        // If queued messages may not stay on disk, load them all, sharing each between sessions.
+        // Drop the unreadable ones, so that the rest can still be delivered.
         let mut lost = Vec::new();
         for op in &*ops {
             if let JournalOp::Enqueued(entry) = op

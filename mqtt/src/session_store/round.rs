@@ -26,14 +26,16 @@ pub(super) enum IndexUpdate<'a> {
     Forget {
         client_id: &'a Arc<str>,
     },
-    /// The ops in this record and the following ones replace the session's earlier ops.
+    /// The journal operations in this record and the following ones replace all earlier operations
+    /// of the session.
     Reset {
         client_id: &'a Arc<str>,
     },
-    /// Ends the ops that follow a `Reset`. Message bodies that only the session's replaced ops
-    /// referenced can then be released.
+    /// Marks the end of the journal operations that replace a session's earlier ones after a
+    /// `Reset`. Message bodies that only the replaced operations referenced can then be released.
     Settle,
-    /// The record holds the latest QoS 2 deliveries.
+    /// The record lists which sessions have recently received which QoS 2 messages, so that
+    /// duplicates are detected after a failover.
     Received,
     LinkBatch {
         batch: &'a LinkBatch,

@@ -33,8 +33,9 @@ impl Barrier {
         complete
     }
 
-    /// Step 6 of `takeover`: clears a moved session's set of already received message IDs, once no
-    /// duplicate can still be in transit.
+    /// Step 6 of `takeover`: clears the message IDs that a session remembers to detect duplicates
+    /// after moving to this worker. Waits in the background until no duplicate can still be in
+    /// transit.
     pub(crate) fn settle(worker: &WorkerCell, shared: &Shared, key: SlotKey) {
         let here = worker.borrow().id;
         let arrived = Self::raise(&shared.workers, here);

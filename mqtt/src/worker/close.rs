@@ -88,7 +88,8 @@ impl Worker {
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
         self.set_online(key, false);
-        // A non-persistent session returns its shared-group messages in `detach` instead.
+        // Pass a persistent session's undelivered shared-subscription messages to other group
+        // members. For a non-persistent session, `detach` does that.
         if !moves && expiry.is_persistent() {
             self.redeliver_shared(key);
         }
@@ -170,8 +171,8 @@ impl Worker {
         }
     }
 
-    /// Discards, publishes or schedules the will. Returns the instruction for the directory, which
-    /// keeps a will until it has been published.
+    /// Discards, publishes or schedules the will. Returns whether the directory should discard its
+    /// copy of the will, or keep it until the will has been published.
     fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict) -> WillAction {
         match verdict {
             WillVerdict::Discard => {

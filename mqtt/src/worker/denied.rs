@@ -2,7 +2,8 @@
 
 use crate::query::DeniedAction;
 
-/// Maximum number of distinct denied actions per session. The least recent one is evicted.
+/// Maximum number of distinct denied publishes and subscriptions that are remembered per session.
+/// The least recent one is evicted.
 const KEPT: usize = 10;
 /// Longer topics are truncated, so that a denied client cannot pin much memory.
 const TOPIC_BYTES_MAX: usize = 256;
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_denials_are_counted_and_the_list_is_bounded() {
+    fn list_of_denied_actions_counts_repeats_and_is_bounded() {
         let mut denied = Denied::default();
         for n in 0..100 {
             denied.note(true, &format!("{n}/{}", "主".repeat(500)), n, String::new);

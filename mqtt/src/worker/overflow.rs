@@ -50,8 +50,9 @@ impl Worker {
         self.full.behind.entry(key).or_insert_with(|| link.clone());
     }
 
-    /// Whether a connected session still lags behind on messages from `link`. Sessions that have
-    /// dropped messages are ignored, because slowing the link for them is pointless.
+    /// Whether the queue of a connected session is still half full after receiving messages from
+    /// `link`, so that the link should slow down. Sessions that are already dropping messages are
+    /// ignored, because slowing the link for them is pointless.
     pub(crate) fn is_behind(&mut self, link: &str) -> bool {
         self.forget_caught_up();
         self.full.behind.values().any(|of| **of == *link)

@@ -14,8 +14,9 @@ use super::ticket::Owner;
 use crate::codec::{self, PublishHead};
 
 impl Worker {
-    /// Forwards the rest of a series from the start of `later`, after `first` was routed to peers
-    /// only. Any packet that needs its own authorization or routing is left for the caller.
+    /// Forwards the remaining packets of a series, which are at the start of the unparsed input
+    /// `later`, to the peers that got its `first` message. Requires that `first` went only to
+    /// peers. Any packet that needs its own authorization or routing is left for the caller.
     #[inline(never)] // Keeps the loop for local messages small.
     pub(super) fn forward_series(
         &mut self,

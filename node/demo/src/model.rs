@@ -13,8 +13,9 @@ const SECONDS_KEPT: usize = 240;
 /// The time window over which latency percentiles are computed.
 const LATENCY_WINDOW: Duration = Duration::from_secs(5);
 const LINES_KEPT: usize = 100;
-/// Overdue messages count as lost only after nodes and link have been healthy for this long. Until
-/// then, they may just be delayed by a killed node or a cut link.
+/// Acknowledged messages that are overdue at the subscriber count as lost only after all nodes and
+/// the link have been healthy for this long. Until then, they may just be delayed by a killed node
+/// or a cut link.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// An input to the model.
@@ -368,7 +369,7 @@ pub(crate) enum News {
     Step(&'static str),
     /// Both clusters have formed.
     Formed(Layout),
-    /// The link is up and the trucks are publishing.
+    /// The link is up, and the demo's simulated trucks are publishing.
     Ready,
     Killed(NodeIndex),
     Restarted(NodeIndex),

@@ -62,7 +62,8 @@ impl DemoNode {
             .arg(&self.config)
             .arg("--data-dir")
             .arg(self.dir.join("data"))
-            // A separate process group keeps Ctrl-C from the nodes; the demo stops them itself.
+            // Start the node in its own process group, so that Ctrl-C does not reach it; the demo
+            // stops its nodes itself.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)

@@ -61,10 +61,12 @@ impl Http {
         let config = ureq::Agent::config_builder()
             .tls_config(tls.build())
             .https_only(!is_plain)
-            // Never use a proxy for plain HTTP, which must stay on this machine.
+            // Ignore proxy settings if the issuer URL is plain HTTP, because unencrypted logins
+            // must not leave this machine.
             .proxy(ureq::Proxy::try_from_env().filter(|_| !is_plain))
             .timeout_global(Some(CALL_LIMIT))
-            // No connection reuse: a stale connection could waste a single-use authorization code.
+            // Do not reuse connections, because a request that fails on a stale one could use up
+            // the single-use authorization code.
             .max_idle_connections(0)
             .max_redirects(0)
             .http_status_as_error(false);

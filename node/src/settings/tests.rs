@@ -114,7 +114,7 @@ fn tcp_websocket_and_tls_options_reach_the_listeners() {
 }
 
 #[test]
-fn link_and_dashboard_settings_reach_linking_and_the_api() {
+fn link_settings_reach_the_link_component_and_dashboard_settings_reach_the_api() {
     let config = config();
     let expiry = linking(&config, 1, "".into()).expiry;
     assert_eq!(expiry.gc_interval, Duration::from_secs(12));

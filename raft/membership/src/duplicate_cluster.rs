@@ -6,18 +6,19 @@ use std::collections::BTreeSet;
 
 use crate::{ClusterIdentity, NodeId, Stage};
 
-/// Whether this member's view of the membership is recent enough to state which node it expects at
-/// an address. A lagging member may still expect a node that was removed and has since bootstrapped
-/// its own cluster. With two voters no lease is needed, because a removal requires both.
+/// Whether this member's knowledge of the membership is recent enough to tell a dialled node which
+/// node ID it expects at that address. A lagging member may still expect a node that was removed
+/// and has since bootstrapped its own cluster. Normally the member needs a lease; if it is one of
+/// only two voters it does not, because no removal can commit without it.
 #[must_use]
 pub fn is_current(has_lease: bool, voters: &BTreeSet<NodeId>, me: NodeId) -> bool {
     has_lease || voters.len() == 2 && voters.contains(&me)
 }
 
-/// Whether this node's cluster is a duplicate, given that a member of another cluster with the same
-/// name expects the node `sought` here. It is not if this node joined its cluster or was recovered,
-/// since an operator chose that, or if it has the expected node ID, since it then still has its
-/// disk.
+/// Whether this node bootstrapped a second cluster by mistake after losing its disk, given that a
+/// member of another cluster with the same name expects the node `sought` at this address. False if
+/// this node joined its cluster or was recovered, because an operator chose that. Also false if it
+/// has the expected node ID, because it then still has its disk.
 #[must_use]
 pub fn is_duplicate(
     cluster: Option<&ClusterIdentity>,
@@ -42,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstrapped_cluster_is_a_duplicate_if_its_node_is_sought_under_another_id() {
+    fn new_cluster_is_a_duplicate_if_a_peer_expects_the_same_node_name_with_another_id() {
         assert!(second_at(Stage::Bootstrapped, (1, "n1@a")));
         assert!(second_at(Stage::Bootstrapping, (1, "n1@a")));
     }

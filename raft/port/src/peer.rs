@@ -65,7 +65,7 @@ impl PeerState {
 pub(crate) struct PeerShared {
     pub(crate) context: PortContext,
     pub(crate) counters: Arc<Counters>,
-    /// `None` once the peer is removed.
+    /// The peer's node ID and the address to dial; `None` once the peer is removed.
     pub(crate) target: watch::Sender<Option<Target>>,
 }
 
@@ -167,7 +167,7 @@ enum StreamState {
     Down(Arc<str>),
 }
 
-/// A handle to one peer of the pool.
+/// A handle for sending requests to one peer over this node's connections to it.
 #[derive(Debug, Clone)]
 pub struct Peer(Arc<PeerInner>);
 

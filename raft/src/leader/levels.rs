@@ -39,7 +39,8 @@ fn due(cluster: &Cluster, id: Option<u128>) -> Option<ClusterCommand> {
     if level > cluster.features() {
         return Some(ClusterCommand::RaiseFeatures { level });
     }
-    // After `cluster recover`, the replicated state still has the old cluster ID.
+    // Propose this node's cluster ID if the replicated state has another one, as it does after
+    // `cluster recover`.
     let refound = ClusterCommand::Refound { cluster_id: id? };
     let is_old = cluster.identity().is_some_and(|known| Some(known.cluster_id) != id);
     let level = Command::Cluster(refound.clone()).level();

@@ -49,7 +49,8 @@ impl Leases {
 
     fn due_for_collection(&self, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
         let (now, after) = (LeaseTime::now(), self.options.gone_after);
-        // Repeat a member's route collection rarely: each one scans the session directory.
+        // Wait two lease periods before garbage-collecting the same member's routes again, because
+        // each collection scans the session directory.
         let pause = self.options.lease * 2;
         let was_seen = |node, incarnation| {
             known.get(&node).is_some_and(|left: &RemainingRoutes| {
@@ -81,7 +82,8 @@ impl Leases {
         incarnation: u64,
         known: &mut HashMap<NodeId, RemainingRoutes>,
     ) -> Option<u64> {
-        // The clone copies only pointers, and lets the scan run without the state lock.
+        // Clone the directory, which copies only pointers, to scan it without holding the state
+        // lock.
         let sessions = self.consensus.state().sessions().clone();
         let needed = sessions.routes_of(node);
         drop(sessions);
@@ -101,7 +103,8 @@ impl Leases {
         for command in commands(node, incarnation, needed) {
             let Ok(applied) = self.leadership.write(Batch::from(Command::Route(command))).await
             else {
-                // The write failed, so collect this member's routes again at the next check.
+                // The Raft write failed. Forget this attempt, so that the next check
+                // garbage-collects the member's routes again.
                 known.remove(&node);
                 break;
             };

@@ -22,11 +22,14 @@ use spanmq_state::{MovablePayload, StoredPayload};
 use crate::fatal::{FatalCause, FatalHook};
 use file::PayloadFile;
 
-/// Payload bytes that one transaction writes at most, plus one payload.
+/// A database transaction stops adding payloads once it has this many bytes, so it exceeds the
+/// limit by at most one payload.
 const TRANSACTION_BYTES: usize = 2 << 20;
-/// Number of obsolete payloads at which they are deleted without waiting for the next write.
+/// Once this many payloads on disk are no longer referenced, they are deleted without waiting for
+/// the next write transaction.
 const OBSOLETE_MAX: usize = 1_024;
-/// A shorter queue of recent payloads is not pruned.
+/// Entries of replaced payloads are removed from the in-memory queue only if it is longer than
+/// this.
 const PRUNE_FROM: usize = if cfg!(test) { 1_000 } else { 100_000 };
 /// Below this much free disk space, payloads stay in memory, to leave the space to the logs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -52,8 +55,9 @@ pub struct PayloadStore {
     stored_bytes: AtomicU64,
     is_short_of_space: AtomicBool,
     wake_writer: mpsc::SyncSender<()>,
-    /// Queue of the reader thread. Connections bound it: each has one read in it at a time, and
-    /// stops reading packets when too many of its UNSUBACKs wait behind that read.
+    /// Job queue of the thread that reads payloads from disk. It needs no size limit: each client
+    /// connection has one job in it at a time, and stops reading packets when too many of its
+    /// UNSUBACKs wait for that job.
     reads: mpsc::Sender<ReadJob>,
 }
 
@@ -63,7 +67,7 @@ pub struct PayloadStore {
 struct Recent {
     payloads: VecDeque<MovablePayload>,
     bytes: usize,
-    /// The number of `payloads` that were left after the last pruning.
+    /// The length of `payloads` after the entries of replaced payloads were last removed.
     pruned_len: usize,
 }
 
@@ -133,7 +137,8 @@ impl PayloadStore {
         recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
         recent.payloads.extend(payloads);
         recent.prune();
-        // Wake the writer only at an eighth over the memory budget, so that it writes in bulk.
+        // Wake the writer thread only once the payloads in memory exceed their budget by an eighth,
+        // so that it writes many at a time.
         if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
             let _ = self.wake_writer.try_send(());
         }
@@ -158,8 +163,8 @@ impl PayloadStore {
         self.stored_bytes.load(Ordering::Relaxed)
     }
 
-    /// Moves the oldest payloads to disk until the rest fit the memory budget; deletes obsolete
-    /// ones.
+    /// Moves the oldest payloads to disk until the rest fit the memory budget, and deletes the
+    /// payloads on disk that are no longer referenced.
     fn write_excess(self: &Arc<Self>) {
         loop {
             match self.write_transaction() {
@@ -170,14 +175,17 @@ impl PayloadStore {
         }
     }
 
-    /// Returns false if there is nothing to do, or no space for it.
+    /// Runs one database transaction, which writes payloads that exceed the memory budget and
+    /// deletes unreferenced ones. Returns whether it ran; it does not if there is no work or no
+    /// disk space.
     fn write_transaction(self: &Arc<Self>) -> Result<bool, redb::Error> {
         let mut next_key = self.next_key.lock();
         let is_flushed = self.file.get().map_or(Ok(true), |file| file.backend.flush())?;
         let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
         let has_space = is_flushed && file::free_bytes(&self.path) >= free_bytes_min;
         let batch = if has_space { self.take_excess() } else { Vec::new() };
-        // Deletions may use the last free space, because they make room in the file.
+        // Delete unreferenced payloads even if disk space is low, because that makes room in the
+        // file.
         let obsolete =
             if is_flushed { std::mem::take(&mut *self.obsolete.lock()) } else { Vec::new() };
         if batch.is_empty() && obsolete.is_empty() {
@@ -219,7 +227,8 @@ impl PayloadStore {
         batch
     }
 
-    /// Records whether the writer must try again later, and logs when a shortage begins.
+    /// Records whether the disk is short of space, in which case the writer thread retries later.
+    /// Logs a warning when a shortage begins.
     fn note_space(&self, has_space: bool) {
         if !self.is_short_of_space.swap(!has_space, Ordering::Relaxed) && !has_space {
             tracing::warn!(
@@ -230,7 +239,8 @@ impl PayloadStore {
         }
     }
 
-    /// The database. Only the holder of `next_key` may create it.
+    /// Returns the payload database, creating it on first use. A caller that may create it must
+    /// hold the `next_key` lock.
     fn file(&self) -> Result<&PayloadFile, redb::Error> {
         match self.file.get() {
             Some(file) => Ok(file),

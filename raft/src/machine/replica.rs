@@ -101,7 +101,8 @@ impl Replica {
     pub(super) fn published(&self, has_routes: bool) {
         let position = position(self.inner.read().applied);
         if has_routes {
-            // Update `routed` first: a proposer reads it as soon as it sees its entry applied.
+            // Update the index of the last route change before the applied index, because a
+            // proposer reads the former as soon as it sees that its entry is applied.
             self.routed.send_replace(position);
         }
         self.applied.send_replace(position);

@@ -36,7 +36,8 @@ impl KnownMembers {
         }
     }
 
-    /// Attaches Raft's metrics. They come after construction, because Raft needs the port to start.
+    /// Attaches Raft's metrics. This is separate from construction, because the cluster port must
+    /// exist before Raft can start.
     pub(crate) fn follow(&self, metrics: watch::Receiver<Metrics>) {
         // This is called only once, so `set` cannot fail.
         let _ = self.metrics.set(metrics);
@@ -81,9 +82,9 @@ impl KnownMembers {
         self.sought.subscribe()
     }
 
-    /// Updates the current members. A node whose admission was rolled back is not marked as
-    /// removed: it may have joined again under the next leader, and this node may need it to catch
-    /// up.
+    /// Updates the current members. A node whose uncommitted join was rolled back by a leader
+    /// change is not marked as removed: it may have joined again under the next leader, and this
+    /// node may have to fetch missing log entries from it.
     pub(super) fn set(&self, members: &MemberSet) {
         let fresh: BTreeMap<_, _> =
             members.nodes.iter().map(|(id, info)| (*id, info.instance)).collect();
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn rolled_back_admission_is_not_a_removal() {
+    fn node_whose_uncommitted_join_was_rolled_back_does_not_count_as_removed() {
         assert!(!is_removed_after(&[1], false));
         assert!(is_removed_after(&[1], true));
         assert!(is_removed_after(&[1, 2], false), "a voter was admitted by an earlier entry");

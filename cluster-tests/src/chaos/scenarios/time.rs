@@ -16,7 +16,8 @@ use crate::client::{Client, Connect, Packet, Property};
 use crate::harness::within;
 
 const AHEAD_S: i64 = 7_200;
-/// How long to watch for a session expiry. The expiry sweep runs every 5 s, with a 5 s delay.
+/// How long to watch whether a session expires. The leader looks for expired sessions every 5 s,
+/// and ends them with a delay of 5 s.
 const WATCHED: Duration = Duration::from_secs(12);
 
 /// A session that expires in one hour must survive a wall clock jump of two hours.
@@ -125,7 +126,8 @@ pub(super) fn the_machine_sleeps(grid: &Grid) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets the clock offset of the node without waiting for it, so the node may be stopped.
+/// Sets the offset of the node's wall clock, without waiting for the node to apply it. This
+/// therefore also works while the node is stopped.
 fn set_offset(grid: &Grid, ahead_s: i64) -> anyhow::Result<()> {
     clock::set(grid.data_dir(0).parent().unwrap_or(Path::new(".")), ahead_s)
 }

@@ -147,8 +147,8 @@ impl World {
         }
         for node in self.nodes.iter_mut().filter(|node| node.process.is_none()) {
             let cluster = node.disk.cluster.as_ref();
-            // A node that was admitted but removed before it received the log is refused at the
-            // handshake.
+            // Also wipe a stopped node that never finished joining. It may have been removed before
+            // it received the Raft log, and the cluster would then refuse its handshake.
             let is_refused = cluster.is_some_and(|known| known.stage == Stage::Joining);
             let start = spanmq_membership::check_start(cluster, !node.disk.has_raft);
             if is_refused || start.is_err() {

@@ -34,7 +34,8 @@ fn tool(name: &str, port: u16, version: &str, args: &[&str]) -> Command {
 }
 
 /// Starts a `mosquitto_sub` that exits after `count` messages, and waits until it has subscribed.
-/// To detect that, it also subscribes to a probe topic, which is published until it has a match.
+/// To detect that, the tool also subscribes to a probe topic, and this function publishes to that
+/// topic until the PUBACK reports a matching subscriber.
 fn subscriber(
     port: u16,
     version: &str,
@@ -148,7 +149,8 @@ fn two_mosquitto_clients_in_a_shared_group_split_the_messages() -> anyhow::Resul
     for (version, name) in VERSIONS {
         let (topic, filter) = (format!("job/{name}/1"), format!("$share/group/job/{name}/+"));
         let args = ["-q", "1", "-t", &filter];
-        // The split between the members is unknown, so both get a count that they never reach.
+        // Give both subscribers an exit count (100) that they never reach, because it is unknown
+        // how the group will split the messages between them.
         let mut first = subscriber(port, version, &format!("first-{name}"), 100, &args)?;
         let mut second = subscriber(port, version, &format!("second-{name}"), 100, &args)?;
         let (line_tx, line_rx) = mpsc::channel();
@@ -191,7 +193,7 @@ fn persistent_mosquitto_sub_receives_messages_queued_while_offline() -> anyhow::
         let mut command = tool("mosquitto_sub", port, version, &session);
         let back = Running::start(command.args(["-C", "20", "-F", FORMAT]))?;
         assert_eq!(lines(back)?, numbers(&topic, 2, 0..20), "{version}");
-        // A clean start ends the session.
+        // Connect once more with Clean Start, to delete the persistent session.
         let mut command = tool("mosquitto_sub", port, version, &["-i", &id, "-t", "x", "-E"]);
         Running::start(&mut command)?.finish()?;
     }
@@ -217,7 +219,8 @@ fn mosquitto_rr_receives_the_response_to_its_request() -> anyhow::Result<()> {
         assert_eq!(payload, b"?");
         let asked = Property::Text(0x08, answer.clone());
         assert_eq!(properties.contains(&asked), name == "5", "{properties:?}");
-        // mosquitto_rr subscribes before it sends the request. Echo its correlation data.
+        // Reply with the request's correlation data. There is no need to wait first, because
+        // mosquitto_rr subscribes to the response topic before it sends the request.
         let back: Vec<Property> = properties.into_iter().filter(|p| p.id() == 0x09).collect();
         let id = server.send_publish(&answer, b"!", 1, false, &back)?;
         assert_eq!(server.finish_publish(id, 1)?, 0);

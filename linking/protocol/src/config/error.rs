@@ -17,8 +17,9 @@ pub struct ValidationError {
 pub enum PathBase {
     /// For a create request, paths have the form `root.<field>`.
     Create,
-    /// For an update request, paths have the form `<field>`. Unknown fields are reported as for
-    /// `Saving`, with `position` as the link's index in the list.
+    /// For a request that updates a link, error paths have the form `<field>`. Errors about unknown
+    /// fields instead use `cluster.links.<i>`, where `i` is the link's zero-based `position` plus
+    /// 1.
     Update { position: usize },
     /// For a link in the list of links, paths have the form `cluster.links.<i>.<field>`, where `i`
     /// is the zero-based `position` plus 1.
@@ -98,8 +99,9 @@ pub fn all_errors_text(errors: &[ValidationError], base: PathBase) -> String {
     }
 }
 
-/// Builds the error `message` of a PUT response, which has only the first violation. Unknown fields
-/// rank last, because they count as errors of the later saving step.
+/// Builds the error `message` of a PUT response, which reports only the first violation. Unknown
+/// fields are reported only if there is no other violation, because EMQX detects them later, when
+/// it saves the link.
 pub fn first_error_text(errors: &[ValidationError], base: PathBase) -> String {
     let first = errors.iter().find(|error| !error.is_unknown_fields()).or(errors.first());
     first.map(|error| error.to_json(base).to_string()).unwrap_or_default()

@@ -7,7 +7,7 @@ use super::{ByteSize, Classes, DurationOrInfinity, Span};
 /// Socket options. An unset option keeps the operating system's default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TcpOpts {
-    /// Accepted and ignored.
+    /// EMQX's `active_n` socket option. It is accepted for compatibility, but has no effect.
     pub active_n: Option<u32>,
     pub nodelay: Option<bool>,
     pub sndbuf: Option<ByteSize>,
@@ -45,7 +45,8 @@ pub struct ResourceOpts {
     pub start_timeout: Span,
     /// Accepted for compatibility with EMQX, but has no effect. Default: 100.
     pub inflight_window: u32,
-    /// Accepted and shown, but has no effect; [`BufferConfig::mode`] applies instead.
+    /// EMQX's `buffer_mode`. It is accepted and returned by the API, but has no effect;
+    /// [`BufferConfig::mode`] applies instead.
     pub buffer_mode: HopBufferMode,
     /// This and the following fields are hidden options of EMQX. They are stored but have no
     /// effect.
@@ -88,8 +89,8 @@ impl Compression {
         [("auto", Self::Auto), ("always", Self::Always), ("off", Self::Off)];
 }
 
-/// How messages are assigned to the pool's connections. `Random` gives up per-publisher order
-/// (W-31).
+/// How messages are distributed over a link's parallel forwarding connections. `Random` gives up
+/// per-publisher order (W-31).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DispatchStrategy {
@@ -126,13 +127,15 @@ pub struct BufferConfig {
     pub classes: Classes,
 }
 
-/// Limits how fast the backlog is replayed to the remote, on top of new messages.
+/// Limits how fast a link sends the messages that piled up in its buffer. The rate of newly
+/// published messages is added to the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplayRate {
-    /// Adaptive: the backlog shrinks by a base rate plus the rate of new messages.
+    /// Adaptive: the link's buffer shrinks at a fixed base rate plus the rate at which new messages
+    /// arrive.
     #[default]
     Measured,
-    /// At most this many messages per second.
+    /// The link's buffer shrinks by at most this many messages per second.
     Most(u32),
     /// No limit: as fast as the link allows.
     Infinity,

@@ -10,8 +10,8 @@ use super::CLUSTERS_MAX;
 use crate::config::LinkConfig;
 use crate::interest::{LocalSubscription, Source};
 
-/// Collects the filters that the other links want, keeping the shortest cluster path for each
-/// filter.
+/// Collects the filters that a transit link requests from its remote on behalf of this cluster's
+/// other links. For each filter it keeps the shortest list of clusters that the request has passed.
 #[derive(Debug)]
 pub struct TransitDemand<'a> {
     local_cluster: &'a str,
@@ -25,7 +25,8 @@ impl<'a> TransitDemand<'a> {
         Self { local_cluster, asked, paths: BTreeMap::new() }
     }
 
-    /// Adds the `send` filters of another link.
+    /// Adds the filters of the topics that link `other` is configured to send to its remote
+    /// (`send`).
     pub fn sent(&mut self, other: &LinkConfig) {
         for filter in other.send().map(|send| other.prefixes.here(send)).unwrap_or_default() {
             self.add(&filter, &[&other.name]);

@@ -4,32 +4,35 @@
 use crate::config::ReplayRate;
 use std::time::{Duration, Instant};
 
-/// A message older than this is backlog: it is rate-limited and delays the messages behind it.
-/// Younger messages are sent at once.
+/// A buffered message older than this counts as backlog: it is sent at a limited rate, and the
+/// messages behind it wait. Younger messages are sent at once.
 pub const LATE: Duration = Duration::from_secs(1);
-/// Default base replay rate per second. The backlog shrinks by this plus the rate of new messages.
+/// Default base rate for sending old buffered messages, in messages per second. With the default
+/// setting, the link's buffer shrinks at this rate plus the rate at which new messages arrive.
 const MEASURED: f64 = 1_000.0;
-/// Burst size in messages: half the default capacity of a session's queue.
+/// The most old buffered messages that are sent at once when catching up begins: half the default
+/// capacity of a session's queue.
 const AT_ONCE: f64 = 500.0;
-/// The backlog is sent in at least this many groups per second. Groups compress better than single
-/// messages.
+/// Rate-limited old messages are sent in batches, at least this many per second, because a batch
+/// compresses better than single messages.
 const GROUPS_PER_S: f64 = 5.0;
 
-/// Token bucket that limits the replay rate of one link buffer.
+/// Token bucket that limits how fast the old messages in one link buffer are sent to the remote.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// Number of backlog messages that may be sent now.
+    /// Number of old buffered messages that may be sent now.
     tokens: f64,
-    /// Last time that a backlog message was ready to be sent.
+    /// When the caller last asked for a token to send an old buffered message.
     asked: Option<Instant>,
-    /// The tokens ran out, and sending pauses until there are enough for a whole group.
+    /// The tokens ran out, and sending pauses until there are enough for a whole batch of messages.
     is_gathering: bool,
 }
 
 impl Pace {
-    /// Adds tokens for `count` newly published messages.
+    /// Adds tokens for `count` newly published messages, so that the buffer shrinks even while new
+    /// messages keep arriving.
     pub fn came(&mut self, now: Instant, count: usize, rate: ReplayRate) {
-        // Tokens accumulate only while a backlog is being replayed.
+        // Add tokens only while old messages are being sent, so that none pile up beforehand.
         if self.asked.is_some_and(|at| now.saturating_duration_since(at) < LATE) {
             let each = if rate == ReplayRate::Measured { 2.0 } else { 1.0 };
             #[allow(clippy::cast_precision_loss)]
@@ -38,7 +41,7 @@ impl Pace {
         }
     }
 
-    /// Whether a backlog message may be sent now; if so, takes a token.
+    /// Whether an old buffered message may be sent now; if so, takes a token.
     pub fn try_take_token(&mut self, now: Instant, rate: ReplayRate) -> bool {
         let per_second = match rate {
             ReplayRate::Infinity => return true,
@@ -82,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn default_replay_rate_is_twice_the_live_rate_plus_1000() {
+    fn buffer_is_sent_at_twice_the_publish_rate_plus_1000_per_second_by_default() {
         for live in [0, 1_000, 50_000] {
             let count = in_ten_seconds(ReplayRate::Measured, live);
             assert!(is_about(count, 10 * (2 * live + 1_000)), "{live}: {count}");
@@ -90,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn configured_replay_rate_is_added_to_the_live_rate() {
+    fn buffer_is_sent_at_the_configured_replay_rate_plus_the_publish_rate() {
         let count = in_ten_seconds(ReplayRate::Most(200), 1_000);
         assert!(is_about(count, 10 * 1_200), "{count}");
         assert_eq!(in_ten_seconds(ReplayRate::Infinity, 0), 10_000_000);
     }
 
     #[test]
-    fn replay_keeps_up_with_a_fast_publisher_when_polled_rarely() {
+    fn buffer_drains_faster_than_a_fast_publisher_fills_it_even_if_polled_rarely() {
         let (start, rate) = (Instant::now(), ReplayRate::Measured);
         let mut pace = Pace::default();
         assert!(pace.try_take_token(start, rate), "there is a backlog");
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn long_idle_period_does_not_increase_the_replay_burst() {
+    fn long_idle_period_does_not_let_more_buffered_messages_be_sent_at_once() {
         let start = Instant::now();
         let mut pace = Pace::default();
         let later = start + Duration::from_secs(3_600);

@@ -33,14 +33,16 @@ enum Request {
 pub(super) struct Subscriptions {
     topics: Vec<TopicFilter>,
     limit: usize,
-    /// The wanted filters according to the replicated state. Nothing is unsubscribed while this is
-    /// still `None`.
+    /// The filters that this cluster wants from the remote, according to the replicated state.
+    /// Nothing is unsubscribed while this is still `None`.
     demand: Option<Vec<TopicFilter>>,
-    /// Filters for which a local client's SUBACK is delayed, with the time of the request. Each is
-    /// kept until `demand` is more recent.
+    /// Filters that a local client has just subscribed to, and whose SUBACK waits for the remote,
+    /// each with the time of the request. An entry is removed once `demand` has been updated after
+    /// that time.
     pinned: BTreeMap<TopicFilter, Instant>,
-    /// The union of `demand` and `pinned`. It is refreshed only while the session is in sync, so
-    /// that constant changes cannot starve the later steps, such as unsubscribing.
+    /// The filters wanted from the remote: the union of `demand` and `pinned`. It is refreshed only
+    /// once the previous set has been applied at the remote, because with constant changes the link
+    /// would otherwise keep subscribing and never get to unsubscribing.
     wanted: Option<Vec<TopicFilter>>,
     is_outdated: bool,
     plan: Plan,
@@ -55,8 +57,9 @@ pub(super) struct Subscriptions {
     denials: Denials,
     has_new_denial: bool,
     requests: BTreeMap<NonZeroU16, Request>,
-    /// When the last request was sent or acknowledged. `moved_at` is the last time that the
-    /// connection made progress towards the response.
+    /// When the last SUBSCRIBE or UNSUBSCRIBE was sent or acknowledged. The next field, `moved_at`,
+    /// is the last time that the connection transferred data that the acknowledgement has to wait
+    /// behind.
     asked_at: Option<Instant>,
     moved_at: Option<Instant>,
 }
@@ -79,7 +82,9 @@ impl Subscriptions {
         self.granted.keys().any(|filter| matches(topic, filter))
     }
 
-    /// While requests are pending, returns the time of the last request, response or progress.
+    /// While a SUBSCRIBE or UNSUBSCRIBE is unacknowledged, returns when the link last sent one,
+    /// received an acknowledgement, or transferred data that the acknowledgement has to wait
+    /// behind.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
         self.asked_at.max(self.moved_at).filter(|_| !self.requests.is_empty())
     }
@@ -94,11 +99,12 @@ impl Subscriptions {
         self.granted.keys().any(|wide| is_subset(filter, wide) && self.plan.filters.contains(wide))
     }
 
-    /// Describes one filter that the remote refused. `is_covered` selects between filters that a
-    /// broader subscription covers and filters whose messages are therefore missed.
+    /// Describes one filter that the remote refused to subscribe to. With `is_covered`, picks a
+    /// filter whose messages still arrive through a broader subscription; without it, one whose
+    /// messages are missed.
     fn denial(&self, is_covered: bool) -> Option<String> {
-        // Iterate in reverse: `#` sorts first, and a client's own filter is more informative than
-        // the broad fallback filter.
+        // Search in reverse order to report a specific filter, which tells the user more than a
+        // broad one such as `#`, which sorts first.
         let mut denials = self.denials.iter().rev();
         let (filter, how) = denials.find(|(filter, _)| self.is_covered(filter) == is_covered)?;
         Some(format!("{filter}: {how}"))
@@ -125,8 +131,9 @@ impl Subscriptions {
         self.demand = demand.or(self.demand.take());
     }
 
-    /// Marks `filter` as wanted before it appears in the replicated demand. Returns true if the
-    /// remote is subscribed to it, or if nothing more can be done.
+    /// Adds `filter` to the filters wanted from the remote, without waiting for it to appear in the
+    /// replicated state. Returns true if the caller need not wait: a subscription at the remote
+    /// covers the filter, or all subscription attempts have finished.
     pub(super) fn pin(&mut self, now: Instant, filter: TopicFilter) -> bool {
         let is_covered = self.is_covered(&filter);
         self.is_outdated |= self.pinned.insert(filter, now).is_none() && !is_covered;
@@ -146,8 +153,8 @@ impl Subscriptions {
 
     /// Resets the state for a new connection. Returns whether the remote has lost subscriptions.
     pub(super) fn connected(&mut self, remote: &Remote) -> bool {
-        // Subscribe again even if the session is present: it may be a stale copy, or left over from
-        // a failed connection attempt.
+        // Subscribe to all filters again even if the remote reports Session Present, because its
+        // session may be a stale copy, or left over from a failed connection attempt.
         self.granted.clear();
         self.catch_up();
         self.is_in_sync = false;
@@ -204,7 +211,8 @@ impl Subscriptions {
             return;
         }
         if code == ReasonCode::QUOTA_EXCEEDED {
-            // Use half of the remote's quota, so that new filters fit alongside those they replace.
+            // The remote's subscription quota is reached. Lower the link's filter limit to half of
+            // the granted filters, so that new filters fit alongside those they replace.
             let limit = (self.granted.len() / 2).max(1);
             if limit < self.limit || !self.is_planned {
                 (self.limit, self.is_planned) = (limit.min(self.limit), false);
@@ -221,8 +229,9 @@ impl Subscriptions {
         (self.is_planned, self.has_new_denial) = (false, true);
     }
 
-    /// Starts the next synchronisation step once the previous one has completed. The order is:
-    /// record the new filters, subscribe, unsubscribe, record the final set.
+    /// Takes the next step in updating the subscriptions at the remote, once the previous step has
+    /// completed. The steps are: store the new filters in the cluster, subscribe, unsubscribe, and
+    /// store the final set of filters.
     pub(super) fn pump(&mut self, now: Instant, out: &mut Vec<Command>) {
         if self.is_in_sync || self.wanted.is_none() {
             self.catch_up();
@@ -250,7 +259,8 @@ impl Subscriptions {
                 self.ask(now, Request::Subscribe(filters.to_vec()), out);
             }
         } else if !new.is_empty() {
-            // Keep the current subscriptions until the next filter may be tried.
+            // Filters are still to be tried one by one, but these attempts are paused. Do not
+            // unsubscribe from anything until they resume.
             self.settle(out);
         } else if !surplus.is_empty() {
             for filters in surplus.chunks(FILTERS_PER_PACKET).take(PACKETS_MAX) {
@@ -268,16 +278,17 @@ impl Subscriptions {
     /// Recomputes the filters to subscribe to, if needed. Returns whether there is work to do.
     fn plan_again(&mut self, now: Instant) -> bool {
         let mut denials = std::mem::take(&mut self.denials);
-        // Do not retry a refused filter that a fallback filter covers, as that would duplicate
-        // messages.
+        // Retry refused filters when they are due, except those that a broader granted filter
+        // covers, because subscribing to both would duplicate messages.
         self.is_planned &= !denials.tick(now, |it| self.is_covered(it) && self.is_wanted(it));
         self.denials = denials;
         let Some(wanted) = &self.wanted else { return false };
         if std::mem::replace(&mut self.is_planned, true) {
             return !self.is_in_sync;
         }
-        // Hysteresis: near the limit, a single subscriber coming or going must not swap all
-        // filters.
+        // If broader filters are in use because there were too many, return to exact ones only at
+        // half the limit. Otherwise one subscriber coming and going could swap all filters each
+        // time.
         let limit = if self.plan.is_widened { self.limit.div_ceil(2) } else { self.limit };
         self.plan = plan(wanted, &self.topics, limit, |filter| self.denials.contains(filter));
         true
@@ -288,8 +299,8 @@ impl Subscriptions {
     }
 
     fn surplus(&self) -> Vec<String> {
-        // Keep a refused filter that is still wanted: the refusal may be temporary, and the session
-        // may still have the subscription.
+        // Do not unsubscribe from a refused filter that is still wanted, because the refusal may be
+        // temporary, and the remote session may still have an earlier subscription to it.
         let is_kept =
             |it: &str| self.denials.contains(it) && self.is_wanted(it) && !self.is_covered(it);
         self.possible.difference(&self.plan.filters).filter(|it| !is_kept(it)).cloned().collect()

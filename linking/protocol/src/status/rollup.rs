@@ -11,10 +11,11 @@ use strum::{IntoStaticStr, VariantArray};
 /// Selects the vocabulary for a link's status in a REST response: EMQX's or the user guide's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// EMQX's values, which depend only on the forwarding pool.
+    /// EMQX's status values, which depend only on the state of the connections that forward
+    /// messages.
     Emqx,
-    /// The user guide's values: `running` also needs online replication and no stalled backlog
-    ///
+    /// The status values of the user guide. A link is `running` only if its forwarding connections
+    /// are up, its routes are being replicated, and its buffer is not stalled.
     Guide,
 }
 
@@ -31,7 +32,8 @@ pub enum PoolState {
 }
 
 impl PoolState {
-    /// Connected when every connection is, disconnected when any is down (R-5, W-35).
+    /// Combines the states of a link's forwarding connections: connected if all are connected, and
+    /// disconnected if any is down (R-5, W-35).
     pub fn of(connections: impl IntoIterator<Item = ConnectionState>) -> PoolState {
         let mut worst = None;
         for state in connections {
@@ -86,10 +88,12 @@ impl ReasonReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     pub pool: PoolState,
-    /// The replication phase of the node's least healthy actor.
+    /// The state of sending routes to the remote. If the node has several actors that send routes,
+    /// this is the state of the least healthy one.
     pub replication: Phase,
     pub enabled: bool,
-    /// The last failure reason of route replication, or else of the forwarding pool.
+    /// Why sending routes to the remote last failed, or else why a forwarding connection last
+    /// failed.
     #[serde(default)]
     pub reason: Option<ReasonReport>,
     /// When the current state began, in RFC 3339 format.
@@ -101,7 +105,8 @@ pub struct NodeReport {
     /// The session at the remote; set only by the node that runs the connection of an MQTT link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
-    /// Progress of retained sync; set only by the node that runs the comparison.
+    /// Progress of synchronising retained messages with the remote; set only by the node that
+    /// compares the retained messages of both sides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<SyncReport>,
 }

@@ -9,7 +9,8 @@ use super::rule::{ActionMatcher, ClientMatcher, Rule, Topics};
 use super::{Acl, Permission};
 use crate::json_value::{boolean, plain};
 
-/// The file name shown in decisions of a login ACL. The rule's index is shown as its line number.
+/// The placeholder file name that access decisions show for a rule that came from the client's
+/// token or HTTP login response. The rule's index is shown as its line number.
 const ORIGIN: &str = "login ACL";
 
 /// An invalid ACL in a login response or token. The login is refused, because the invalid rule

@@ -36,7 +36,7 @@ fn accepted(mut fields: Value) -> Result<Accepted, BadResponse> {
 }
 
 #[test]
-fn special_characters_reach_the_service_unchanged_in_every_encoding() {
+fn special_characters_reach_the_auth_service_unchanged_in_every_request_encoding() {
     let password = br#"a+b&c="%${username}"#;
     let json = render(Method::Post, &[], "x/y z", password).unwrap();
     assert_eq!(json.target, "/u/x%2Fy%20z?v=1");
@@ -51,7 +51,7 @@ fn special_characters_reach_the_service_unchanged_in_every_encoding() {
 }
 
 #[test]
-fn header_injection_dot_segments_and_bad_utf8_are_rejected() {
+fn auth_request_is_not_built_with_header_injection_dot_segments_or_bad_utf8() {
     let header = [("x-user", "${username}")];
     assert_eq!(render(Method::Post, &header, "a\r\nb: c", b"").err(), Some(Unsendable::Header));
     assert_eq!(render(Method::Get, &[], "../up", b"").err(), Some(Unsendable::DotSegment));
@@ -80,14 +80,14 @@ fn only_an_allow_result_or_status_204_grants_access() {
 }
 
 #[test]
-fn response_may_give_superuser_as_string_or_number_but_not_expiry_in_ms() {
+fn login_response_accepts_string_or_number_for_superuser_and_rejects_expiry_in_ms() {
     assert!(!accepted(json!({ "is_superuser": "false" })).unwrap().is_superuser);
     assert!(accepted(json!({ "is_superuser": 1 })).unwrap().is_superuser);
     assert_eq!(accepted(json!({ "expire_at": 1_800_000_000_000_u64 })), Err(BadResponse::Expiry));
 }
 
 #[test]
-fn unmatched_topic_is_undecided_by_a_rule_list_but_denied_by_a_legacy_acl() {
+fn client_acl_leaves_unlisted_topics_undecided_but_denies_them_in_the_legacy_format() {
     let client = ClientInfo {
         client_id: "c".into(),
         username: None,
@@ -112,7 +112,7 @@ fn unmatched_topic_is_undecided_by_a_rule_list_but_denied_by_a_legacy_acl() {
 }
 
 #[test]
-fn cache_distinguishes_passwords_and_enforces_ttl_and_limits() {
+fn response_cache_distinguishes_passwords_and_enforces_its_ttl_and_size_limits() {
     let (ttl, start) = (Duration::from_secs(60), Duration::ZERO);
     let mut cache =
         ResponseCache::new(CacheLimits { ttl, entries_max: 2, bytes_max: 1_000 }, [0; 32]);

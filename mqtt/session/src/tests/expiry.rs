@@ -46,7 +46,7 @@ fn in_flight_message_does_not_expire() {
 }
 
 #[test]
-fn sweep_drops_expired_messages_of_an_offline_session() {
+fn expiry_sweep_drops_expired_messages_of_an_offline_session() {
     let mut rig = Rig::persistent();
     rig.disconnect();
     rig.deliver_message(expiring(1, 10));
@@ -57,7 +57,7 @@ fn sweep_drops_expired_messages_of_an_offline_session() {
 }
 
 #[test]
-fn maximum_expiry_drops_queued_messages_except_retained_ones() {
+fn configured_maximum_message_expiry_drops_queued_messages_except_retained_replays() {
     let limits = Limits { message_expiry_max_s: Some(100), ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::Never));
     rig.disconnect();

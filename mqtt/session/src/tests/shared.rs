@@ -44,14 +44,14 @@ fn round_robin_picks_members_in_turn() {
 }
 
 #[test]
-fn local_first_prefers_members_on_this_node() {
+fn local_first_strategy_prefers_group_members_on_this_node() {
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &members(4)), [1, 3, 1, 3, 1, 3]);
     let remote = [Member { key: 1, local: false, online: true }];
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &remote), [0; 6]);
 }
 
 #[test]
-fn connected_members_are_preferred_over_offline_ones() {
+fn shared_group_prefers_connected_members_over_offline_ones() {
     let mut members = members(3);
     members[1].online = false;
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &members), [0, 2, 0, 2, 0, 2]);
@@ -134,7 +134,7 @@ fn deliver(rig: &mut Rig, number: u8, qos: crate::QoS, group: &Arc<SharedFilter>
 
 // [MQTT-4.8.2-4] [MQTT-4.8.2-5]
 #[test]
-fn unacked_shared_messages_are_reclaimed_except_in_flight_qos_2() {
+fn unacked_shared_messages_return_to_their_group_except_in_flight_qos_2() {
     let mut rig = Rig::persistent();
     let (group, lonely) = (shared("$share/g/t"), shared("$share/lonely/t"));
     rig.deliver(1, QOS1);
@@ -193,7 +193,8 @@ fn random_and_hash_strategies_pick_nodes_in_proportion_to_their_members() {
     let by_topic = |i: u8| Message { topic: topic(&format!("t/{i}")), ..message(1, QOS0) };
     for strategy in [SharedStrategy::Random, SharedStrategy::HashTopic] {
         let picked = nodes_of(strategy, 1, by_topic);
-        // The expected counts for the three nodes are 10, 30 and 20.
+        // Of 60 picks, the three nodes should get about 10, 30 and 20: they have 1, 3 and 2
+        // members.
         assert!((3..20).contains(&count(&picked, 1)), "{strategy:?} {picked:?}");
         assert!((20..42).contains(&count(&picked, 2)), "{strategy:?} {picked:?}");
     }
@@ -207,7 +208,7 @@ fn random_and_hash_strategies_pick_nodes_in_proportion_to_their_members() {
 }
 
 #[test]
-fn sticky_strategy_keeps_its_node_while_it_has_members() {
+fn sticky_strategy_picks_the_same_node_while_that_node_has_group_members() {
     let mut balancer = SharedBalancer::new(SharedStrategy::Sticky, 3);
     let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap().0;
     let first = pick(&NODES);

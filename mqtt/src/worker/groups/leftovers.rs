@@ -10,7 +10,8 @@ use spanmq_topic::SharedFilter;
 
 use crate::ports::Outcome;
 
-/// Maximum number of messages in flight to other members, like a publisher's send window.
+/// Maximum number of an ended session's shared-subscription messages that may be on their way to
+/// other group members at a time, counted per worker.
 const WINDOW: usize = 128;
 /// Maximum total size of the queued messages per worker. Further ones are dropped and counted.
 const WEIGHT_MAX: usize = 256 << 20;
@@ -19,7 +20,8 @@ const WEIGHT_MAX: usize = 256 << 20;
 pub(crate) struct Leftovers {
     waiting: VecDeque<(Arc<SharedFilter>, Arc<Message>)>,
     weight: usize,
-    /// Number of routed messages without an outcome yet, plus pending loads from the store.
+    /// Number of messages rerouted to other group members that have no outcome yet, plus the number
+    /// of unfinished reads of such messages from the session store.
     in_flight: usize,
 }
 
@@ -32,7 +34,8 @@ impl Leftovers {
         !self.waiting.is_empty()
     }
 
-    /// Notes that spilled messages are being loaded from the store.
+    /// Notes that a read of an ended session's messages from disk has begun. It counts as one
+    /// message in flight until it ends.
     pub(crate) fn begin_load(&mut self) {
         self.in_flight += 1;
     }
@@ -41,8 +44,9 @@ impl Leftovers {
         self.in_flight -= 1;
     }
 
-    /// Queues an ended session's message for rerouting; `None` stands for one that could not be
-    /// loaded. If it is dropped instead, the error is the reason to record in the metrics.
+    /// Queues an ended session's message for rerouting to another member of its shared group. Fails
+    /// with the drop reason for the metrics if this queue is full, or if `message` is `None`
+    /// because it could not be read from disk.
     pub(crate) fn push(
         &mut self,
         filter: Arc<SharedFilter>,
@@ -77,7 +81,8 @@ impl Leftovers {
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new();
         }
-        // A drop at a full group (`QUOTA_EXCEEDED`) has been counted already.
+        // Do not report a message that a full group refused (`QUOTA_EXCEEDED`) as dropped, because
+        // that drop has been counted already.
         let is_settled =
             matches!(outcome, Outcome::Held | Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         (!is_settled).then_some(DropReason::Offline)

@@ -1,8 +1,9 @@
-//! Stores the late messages of moved sessions in the session journal, so that they survive a
-//! restart.
+//! Journals late messages, so that they survive a restart. A late message arrives here for a
+//! session that has moved to another node, and must be forwarded there.
 //!
-//! A session may return before all its messages are forwarded, so they are stored under a separate
-//! name that no client ID can have. Messages that the sending node still holds are not stored.
+//! The session may move back before all of them are forwarded, so they are stored under a separate
+//! name that no client ID can have. Messages that are not yet acknowledged to the sending node are
+//! not stored, because that node still has them.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ impl Journal {
         Self(store)
     }
 
-    /// Replaces the stored filters, pending sources and messages of a moved session.
+    /// Replaces what the journal stores for a session that has moved to another node: its filters,
+    /// the nodes that may still send messages for it here, and the messages to forward to it.
     pub(super) fn keep<T>(
         &self,
         client_id: &str,
@@ -80,7 +82,8 @@ fn name_of(client_id: &str) -> Arc<str> {
     format!("{LATE_MESSAGES_MARK}{client_id}").into()
 }
 
-/// Encodes the pending source nodes in the `owner` field, which normally holds the principal.
+/// Builds session metadata that lists the nodes that may still send messages for the moved session.
+/// The list goes into the `owner` field, which normally holds the client's authenticated identity.
 fn meta(pending_sources: &HashSet<NodeId>) -> SessionMeta {
     let mut pending_sources: Vec<_> = pending_sources.iter().map(NodeId::to_string).collect();
     pending_sources.sort_unstable();

@@ -18,18 +18,23 @@ use crate::ports::{Retained, RetainedSource};
 
 /// Number of retained messages read from the replicated state at a time.
 const PORTION: usize = 256;
-/// How long a live message may wait for the lock on the retained store.
+/// How long the delivery of a live message may wait for the lock on the retained store, in order to
+/// send the topic's retained message first.
 const LOCK_WAIT: Duration = Duration::from_millis(5);
-/// Maximum number of a session's replays or subscriptions that a live message is compared with.
+/// Limit on the work per message: the maximum number of a session's replays or subscriptions whose
+/// filters are matched against the message's topic.
 const COMPARED_MAX: usize = 64;
-/// Limit on each of two per-session sets of topics: those replayed early because a live message
-/// arrived, and those whose replayed value may be newer than live messages still in transit.
+/// Maximum number of topics in each of two per-session sets: topics whose retained message was sent
+/// out of turn, to precede a live message, and topics whose replayed retained message may be newer
+/// than live messages that are still in transit.
 const REMEMBERED_MAX: usize = 100_000;
 /// Maximum number of times that a replay restarts because the session's queue overflowed during it.
 const RESTARTS_MAX: u8 = 2;
-/// Replays allowed per session beyond twice its subscription count, before duplicates are merged.
+/// Duplicate replays are removed once a session's pending replays exceed twice its number of
+/// subscriptions plus this number.
 const REPEATS_MAX: usize = 1_024;
-/// Payload bytes that are read from disk at a time for one session, plus one payload.
+/// A disk read for one session's replay stops adding retained payloads once it has this many bytes,
+/// so it exceeds the limit by at most one payload.
 const READ_BYTES: usize = 64 << 10;
 
 /// Everything that a session's replays read but do not own.
@@ -58,7 +63,7 @@ pub(crate) struct Actions {
 pub(crate) enum Next {
     /// Perform the actions, and take another step if the session has room.
     Continue(Actions),
-    /// Run this on a thread that may block, and pass the result to [`Replays::on_read`].
+    /// Run this disk read on a thread that may block, and pass the result to [`Replays::on_read`].
     Read(DiskRead),
     /// Pause the replay, and continue it in the next tick.
     Yield,
@@ -85,7 +90,8 @@ struct Replay {
     waiting: BTreeMap<Arc<str>, Retained>,
     /// The cursor of the next page of retained messages, or `None` after the last page.
     cursor: Option<usize>,
-    /// Topics whose stored value was sent early, before a live message on the same topic.
+    /// Topics whose retained message was sent out of turn, so that it precedes a live message on
+    /// the same topic. The replay must not send it again.
     early: HashSet<Arc<str>>,
     restarts_left: u8,
 }
@@ -115,7 +121,8 @@ impl Replay {
         }
     }
 
-    /// The payloads on disk among the next messages to send.
+    /// Returns a disk read for those of the next retained messages to send whose payloads are on
+    /// disk.
     fn next_on_disk(&self) -> DiskRead {
         let mut bytes = 0;
         let next = self.waiting.values().take_while(|retained| {
@@ -136,7 +143,8 @@ enum DiskReads {
     Background,
     /// A background disk read is in progress, and the replays wait for it.
     Pending,
-    /// The worker reads payloads itself, within its time budget, as the client is disconnecting.
+    /// The worker thread reads the payloads itself, within its time budget. Used while the client
+    /// is disconnecting.
     Blocking,
 }
 
@@ -145,7 +153,8 @@ enum DiskReads {
 pub(crate) struct Replays {
     /// The replays, ordered by the sequence number of their SUBSCRIBE.
     queue: VecDeque<Replay>,
-    /// Topics whose stored value is read again when the replay timer fires.
+    /// Topics whose retained message could not be sent yet, and is read again when the replay timer
+    /// fires.
     postponed: HashMap<TopicName, Terms>,
     ahead: HashMap<TopicName, (Ahead, Instant)>,
     has_timer: bool,
@@ -224,7 +233,7 @@ impl Replays {
         }
     }
 
-    /// Lets the replays of a SUBSCRIBE begin.
+    /// Allows the replays of the SUBSCRIBE with sequence number `subscribe` to start.
     pub(crate) fn release(&mut self, subscribe: u64) {
         let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
         let own = self.queue.range_mut(first..).take_while(|replay| replay.subscribe == subscribe);
@@ -261,8 +270,9 @@ impl Replays {
         }
     }
 
-    /// Requeues the postponed topics at the front, and removes the expired entries of `ahead`.
-    /// Returns whether the timer must be set again.
+    /// Queues a replay of each postponed topic before all other replays. Also forgets expired
+    /// entries of `ahead`, the topics whose replayed message may be newer than live messages in
+    /// transit. Returns whether the timer must be set again.
     pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
         self.ahead.retain(|_, (_, until)| now < *until);
         for (topic, terms) in self.postponed.drain() {
@@ -311,7 +321,7 @@ impl Replays {
         Next::Continue(Actions::default())
     }
 
-    /// Decides whether a stored value is sent, skipped or postponed.
+    /// Decides whether a retained message is sent to the session now, skipped, or read again later.
     fn decide(
         &mut self,
         context: &Context<'_>,
@@ -346,8 +356,10 @@ impl Replays {
         }
     }
 
-    /// Orders a live message against the replays. Returns the actions to perform before it is
-    /// delivered, or `None` if it must be skipped because the session already has a newer value.
+    /// Keeps a live message in order with the retained messages that are being replayed. Returns
+    /// the actions to perform before the live message is delivered, such as sending its topic's
+    /// retained message. Returns `None` to skip the live message, because the session has a newer
+    /// one already.
     pub(crate) fn precede(
         &mut self,
         context: &Context<'_>,
@@ -363,13 +375,15 @@ impl Replays {
             return None;
         }
         self.postponed.remove(&live.topic);
-        // A live retained message supersedes the stored value (see `RecentValues::judge`).
+        // If the live message is itself retained, do not send the topic's stored retained message
+        // first, because the live one supersedes it (see `RecentValues::judge`).
         let compared = if live.retain { 0 } else { self.queue.len().min(COMPARED_MAX) };
         Some((0..compared).filter_map(|at| self.take_early(context, at, live)).collect())
     }
 
-    /// Takes the stored value of a live message's topic, if replay number `at` has not reached that
-    /// topic yet. A payload on disk is read here, because the live message cannot wait.
+    /// Fetches the retained message of a live message's topic, to be sent first, if the replay at
+    /// index `at` has not reached that topic yet. A payload on disk is read on this thread, because
+    /// the live message cannot wait.
     fn take_early(&mut self, context: &Context<'_>, at: usize, live: &Message) -> Option<Actions> {
         let has_room = self.early_count < REMEMBERED_MAX;
         let replay =
@@ -389,7 +403,8 @@ impl Replays {
                     None => break,
                 }
             }
-            // The store stayed locked. Let the normal replay send the value, even if out of order.
+            // The retained store stayed locked. Leave this topic to the normal replay, although its
+            // retained message then arrives after the live message.
             replay.early.remove(live.topic.as_str());
             None
         };
@@ -411,7 +426,8 @@ fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
             return None;
         }
     };
-    // Storage time counts towards expiry [MQTT-3.3.2-6]. Use wall time, as it spans nodes.
+    // Count the time since the message was published towards its expiry [MQTT-3.3.2-6]. Use the
+    // wall clock, because the timestamp may come from another node.
     let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
     message.received = now.checked_sub(waited).unwrap_or(message.received);
     Some(message)

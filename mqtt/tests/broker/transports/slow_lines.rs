@@ -121,7 +121,7 @@ fn slow_upload_of_one_packet_causes_no_keep_alive_timeout() {
 }
 
 #[test]
-fn a_frozen_client_is_closed_although_its_kernel_acknowledges() {
+fn hung_client_is_disconnected_although_its_kernel_still_sends_tcp_acks() {
     let broker = TestBroker::start();
     let mut frozen = device(TcpStream::connect(broker.address()).unwrap(), "frozen");
     frozen.try_subscribe("t", 0).unwrap();

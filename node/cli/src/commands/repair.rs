@@ -47,7 +47,7 @@ struct Finding {
     dir: PathBuf,
     is_raft: bool,
     seen: Inspection,
-    /// The folder with the old files, if the log was rebuilt.
+    /// The folder to which the damaged log's files were moved, if the log was rebuilt.
     aside: Option<PathBuf>,
 }
 

@@ -69,7 +69,7 @@ fn emqx_4_keys_are_reported_with_their_replacements() {
 }
 
 #[test]
-fn listener_marked_for_deletion_stays_disabled() {
+fn listener_set_to_emqx_value_marked_for_deletion_is_disabled() {
     let text =
         "listeners.tcp.default = marked_for_deletion\nlisteners.ssl.default = marked_for_deletion";
     let config = check(text).unwrap_or_else(|found| panic!("{:#?}", lines(&found.errors))).config;

@@ -354,8 +354,8 @@ impl Remotes {
     }
 }
 
-/// Hard limit on the actors per remote (K6). Each may use two numbers: one for its current routes,
-/// one for those of its earlier incarnations.
+/// Hard limit on the actors per remote (K6). Each actor may occupy two slot numbers in the route
+/// table: one tags its current routes, the other those of its earlier incarnations.
 const ACTORS_MAX: u32 = 256;
 
 /// Switches an actor to a higher incarnation and marks its existing routes as stale (W-13).
@@ -371,8 +371,8 @@ fn start_incarnation(peer: &mut RemoteCluster, name: &Arc<str>, incarnation: Inc
         actor.stale_routes = std::mem::take(&mut actor.routes);
         return;
     };
-    // The previous incarnation ended before its sweep, so merge its routes into the existing stale
-    // set.
+    // The stale routes of an even earlier incarnation have not been removed yet, so add the routes
+    // of the incarnation that has just ended to them.
     let slot = actor.slot;
     actor.stale_routes += std::mem::take(&mut actor.routes);
     let mut filter_changes = Vec::new();

@@ -13,7 +13,7 @@ pub struct Will {
     pub topic: Arc<str>,
     /// Will delay interval; 0 = at once.
     pub delay_s: u32,
-    /// The encoded message; ≤ 64 KiB, which `mqtt` checks (L8).
+    /// The encoded will message. The `mqtt` crate ensures that it is at most 64 KiB (L8).
     pub message: Opaque,
 }
 
@@ -53,8 +53,8 @@ pub enum Handover {
     /// The previous owner transferred the full state and may delete its copy.
     Complete,
     /// The previous owner was unreachable, so only the data in the session directory was available.
-    /// The directory lists that node as an orphan until it has sent its queued messages to the new
-    /// owner ([`SessionCommand::OrphanDrained`]).
+    /// The directory remembers that node (as an "orphan") until it has sent the session's queued
+    /// messages to the new owner ([`SessionCommand::OrphanDrained`]).
     WithoutOwner,
 }
 
@@ -131,7 +131,7 @@ pub enum SessionCommand {
     /// Ends a session that the leader found to be expired. Ignored if the client has reconnected.
     Expire {
         client_id: Arc<str>,
-        /// The epoch the leader saw.
+        /// The session's epoch at the time when the leader found it expired.
         epoch: Epoch,
         /// The time of the expiry check, by the leader's clock.
         at_ms: Millis,
@@ -168,7 +168,8 @@ pub enum SessionReply {
         /// The subscriptions of the resumed session.
         subscriptions: Vec<Subscription>,
     },
-    /// The session belongs to another principal (A6). Nothing changed.
+    /// The claim was refused, because the session belongs to another authenticated identity (A6).
+    /// Nothing changed.
     PrincipalDiffers,
     /// The command was applied.
     Done,

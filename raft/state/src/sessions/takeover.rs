@@ -46,8 +46,8 @@ impl Sessions {
             at_ms: *at_ms,
         };
         let mut subscriptions = Vec::new();
-        // No second log entry is needed if there is no state to move or the state is already on the
-        // claiming node.
+        // Make the claimant the owner at once, without a separate `Installed` command, if there is
+        // no session state to move or that state is already on the claiming node.
         let installed = !session_present || previous.is_some_and(|owner| owner.node == *node);
         if session_present {
             subscriptions = self.get(client_id).map_or_else(Vec::new, |s| s.subscriptions.clone());
@@ -83,7 +83,8 @@ impl Sessions {
         let previous = session.owner;
         match &session.claim {
             Some(claim) if claim.holder.epoch == epoch => {}
-            // A duplicate command, or the claim needed no second step.
+            // The claimant is already the owner, so report success. Either this command is a
+            // duplicate, or the claim itself made it the owner.
             None if previous.epoch == epoch => return SessionReply::Done,
             _ => return SessionReply::Stale { current: session.newest_epoch() },
         }
@@ -135,8 +136,8 @@ impl Sessions {
         self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will });
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
-            // Cancel only wills that have a delay. The two times come from different nodes' clocks,
-            // and skew must not cancel an immediate will.
+            // Cancel only wills that have a delay. A will's due time and the claim's time come from
+            // different nodes' clocks, and skew must not cancel a will without a delay.
             let waits = |w: &PendingWill| w.will.delay_s > 0 && w.due_at_ms > claim.at_ms;
             if shard.wills.get(&(client_id.clone(), epoch)).is_some_and(waits) {
                 shard.take_will(client_id, epoch);

@@ -131,8 +131,8 @@ fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool
     names.into_iter().filter(differs).map(str::to_owned).collect()
 }
 
-/// Treats redaction placeholders as equal to the stored secrets. They occur in files made from a
-/// node's output.
+/// Treats a redaction placeholder in the desired link as equal to the secret that the node has
+/// stored. Placeholders occur in link files that were exported from a node.
 fn keep_redacted(want: &mut Value, body: &Value, present: &Value) {
     let (Some(body), Value::Object(want)) = (body.as_object(), want) else { return };
     for (name, given) in body {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn plan_skips_equal_links_and_lists_changed_fields() {
+    fn link_apply_skips_unchanged_links_and_lists_changed_fields() {
         let (a, b) = (wanted("a", json!({})), wanted("b", json!({ "username": "u" })));
         let existing = [present(&a, 3), present(&wanted("b", json!({ "pool_size": 3 })), 4)];
         let steps = plan(&[a, b, wanted("c", json!({}))], &existing, false, false);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_a_nodes_redacted_output_changes_nothing() {
+    fn applying_links_exported_with_redacted_secrets_changes_nothing() {
         let ssl = json!({ "enable": true, "keyfile": "k", "password": "of the key" });
         let secrets = json!({ "username": "u", "password": "p", "ssl": ssl });
         let existing = [present(&wanted("a", secrets), 1)];
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn password_is_resent_only_with_set_secrets() {
+    fn link_apply_resends_an_unchanged_password_only_with_the_set_secrets_flag() {
         let make = || wanted("a", json!({ "username": "u", "password": "p" }));
         let existing = [present(&make(), 1)];
         assert!(!plan(&[make()], &existing, false, false)[0].changes());
