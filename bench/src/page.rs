@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_run_replaces_only_its_own_section() {
+    fn benchmark_run_replaces_only_its_own_section_of_the_results_page() {
         let page = merge("# Benchmarks\n\nWords.\n", "q0", "old q0\n");
         let page = merge(&page, "q1", "old q1\n");
         assert!(

@@ -9,7 +9,7 @@ use crate::proxy::Cut;
 use crate::wire::Version;
 use crate::{across, compare, workload};
 
-/// Single-broker workloads that `compare` leaves out.
+/// Single-broker workloads to train with, in addition to those that `bench compare` runs.
 const SINGLE: [&str; 2] = ["q2", "wild"];
 /// Workloads of persistent sessions, clusters and links.
 const ACROSS: [&str; 13] = [

@@ -68,8 +68,9 @@ impl LinkContext {
         Login::ordinary(&self.link, self.state.status.server(), self.common.packet_bytes_max)
     }
 
-    /// Calls [`LinkBuffer::fetch`] within the link's volume cap. Clears the retain flag of a
-    /// message that a later one has superseded, since the later one may already be at the remote.
+    /// Takes the next messages to send with [`LinkBuffer::fetch`], within the link's volume cap.
+    /// Clears the retain flag of a message if its topic has a newer retained message, so that it
+    /// cannot overwrite the newer one at the remote.
     pub(crate) fn fetch(
         &self,
         buffer: &Mutex<LinkBuffer>,

@@ -18,7 +18,8 @@ pub struct Event {
     pub at: SystemTime,
     /// The part of the link that changed: `replication` or `forwarding`.
     pub part: &'static str,
-    /// The name of the replication actor, or the number of the connection.
+    /// Who changed state: the name of the actor that sends routes to the remote, or the number of
+    /// the connection that forwards messages.
     pub who: String,
     /// The new state.
     pub state: &'static str,
@@ -36,7 +37,8 @@ pub(crate) struct Events {
 #[derive(Debug)]
 struct Failure {
     how: (&'static str, Option<ReasonWord>),
-    /// The intermediate states of the next attempt, whose result is not known yet.
+    /// The state changes of the reconnect attempt after this failure. They are recorded only if
+    /// that attempt ends differently.
     attempt: Vec<Event>,
 }
 

@@ -19,8 +19,8 @@ const DESCRIPTORS_RESERVED: u64 = 131_072;
 pub(crate) fn reserve_descriptors() {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
     if let Ok(last) = i32::try_from(limit.min(DESCRIPTORS_RESERVED).saturating_sub(1)) {
-        // The table keeps its size after the duplicate is closed. A failure only makes the node
-        // slower.
+        // Grow the table by duplicating stderr to a high descriptor number; it keeps its size after
+        // the duplicate is closed. Ignore a failure, which only makes the node slower.
         let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last);
     }
 }

@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_accesses_count_but_methods_and_strings_do_not() {
+    fn checker_counts_field_accesses_as_uses_but_not_method_calls_or_strings() {
         let text = "fn f(c: C) { c.a.b(\"d\"); let C { e, .. } = c; }";
         let names = ["a", "e"].map(str::to_owned);
         assert_eq!(accessed(text).expect("the text is valid"), HashSet::from(names));
     }
 
     #[test]
-    fn only_setting_declarations_are_parsed() {
+    fn checker_parses_setting_declarations_but_not_enum_variants_or_comments() {
         let line = "        \"max_clientid_len\" => max_clientid_len_bytes: u32 = 65_535,";
         let found = Some(("max_clientid_len".to_owned(), "max_clientid_len_bytes".to_owned()));
         assert_eq!(setting(line), found);

@@ -49,7 +49,8 @@ impl Stream {
     }
 }
 
-/// The xkill load. Connections `0..PAIRS` publish, and the next `PAIRS` connections subscribe.
+/// The clients of the node-kill benchmark (xkill). Connections `0..PAIRS` publish, and the next
+/// `PAIRS` connections subscribe.
 struct KillLoad {
     version: Version,
     clients: Reconnecting,
@@ -136,7 +137,8 @@ impl Scenario for KillLoad {
             }
             Packet::Ack { kind: 4, id } => {
                 let stream = &mut self.streams[index];
-                // Packet IDs wrap after 65,535 messages, but no publisher sends that many here.
+                // The message number is the packet ID minus 1, as no publisher sends enough to
+                // wrap.
                 let number = usize::from(id) - 1;
                 if stream.open.remove(&number).is_some() {
                     stream.acknowledged[number] = true;
@@ -152,7 +154,7 @@ impl Scenario for KillLoad {
                     }
                 }
             }
-            // A DISCONNECT. `on_close` handles the close that follows.
+            // Ignore a DISCONNECT; `on_close` handles the close that follows.
             Packet::Other(_) => {}
             other => bail!("unexpected packet {other:?} on connection {index}"),
         }
@@ -206,8 +208,8 @@ fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, Kil
     Ok((net, load))
 }
 
-/// Runs the load against any brokers while `fault` runs in another thread. The fault is not undone
-/// afterwards.
+/// Runs the publishers and subscribers against the given brokers, which need not be SpanMQ, while
+/// `fault` runs in another thread. The fault is not undone afterwards.
 pub(super) fn during(
     servers: Vec<SocketAddr>,
     version: Version,

@@ -96,8 +96,8 @@ impl World {
         }
     }
 
-    /// Adds or removes a random subscription. Proposes the change unless a full announcement is
-    /// pending.
+    /// Adds or removes a random subscription. Proposes the change, unless the node has to propose
+    /// its full set of routes anyway.
     fn change(&mut self, node: u64) -> Result<(), String> {
         let filter = self.random.random_range(0..FILTERS);
         let wants = self.nodes.entry(node).or_default();
@@ -114,7 +114,7 @@ impl World {
         self.propose(node, RouteCommand::RouteBatch { node, incarnation, changes })
     }
 
-    /// Proposes the node's full set of routes, in parts of three.
+    /// Proposes the node's full set of routes, with up to three routes per command.
     fn announce(&mut self, node: u64) -> Result<(), String> {
         let wants = self.nodes.entry(node).or_default();
         let (incarnation, filters) = (wants.incarnation, wants.filters.clone());
@@ -144,8 +144,8 @@ impl World {
         self.propose(node, RouteCommand::NodeGone { node, incarnation })
     }
 
-    /// Appends a command to the log and applies it on the proposer's replica. A refusal schedules a
-    /// full announcement.
+    /// Appends a command to the log and applies it on the proposer's replica. If it is refused,
+    /// marks the node as having to propose its full set of routes again.
     fn propose(&mut self, node: u64, command: RouteCommand) -> Result<(), String> {
         self.log.push(Batch::new(vec![Command::Route(command)]));
         let replies = self.apply(node as usize - 1, usize::MAX)?;

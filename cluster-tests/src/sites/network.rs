@@ -11,9 +11,11 @@ use crate::harness::{Fault, FaultProxy};
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 pub(super) enum Network {
-    /// A bridge in the suite's own namespace, and a firewalled namespace for each site.
+    /// A Linux network bridge in the test suite's network namespace, and a firewalled namespace for
+    /// each site.
     Namespaces,
-    /// A proxy in front of each hub node; this needs no privileges.
+    /// Sites reach each hub node through a fault-injecting proxy on loopback. Unlike network
+    /// namespaces, this needs no privileges.
     Loopback(Vec<FaultProxy>),
 }
 
@@ -60,7 +62,8 @@ pub(super) fn address_of(number: u16) -> Ipv4Addr {
     Ipv4Addr::from(HUB.to_bits() + 1 + u32::from(number))
 }
 
-/// Connects the namespace of this process to the bridge of its parent.
+/// Connects the network namespace of this site's process to the network bridge in the namespace of
+/// its parent process.
 pub(super) fn plug_in(number: u16) -> Result<()> {
     let (suite, own) = (std::os::unix::process::parent_id(), address_of(number));
     shell(&format!(

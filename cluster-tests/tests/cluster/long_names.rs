@@ -112,7 +112,8 @@ fn retained_messages_with_long_topics_expire() -> anyhow::Result<()> {
         assert!(client.finish_publish(id, 1)? < 0x80);
     }
     wait_for_gauge(node, "spanmq_retained_messages", COUNT)?;
-    // After the restart, the first clean-up finds all retained messages expired at once.
+    // Restart with a short clean-up interval, so that one clean-up has to delete all the expired
+    // retained messages at once.
     node.stop()?;
     node.write_config(&clearing("2s"))?;
     node.start()?;

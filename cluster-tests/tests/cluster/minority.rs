@@ -29,7 +29,7 @@ fn alone(name: &str, minority: &str) -> anyhow::Result<(Cluster, Client, Client)
 #[test]
 fn a_strict_node_without_a_majority_refuses_qos_1() -> anyhow::Result<()> {
     let (_cluster, _subscriber, mut publisher) = alone("strict", "strict")?;
-    // Retry, because the node's lease may still be valid for a moment.
+    // Retry until the publish is refused, because the node's lease may still be valid for a moment.
     eventually(SETTLE, || {
         let code = publisher.publish("t", b"x", 1)?;
         anyhow::ensure!(code == 0x83, "{code:#x}");

@@ -180,7 +180,7 @@ fn demo_reports_unmet_system_requirements_in_one_line() -> anyhow::Result<()> {
     assert!(shell("export TMPDIR=/nowhere", "")?.contains("/nowhere"));
     let mut small = Terminal::start(&binary, &["demo"], &[], (60, 12))?;
     assert_eq!(small.wait_exit(STEP_TIMEOUT)?.code(), Some(1));
-    // The last output may reach the terminal shortly after the process has exited.
+    // Poll, because the last output may reach the terminal after the process has exited.
     eventually(STEP_TIMEOUT, || {
         let printed = small.text();
         anyhow::ensure!(printed.contains("60x12") && printed.contains("--plain"), "{printed}");

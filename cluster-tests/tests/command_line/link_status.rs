@@ -22,7 +22,8 @@ fn says(node: &Node, words: &str, parts: &[&str]) -> anyhow::Result<String> {
 #[test]
 fn link_status_reflects_the_live_nodes_when_one_is_down() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::default(), 3, 1, &["t"])?;
-    // Kill the node whose name sorts first: the REST API shows its reason as the link's reason.
+    // Kill the node whose name sorts first, because the REST API reports that node's failure reason
+    // for the whole link.
     a.nodes[0].kill();
     link_becomes(&a, "b", |link| link["status"] == "inconsistent")?;
     let (gone, node) = (&a.nodes[0].options.name, &a.nodes[1]);

@@ -260,7 +260,8 @@ fn kill_each_node(a: &mut Cluster, b: &mut Cluster, load: &Load) -> anyhow::Resu
     Ok(())
 }
 
-// W-33: a refusal is final, so a node must not refuse link messages before it has loaded its links.
+// W-33: the sender does not retry a refused message, so a starting node must not refuse link
+// messages just because it has not loaded its links yet.
 #[test]
 fn starting_remote_does_not_refuse_buffered_messages() -> anyhow::Result<()> {
     let (a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -335,7 +336,8 @@ fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> any
             Ok(())
         })
     };
-    // Establish the connection between the nodes first; a peer that never connected counts as down.
+    // Send one message first, so that the remote's nodes connect to each other before one is
+    // frozen. A peer that never connected would count as down.
     publish(0..1)?;
     assert_eq!(keeper.payload()?.first(), Some(&0));
     b.nodes[1].signal(Signal::SIGSTOP)?;
@@ -347,7 +349,8 @@ fn link_messages_spooled_for_a_slow_peer_keep_their_order_after_a_crash() -> any
         anyhow::ensure!(bytes > 9 * PAYLOAD_BYTES as u64, "{bytes} bytes in the spools");
         Ok(())
     })?;
-    // Give the node time to acknowledge over the link, but not to declare the frozen node down.
+    // Wait long enough for the receiving node to acknowledge the messages over the link, but not so
+    // long that it declares the frozen node down.
     std::thread::sleep(Duration::from_millis(500));
     b.nodes[0].kill();
     b.nodes[1].signal(Signal::SIGCONT)?;

@@ -58,7 +58,8 @@ fn publish(node: &Node, payload: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The first `count` sessions have kept their message, and their subscription still works.
+/// Checks that each of the first `count` sessions still has its queued message and a working
+/// subscription.
 fn sessions_are_kept(node: &Node, count: usize) -> Result<()> {
     publish(node, b"after")?;
     for index in 0..count {
@@ -101,8 +102,8 @@ fn moved(node: &Node, to: SocketAddr, dial_map: &str) -> Result<Node> {
     Node::new(&dir, options)
 }
 
-/// Kills all nodes and assigns them `addresses`, with a dial map from `key(node)` to the new
-/// address.
+/// Kills all nodes and assigns them `addresses`. Gives them a `--dial-map` file that maps
+/// `key(node)`, the node's name or old address, to its new address.
 fn readdress(
     nodes: &mut [Node],
     addresses: [SocketAddr; 3],
@@ -133,7 +134,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[test]
-fn dial_map_is_needed_only_once_when_all_members_change_address() -> Result<()> {
+fn dial_map_flag_is_needed_only_for_the_first_start_after_all_addresses_change() -> Result<()> {
     let (_dir, mut old) = cluster_with_sessions(3)?;
     let mut nodes = readdress(&mut old, new_addresses()?, by_address)?;
     start_together(&mut nodes)?;
@@ -160,7 +161,7 @@ fn majority_at_new_addresses_works_before_the_last_member_starts() -> Result<()>
 }
 
 #[test]
-fn members_with_swapped_addresses_reconnect_with_a_dial_map_by_name() -> Result<()> {
+fn members_with_swapped_addresses_reconnect_given_a_map_from_names_to_addresses() -> Result<()> {
     let (_dir, mut old) = cluster_with_sessions(3)?;
     let swapped = [1, 2, 0].map(|index| old[index].addresses().cluster);
     let mut nodes = readdress(&mut old, swapped, by_name)?;
@@ -170,7 +171,7 @@ fn members_with_swapped_addresses_reconnect_with_a_dial_map_by_name() -> Result<
 }
 
 #[test]
-fn a_dial_map_does_not_let_a_clone_replace_a_running_member() -> Result<()> {
+fn copy_of_a_data_folder_cannot_replace_a_running_member_even_with_dial_map_flag() -> Result<()> {
     let (dir, mut old) = cluster_with_sessions(3)?;
     let mut nodes = readdress(&mut old, new_addresses()?, by_address)?;
     copy(&dir.path().join("n3"), &dir.path().join("clone"))?;
@@ -187,7 +188,7 @@ fn a_dial_map_does_not_let_a_clone_replace_a_running_member() -> Result<()> {
 #[test]
 fn recovering_the_most_up_to_date_survivor_rebuilds_the_cluster() -> Result<()> {
     let (dir, mut nodes) = cluster_with_sessions(3)?;
-    // The first node is lost permanently, and the second member misses the last write.
+    // Make `nodes[1]` miss the last write, and then destroy `nodes[0]` permanently.
     nodes[1].stop()?;
     write(&nodes[2], 1)?;
     nodes[0].kill();

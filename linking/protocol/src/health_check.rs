@@ -14,19 +14,20 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-/// How long the remote may take to connect back before that is a fault. It retries every 5 s.
+/// How long the remote may take to open its own link connection to this cluster before a fault is
+/// reported. The remote tries to connect every 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// If forwarded messages find no subscriber for this long, it is not just a race with an
 /// unsubscribe, and the handshake is repeated.
 const UNWANTED_MAX: Duration = Duration::from_secs(5);
-/// Delay before a "not authorized" PUBACK is reported as a fault, because the repeated handshake
-/// may give a more precise reason.
+/// Delay before the remote's "not authorized" PUBACK is reported as a fault. Meanwhile the link
+/// repeats its handshake, whose response may give a more precise reason.
 const FORBIDDEN_MAX: Duration = Duration::from_secs(5);
 /// How long a "not authorized" fault is shown after the last refused message, unless the remote
 /// accepts a message earlier.
 const FORBIDDEN_SHOWN: Duration = Duration::from_secs(60);
-/// Minimum interval between repeated handshakes. It doubles while they find no problem, because
-/// each may cause a full route bootstrap.
+/// Minimum interval between the handshakes that the health check repeats to diagnose a link. The
+/// interval doubles while they find no problem, because each may make the link resend all routes.
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
@@ -35,7 +36,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub struct AckCounts {
     /// Messages that the remote delivered to a subscriber.
     pub taken: u64,
-    /// Messages without a subscriber at the remote, although one of its routes matched.
+    /// Messages that matched a route announced by the remote, but found no subscriber there.
     pub unwanted: u64,
     /// Messages that the remote refused as not authorized.
     pub forbidden: u64,
@@ -44,7 +45,8 @@ pub struct AckCounts {
 /// The inputs of one health check of a link.
 #[derive(Debug, Clone, Copy)]
 pub struct HealthSignals {
-    /// Our replication actor is connected, and the remote has accepted its handshake.
+    /// Whether this node's connection for sending routes to the remote is up, and the remote has
+    /// accepted its handshake.
     pub online: bool,
     /// At least one actor of the remote is alive in this cluster, so the reverse direction works.
     pub heard: bool,
@@ -76,7 +78,8 @@ pub struct Checkup {
     /// Since when forwarded messages have found no subscriber. Reset by a delivery or a new
     /// handshake.
     unwanted_since: Option<Instant>,
-    /// Times of the first and the last refusal since the remote last accepted a message.
+    /// Times of the first and the last "not authorized" PUBACK since the remote last accepted a
+    /// message.
     forbidden: Option<(Instant, Instant)>,
     asked_at: Option<Instant>,
     pause: Duration,
@@ -88,7 +91,8 @@ impl Checkup {
         let HealthSignals { online, heard, answers } = signs;
         let before = std::mem::replace(&mut self.before, answers);
         if !online {
-            // While the link is offline, its connection attempts report a more precise reason.
+            // Reset the check and report no fault while the link is offline, because its connection
+            // attempts report a more precise reason.
             *self = Checkup { before: answers, asked_at: Some(now), ..Checkup::default() };
             return Finding::default();
         }

@@ -25,17 +25,20 @@ const SUSPECT_TOPICS_MAX: usize = 100;
 /// Maximum number of topics for which the direction (sent or received) of the last retained message
 /// is tracked; above it, the map is cleared and all topics are compared.
 const DIRECTIONS_MAX: usize = 100_000;
-/// After this many consecutive disconnects of the link during a trial login of the retained-message
-/// reader, that login counts as the cause. A single one may be a network failure.
+/// If the link disconnects this many times in a row just when the second connection, which reads
+/// the remote's retained messages, logs in, then that login counts as the cause. A single
+/// disconnect may be a network failure.
 const DISPLACED_MAX: u32 = 2;
 
-/// `retained_sync` in the status of a link: the running comparison, or else the last one.
+/// `retained_sync` in the status of a link: the progress of the running comparison of local and
+/// remote retained messages, or else the result of the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct SyncReport {
     pub state: SyncState,
     /// Number of topics whose retained value the remote has sent.
     pub received: u64,
-    /// Number of values that were stored or deleted here, or sent to the remote.
+    /// Number of differing retained messages that were repaired: stored or deleted in this cluster,
+    /// or sent to the remote.
     pub repaired: u64,
 }
 
@@ -45,15 +48,17 @@ pub enum SyncState {
     #[default]
     Comparing,
     Complete,
-    /// The comparison was interrupted, or the remote omitted values. A warning says which.
+    /// The comparison of retained messages was interrupted, or the remote did not send all of them.
+    /// A warning in the link's status says which.
     Incomplete,
 }
 
-/// Determines whether the retained-message reader can log in while an MQTT link is connected.
+/// Determines whether the *reader*, a second connection that fetches the remote's retained
+/// messages, can log in without disconnecting the MQTT link.
 ///
 /// Some remotes derive the client ID from the login. There the reader's clean session would wipe
-/// the link's session and its queued messages. So each link connection, identified by its start
-/// time, must first survive a trial: a login of the reader that resumes any existing session.
+/// the link's session and its queued messages. So the reader first makes a trial login without a
+/// clean start, once for each link connection (identified by its start time).
 #[derive(Debug, Default)]
 pub struct Trials {
     verdict: Option<(SystemTime, Reading)>,
@@ -70,8 +75,9 @@ pub enum Reading {
 impl Trials {
     pub fn reading(&mut self, connection: SystemTime) -> Reading {
         if self.displaced >= DISPLACED_MAX {
-            // Trial logins of the retained-message reader kept disconnecting the link, so skip it
-            // for one connection. Later ones retry, as the remote may have been reconfigured.
+            // Logins of the connection that reads retained messages kept disconnecting the link, so
+            // allow none until the link reconnects. Then try again, as the remote may have been
+            // reconfigured.
             self.verdict.get_or_insert((connection, Reading::Displaces));
         }
         self.verdict.filter(|(of, _)| *of == connection).map_or(Reading::Untried, |(_, it)| it)
@@ -92,21 +98,24 @@ pub struct Value<'a> {
     pub written_ms: Option<u64>,
 }
 
-/// Where the local value came from.
+/// Where this cluster's retained message for a topic came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Provenance {
     ThisLink,
-    /// The value was published by a local client, or arrived over a link with `transit`.
+    /// The retained message was published by a local client, or arrived over another link whose
+    /// `transit` setting allows forwarding it.
     Here,
-    /// The value arrived over another link, whose messages are not forwarded further.
+    /// The retained message arrived over another link, whose messages may not be forwarded to
+    /// further links.
     OtherLink,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repair {
-    /// Store the remote's value, or delete ours if the remote has none.
+    /// Store the remote's retained message in this cluster, or delete the local one if the remote
+    /// has none.
     Take,
-    /// Send our value to the remote.
+    /// Send this cluster's retained message to the remote.
     Give,
 }
 
@@ -134,8 +143,8 @@ pub fn repair(
         return Some(Repair::Take);
     };
     let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
-    // A value missing at the remote never deletes one written here: the remote may have lost its
-    // data.
+    // If the remote has no retained message, keep the local one, because the remote may have lost
+    // its data.
     match theirs {
         Some(theirs) if is_mirror || theirs.written_ms.is_none() || rank(theirs) > rank(ours) => {
             Some(Repair::Take)
@@ -144,7 +153,7 @@ pub fn repair(
     }
 }
 
-/// The topics that the next comparison covers.
+/// The topics whose retained messages are compared with the remote's in the next comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     All,
@@ -164,7 +173,8 @@ pub enum Direction {
     Out,
 }
 
-/// Collects the topics whose retained values may differ although no message was lost.
+/// Collects the topics whose retained messages must be compared with the remote's, because the two
+/// sides may differ even though the link lost no message.
 #[derive(Debug, Default)]
 pub struct SuspectTopics {
     directions: HashMap<Arc<str>, Direction>,
@@ -237,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn send_only_topic_never_adopts_the_remote_value() {
+    fn send_only_topic_never_adopts_the_remotes_retained_message() {
         let link = link(json!({ "retained": "sync", "send": ["up/#"] }));
         let value = |payload, written_ms| Value { payload, written_ms };
         let ours = Some((value(b"1", Some(5)), Provenance::Here));
@@ -252,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn trial_logins_pause_after_two_disconnects_and_resume_later() {
+    fn retained_reader_logins_pause_after_disconnecting_the_link_twice_and_resume_later() {
         use Reading::{Displaces, Safe, Untried};
         let (mut trials, mut connection) = (Trials::default(), UNIX_EPOCH);
         let lines = [false, true, false, true];

@@ -1,8 +1,8 @@
-//! The upstream half of route replication: handles a remote's control packets on one inbound
-//! connection.
+//! The receiving side of route replication: handles a remote's handshakes, route batches and
+//! heartbeats on one inbound connection.
 //!
 //! Decides the handshake checks and their order (W-21), protocol errors (W-25), valid response
-//! topics (W-27) and identity. Actors and routes live in the replicated state machine: a
+//! topics (W-27) and identity. Remote actors and their routes live in the Raft state: a
 //! command proposes a change, its outcome returns as an event, and only then is the packet
 //! acknowledged.
 
@@ -17,7 +17,8 @@ use crate::message::RouteOp;
 use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 
-/// Identifies the inbound PUBLISH that a command belongs to; chosen by the shell.
+/// Identifies the inbound PUBLISH that a command belongs to. The calling I/O code chooses the
+/// value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublishToken(pub u64);
 
@@ -26,7 +27,8 @@ pub struct PublishToken(pub u64);
 pub struct LinkFacts {
     pub enabled: bool,
     pub inbound: InboundRule,
-    /// The principal with which the remote's live actors authenticated, if there are any.
+    /// The authenticated identity of the remote actors that are alive for this link, if there are
+    /// any.
     pub holder: Option<Principal>,
 }
 
@@ -34,9 +36,9 @@ pub struct LinkFacts {
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct RoutePublish {
     pub token: PublishToken,
-    /// The cluster name in the topic, which the publisher claims to be.
+    /// The cluster name in the topic. The publisher claims to belong to this cluster.
     pub cluster: String,
-    /// The link to that cluster; `None` if no link has this name.
+    /// The link to the cluster named in the topic; `None` if no link has this name.
     pub link: Option<LinkFacts>,
     #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
@@ -74,7 +76,7 @@ pub enum InitOutcome {
     LinkDisabled,
     /// The remote has reached its limit on the number of actors (K6).
     TooManyActors,
-    /// The remote's name is bound to a different principal.
+    /// Actors of this remote are already registered under a different authenticated identity.
     HeldByOther,
     NoQuorum,
 }
@@ -85,7 +87,8 @@ pub enum RoutesOutcome {
     Applied {
         invalid: u32,
     },
-    /// The stored incarnation is not this connection's (W-16), or the link was deleted.
+    /// The batch was refused: the remote actor's stored incarnation differs from the one in this
+    /// connection's handshake (W-16), or the link was deleted.
     Stale,
     /// The remote has reached its route limit; nothing was applied (K6).
     OverCap,

@@ -63,12 +63,13 @@ pub(crate) struct LinkBuffer {
     generation: u64,
     last_log_id: u16,
     finished: VecDeque<LogName>,
-    /// Messages evicted or replaced while in flight. If the remote still acknowledges one, it
-    /// counts as sent instead of dropped.
+    /// Messages that were dropped from the buffer (for space, or for a newer one on the same topic)
+    /// while in flight. If the remote still acknowledges one, it counts as sent instead of dropped.
     dropped_in_flight: HashMap<u64, Dropped>,
-    /// Fetch counter for the round robin among classes of equal priority.
+    /// Counts the fetches from the buffer, so that classes of equal priority take turns.
     turn: u64,
-    /// When the send order last changed (start, class change or sealed log), in Unix milliseconds.
+    /// The last time from which newer messages may overtake older ones, in Unix milliseconds: the
+    /// buffer was opened, its classes changed, or a class began to send new messages first.
     reordered_ms: u64,
     pace: Pace,
     drain: Drain,
@@ -172,8 +173,9 @@ impl LinkBuffer {
         }
     }
 
-    /// Redistributes the lanes over `connections` connections and marks all messages as unfetched.
-    /// Returns the generation that the new connections must pass to `fetch`.
+    /// Redistributes the lanes over `connections` connections, and makes all unacknowledged
+    /// messages available for sending again. Returns the generation number that the new connections
+    /// must pass to `fetch`.
     pub(crate) fn rewind(&mut self, connections: usize) -> u64 {
         self.connections = connections;
         self.logs_mut().for_each(|log| log.queue.rewind(connections));
@@ -198,8 +200,9 @@ impl LinkBuffer {
         }
     }
 
-    /// Called when the link resumes sending after an outage. Seals the backlog of each `live_first`
-    /// class, so that new messages overtake it.
+    /// Called when the link resumes sending after an outage. Each `live_first` class closes its log
+    /// of delayed messages to further appends, so that new messages go to a new log and are sent
+    /// first.
     pub(crate) fn resumed(&mut self) {
         let now_ms = wall_ms();
         for class in &mut self.classes {
@@ -274,8 +277,8 @@ impl LinkBuffer {
     pub(crate) fn maintain(&mut self) {
         self.drain.sample(Instant::now());
         if self.classes.len() > 1 {
-            // Expire messages here too, since a low-priority class may not be fetched for a long
-            // time.
+            // Drop expired messages here and not only when sending, since a low-priority class may
+            // not get to send for a long time.
             let (max_age, now_ms) = (&self.config.max_age, wall_ms());
             self.classes.iter_mut().for_each(|class| class.drop_expired(max_age, now_ms));
         }
@@ -288,7 +291,8 @@ impl LinkBuffer {
         self.classes.extract_if(1.., is_gone).for_each(|class| self.counted.add(&class.counted));
     }
 
-    /// Marks the logs as cleanly closed, so that the next start reports a truncated one as corrupt.
+    /// Marks the logs as cleanly closed. If such a log is truncated at the next start, that is
+    /// reported as corruption instead of as a write interrupted by a crash.
     pub(crate) fn finish(&mut self) {
         self.maintain();
         self.logs_mut().for_each(Log::close);

@@ -37,8 +37,8 @@ pub(crate) struct Acknowledgement(pub(super) [u8; 4]);
 pub(crate) struct Offers {
     pub(crate) reads_compact: bool,
     pub(crate) reads_bundles: bool,
-    /// The remote is a hub that accepts backlog reports from this cluster, which is one of its
-    /// sites.
+    /// Whether the remote is this cluster's hub, and accepts reports of how many messages wait in
+    /// the link's buffer.
     pub(crate) reads_reports: bool,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
@@ -69,12 +69,14 @@ pub(crate) enum Packet {
     ConnAck(Remote, Offers),
     /// A received message, or the reason why it is unusable, with the acknowledgement to send.
     Publish(Result<Box<MessageRecord>, Reason>, Option<Acknowledgement>),
-    /// PUBREC, PUBREL or PUBCOMP of a QoS 2 flow left unfinished by an earlier client with this ID.
+    /// PUBREC, PUBREL or PUBCOMP of a QoS 2 flow that an earlier connection with the link's client
+    /// ID left unfinished, with the reply to send, if any.
     Leftover(Option<Acknowledgement>),
     PubAck {
         id: NonZeroU16,
         code: ReasonCode,
-        /// One reason code per message of a multi-message PUBLISH; present only if they differ.
+        /// If the acknowledged PUBLISH bundled several messages (a SpanMQ extension): one reason
+        /// code per message. `None` if all have the same code.
         codes: Option<String>,
     },
     /// SUBACK or UNSUBACK.
@@ -373,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_web_server_is_recognised_by_its_first_byte() {
+    fn http_response_from_the_remote_is_reported_as_not_mqtt() {
         let mut packets = Packets::new(Variant::V5, "remote".into(), 100);
         packets.bytes.extend_from_slice(b"HTTP/1.1 400");
         assert_eq!(packets.next().unwrap_err().word, ReasonWord::NotMqtt);

@@ -21,7 +21,8 @@ pub(crate) fn check(ssl: &SslConfig) -> Result<(), Reason> {
     if ssl.enable { client_config(ssl).map(|_| ()) } else { Ok(()) }
 }
 
-/// The TLS configuration for one connection, and a flag that its handshake sets.
+/// The TLS configuration for one connection, and a flag that shows after the handshake whether the
+/// remote requested a client certificate.
 pub(super) struct Prepared {
     pub(super) config: Arc<ClientConfig>,
     /// Set when the remote requests a client certificate.

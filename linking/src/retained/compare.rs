@@ -17,10 +17,12 @@ use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
 use super::repair::Repairs;
 use crate::context::LinkContext;
 
-/// Overhead counted for each retained message, in addition to its topic and payload.
+/// Bytes counted against the retained storage limit for each received message, in addition to its
+/// topic and payload.
 const RECORD_BYTES: u64 = 64;
 
-/// The state of one comparison. It survives reconnects: after an error, [`Self::run`] resumes it.
+/// The state of one comparison of this cluster's retained messages with the remote's. It survives
+/// reconnects: after an error, [`Self::run`] resumes it.
 pub(super) struct Comparison {
     context: Arc<LinkContext>,
     scope: Scope,
@@ -30,9 +32,9 @@ pub(super) struct Comparison {
     /// Whether the remote may have lost its retained messages. If so, local values are also sent
     /// for topics that cannot be compared because the remote denies the subscription.
     is_remote_new: bool,
-    /// Size and topic of the smallest retained message received. It is requested again after each
-    /// batch of exact-topic subscriptions, so that its arrival marks the end of the batch's
-    /// results.
+    /// Payload size and topic of the smallest retained message received from the remote. This topic
+    /// is subscribed to again at the end of each batch of exact-topic subscriptions, so that its
+    /// message marks the end of the batch's results.
     sentinel: Option<(usize, String)>,
     /// Whether wildcard subscriptions have returned any retained message.
     answers_wildcards: bool,
@@ -40,15 +42,16 @@ pub(super) struct Comparison {
     /// wildcard one, which proves that its wildcard results are incomplete.
     left_out: Option<String>,
     is_prompt: bool,
-    /// Remaining bytes of this cluster's retained storage limit. Receiving more fails the
-    /// comparison.
+    /// How many more bytes of retained messages the remote may send before their total exceeds this
+    /// cluster's retained storage limit, which fails the comparison.
     bytes_left: u64,
 }
 
-/// A comparison that has ended early.
+/// The error of a comparison of retained messages that stopped before it was complete.
 pub(super) struct Interrupted {
     pub(super) reason: Reason,
-    /// Whether the next attempt will request less, and can therefore start without the retry delay.
+    /// Whether the next attempt will put less load on the remote with its subscriptions, and can
+    /// therefore start without the retry delay.
     pub(super) has_adapted: bool,
 }
 
@@ -101,7 +104,8 @@ impl Comparison {
         self.repairs.done
     }
 
-    /// Runs or resumes the comparison. Returns a reason if local values may still be missing.
+    /// Runs or resumes the comparison. Returns `Ok(Some(reason))` if it finished, but this cluster
+    /// may still lack some of the remote's retained messages.
     pub(super) async fn run(&mut self) -> Result<Option<Reason>, Interrupted> {
         self.report(SyncState::Comparing);
         self.repairs.begin();
@@ -145,8 +149,9 @@ impl Comparison {
         Ok(())
     }
 
-    /// Reads as many filters as the subscription limit allows, one at a time, so that each has the
-    /// remote's session queue to itself. Returns false if no filters were left.
+    /// Fetches the remote's retained messages for as many filters as its subscription limit allows.
+    /// Subscribes to one filter at a time, so that their results do not overflow the session's
+    /// queue at the remote. Returns false if no filters were left.
     async fn read_filters(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
         let filters = self.plan.next(if reader.is_prompt { 1 } else { usize::MAX });
         let mut cut_short = Vec::new();
@@ -231,8 +236,8 @@ impl Comparison {
         let denied_before = self.plan.denied.len();
         let is_over_quota = self.note_refusals(reader);
         let is_open = |it: &Reader<'_>| names.iter().any(|name| it.expected.contains(name));
-        // Skip the long wait for a rate-limited remote if the wildcard reads already returned
-        // nothing.
+        // A remote that rate-limits retained messages needs a long wait for them. Skip that wait in
+        // a full comparison that has no retained message to use as an end marker.
         let may_pause = !reader.is_prompt && (self.sentinel.is_some() || !self.is_full());
         if may_pause && !is_over_quota {
             let is_marked = |it: &Reader<'_>| {
@@ -300,7 +305,8 @@ impl Sink for Comparison {
             if self.sentinel.as_ref().is_none_or(|(bytes, _)| value.payload.len() < *bytes) {
                 self.sentinel = Some((value.payload.len(), value.topic.to_string()));
             }
-            // Only a value that came from the remote proves that the wildcard results omitted it.
+            // Record a topic as omitted from the wildcard results only if the link receives that
+            // topic and, if wildcards returned anything, its local value came from the remote.
             let is_evidence = self.is_by_name && self.is_full() && !self.is_prompt;
             if is_evidence
                 && self.left_out.is_none()

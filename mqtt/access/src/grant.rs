@@ -8,8 +8,9 @@ use serde_json::Value;
 use crate::acl::{Acl, BadClientAcl, Decision};
 use crate::client::{Action, ClientInfo};
 
-/// A hidden client attribute with the time at which the client loses its permissions. It is an
-/// attribute because the serialized form cannot gain fields, and older nodes ignore it.
+/// The name of a hidden client attribute that holds the time at which the client loses its
+/// permissions. The time is stored as an attribute because a new field would break the serialized
+/// `Grant` for older nodes, whereas they ignore an unknown attribute.
 const RIGHTS_END: &str = "\0rights_end_ms";
 
 /// The ACL, attributes and expiry of a login. Serialized when the connection is relayed to another

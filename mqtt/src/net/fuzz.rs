@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_do_not_panic(data in vec(any::<u8>(), 0..300)) {
+        fn websocket_and_proxy_parsers_do_not_panic_on_random_bytes(data in vec(any::<u8>(), 0..300)) {
             ws_frames(&data);
             proxy_header(&data);
         }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_corpus_passes() {
+    fn websocket_and_proxy_fuzz_targets_pass_on_their_stored_corpus() {
         type Target = (&'static str, fn(&[u8]));
         let targets: [Target; 2] = [("ws_frames", ws_frames), ("proxy_header", proxy_header)];
         for (name, target) in targets {

@@ -26,7 +26,7 @@ const CLAIMS_MAX: usize = 32;
 const TICK_PUBLISHES_MAX: u64 = 512;
 const TICK_BYTES_MAX: usize = 256 * 1024;
 
-/// The output collected during one tick.
+/// The messages, Raft commands and other output that a worker collects during one tick.
 pub(crate) struct Outbox {
     worker: u16,
     /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
@@ -34,7 +34,8 @@ pub(crate) struct Outbox {
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
-    /// QoS 2 publishes for peers, which may be sent only after the journal has recorded their flow.
+    /// QoS 2 publishes for peers. They may be sent only after the journal has recorded that the
+    /// publisher's session received them.
     peers_stored: Vec<PeerBatch>,
     /// Whether the message being routed goes into `peers_stored` instead of `peers`.
     pub(super) only_when_stored: bool,
@@ -54,9 +55,10 @@ pub(crate) struct Outbox {
     dirty: Vec<SlotKey>,
     /// Connections with buffered responses to write.
     unsent: Vec<SlotKey>,
-    /// Connections with pending link control publishes.
+    /// Inbound link connections with unprocessed control messages (handshakes, routes, heartbeats).
     control: Vec<SlotKey>,
-    /// Barrier markers to send after this tick's deliveries.
+    /// Barriers to signal through the given worker's mailbox, behind this tick's deliveries. Each
+    /// signal proves that the worker has processed those deliveries.
     barriers: Vec<(u16, Arc<Barrier>)>,
 }
 
@@ -68,14 +70,17 @@ type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
-    /// The reply only refunds the throttling budget of the connection that caused the command.
+    /// Nobody waits for the reply. Its arrival only releases the command's share of the client's
+    /// limit on pending Raft commands.
     Client(Option<Charge>),
-    /// The write of a retained message, which counts as one destination of the publish.
+    /// The command stores a retained message. Its reply completes one of the destinations that the
+    /// publisher's ticket waits for.
     Retained {
         ticket: Option<u32>,
         charge: Option<Charge>,
     },
-    /// A will's completion record in the directory, which the client's next connection waits for.
+    /// The command records in the directory that a will was published. The client's next connection
+    /// waits for the reply.
     Will {
         index: u32,
     },
@@ -106,7 +111,7 @@ impl Outbox {
         }
     }
 
-    /// Counts input towards the size limit of the tick.
+    /// Counts received publishes and bytes towards the limits at which the tick ends early.
     pub(super) fn count_read(&mut self, publishes: u64, bytes: usize) {
         self.read.0 += publishes;
         self.read.1 += bytes;
@@ -151,7 +156,7 @@ impl Outbox {
         self.routes.push(op);
     }
 
-    /// Number of the batch of route changes that this tick will send.
+    /// The sequence number that this tick's batch of route changes will have.
     pub(super) fn route_batch(&self) -> u64 {
         self.route_batch
     }
@@ -165,7 +170,7 @@ impl Outbox {
         !self.commands.is_empty()
     }
 
-    /// Queues a CONNECT's command for the session directory. The receiver gets the reply.
+    /// Queues a CONNECT's command for the session directory. Returns a channel for the reply.
     pub(super) fn claim(
         &mut self,
         command: SessionCommand,
@@ -187,7 +192,8 @@ impl Outbox {
         std::mem::take(&mut self.dirty)
     }
 
-    /// Reuses the allocation from [`Self::take_dirty`], unless sessions have become dirty since.
+    /// Takes back the emptied vector from [`Self::take_dirty`] to reuse its allocation, unless
+    /// sessions with messages to send have been added in the meantime.
     pub(super) fn recycle_dirty(&mut self, emptied: Vec<SlotKey>) {
         if self.dirty.is_empty() {
             self.dirty = emptied;
@@ -300,8 +306,8 @@ impl Outbox {
         shared.ports.link_out.append(batch, done);
     }
 
-    /// Sends the batches for peers. Returns those that may be sent only after the journal has
-    /// recorded their QoS 2 flows.
+    /// Sends the message batches to the peers. Returns the batches of QoS 2 messages, which may be
+    /// sent only after the journal has recorded their receipt from the publisher.
     pub(super) fn send_peers(&mut self, shared: &Shared) -> Vec<PeerBatch> {
         let batches = std::mem::take(&mut self.peers);
         self.forward(shared, batches);
@@ -361,7 +367,7 @@ impl PeerBatch {
         self.tickets.push(ticket.unwrap_or(NO_TICKET));
     }
 
-    /// Adds a message for plain subscribers, to the last burst if it fits there.
+    /// Adds a message for subscribers outside shared groups. It joins the last burst if it fits.
     pub(super) fn push_plain(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) {
         if !self.last_burst(lane).is_some_and(|last| last.rest.push(&last.message, message)) {
             self.forwards.push(Forward::plain(message.clone(), lane));

@@ -102,17 +102,17 @@ impl Access {
         ]
     }
 
-    /// The counters of the password threads.
+    /// The counters of the threads that hash and verify passwords.
     pub fn passwords(&self) -> PasswordsView {
         self.passwords.view()
     }
 
-    /// The rules in force, by source.
+    /// The authorization rules in force, grouped by their source.
     pub fn rules(&self) -> RulesView {
         self.rules.view()
     }
 
-    /// Runs a hashing job on the password threads. The job is dropped if their queue is full.
+    /// Runs a job on the threads that hash passwords. The job is dropped if their queue is full.
     pub fn hash(&self, work: HashWork) -> BoxFuture<()> {
         self.passwords.hash(work)
     }
@@ -187,8 +187,8 @@ impl AccessPort {
                 logins.without_login()
             }
             AuthResult::Unknown(why) => {
-                // Take as long as for a wrong password, so that timing does not reveal which users
-                // exist.
+                // Check the password although the user is unknown, so that the refusal takes as
+                // long as for a wrong password and does not reveal which users exist.
                 self.by_built_in_users(credentials).await;
                 Authenticated::DeniedBecause(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why)
             }
@@ -227,7 +227,8 @@ impl AccessPort {
             match (checking.await, user) {
                 (Ok(true), Some(user)) => match access.claim(&raft, &credentials) {
                     Claim::Password { user: Some(now), .. } if now == user => user.allowed(),
-                    // The user was removed, or its password changed, while the check was queued.
+                    // Deny the login: the user was removed, or its password changed, during the
+                    // check.
                     _ => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
                 },
                 (Ok(_), _) => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
@@ -251,7 +252,8 @@ impl Authenticate for AccessPort {
         if !self.access.bans.detects_flapping() || is_link_id(client_id) {
             return self.log_in(credentials);
         }
-        // Count only successful logins as flapping, or anybody could get any client ID banned.
+        // Count only successful logins towards the ban for reconnecting too often (flapping).
+        // Otherwise anybody could get any client ID banned.
         let (port, client_id, login) = (self.clone(), client_id.clone(), self.log_in(credentials));
         Box::pin(async move {
             let answer = login.await;

@@ -16,8 +16,9 @@ use tokio::sync::Semaphore;
 /// further ones are refused as busy.
 static PENDING_LOGINS: Semaphore = Semaphore::const_new(256);
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);
-/// Number of scans for invalid site connections after a change. The scans continue long enough to
-/// catch a CONNECT that was authenticated just before the change.
+/// How many times connected sites are checked for a revoked or replaced invitation after the
+/// invitations change. The checks continue long enough to catch a CONNECT that was authenticated
+/// just before the change.
 const SWEEPS: u32 = 7;
 
 /// Whether a client uses a name that is reserved for sites. Such a client bypasses all other
@@ -58,7 +59,8 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
     // Catch up with the leader: another member may have just issued the invitation.
     raft.read_barrier().await.ok()?;
     if let LoginDecision::Bind(site) = decide()? {
-        // Compare-and-set: if two sites use the same token, only the first write succeeds.
+        // Record that this site has accepted the invitation. The write is a compare-and-set, so if
+        // two sites use the same invitation, only the first succeeds.
         raft.propose(vec![Command::Access(site.put())]).await.ok()?;
     }
     match decide()? {
@@ -109,7 +111,8 @@ async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
     let query = ClientQuery { like_client_id: Some(LOGIN_PREFIX.into()), ..ClientQuery::default() };
     let clients = broker.clients(query).await;
     if !clients.is_empty() {
-        // Catch up first: a lagging node may not know a site yet, and must not discard its queue.
+        // Catch up with the leader first. A lagging node could mistake a newly invited site for a
+        // revoked one, and discard its session and queued messages.
         raft.read_barrier().await.ok()?;
     }
     for client in clients {

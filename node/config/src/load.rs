@@ -16,7 +16,8 @@ use crate::setting::{Effective, Reader, Setting};
 use crate::variables::Variables;
 use crate::{check, check_links, legacy};
 
-/// Lists that may be written as one section, without brackets, as in EMQX.
+/// Keys whose value is a list of sections. As in EMQX, a single section may be written without the
+/// list's brackets.
 const LISTS_OF_SECTIONS: [&str; 3] = ["authentication", "authorization.sources", "cluster.links"];
 
 /// The sources of a configuration.
@@ -149,7 +150,8 @@ fn first(errors: Vec<ConfigError>) -> ConfigError {
     errors.into_iter().next().expect("a failed load has at least one error")
 }
 
-/// Whether `dev` is set; needed before the rest, because it changes defaults.
+/// Whether the `dev` setting is true. It is read before the other settings, because it changes
+/// their defaults.
 fn wants_dev(tree: &Node) -> bool {
     let variables = Variables::default();
     let mut reader = Reader::new(Path::new(""), &variables);

@@ -45,7 +45,8 @@ impl<T: Copy> OrDisabled<T> {
 pub struct Rate(pub Option<(u64, Duration)>);
 
 impl Rate {
-    /// No rate limit, written `infinity` or `0`. EMQX uses `0` for an unset burst.
+    /// No rate limit, written `infinity` or `0`. `0` is accepted because EMQX uses it for a burst
+    /// rate that is not set.
     pub const UNSET: Self = Self(None);
 }
 

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_closes_connections_and_heal_allows_new_ones() {
+    fn cut_proxy_closes_its_connections_and_accepts_new_ones_once_restored() {
         let proxies = Proxies::new().unwrap();
         let port = proxies.add_proxy(echo()).unwrap();
         let dial = || std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -23,7 +23,7 @@ use spanmq_cli::{Failure, MqttConnection};
 pub(crate) const CLIENTS: u8 = 3;
 /// Session expiry in seconds, long enough to outlast any outage in the demo.
 const SESSION_EXPIRY: u32 = 3_600;
-/// Maximum number of unacknowledged messages per truck.
+/// Maximum number of unacknowledged messages per publisher.
 const IN_FLIGHT_MAX: usize = 32;
 /// Delay before a client tries the next node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -46,7 +46,7 @@ impl Shared {
     }
 }
 
-/// All trucks and services. Dropping this value stops their threads.
+/// All publishers and subscribers of the demo. Dropping this value stops their threads.
 pub(crate) struct Traffic {
     shared: Arc<Shared>,
     trucks: Vec<JoinHandle<()>>,
@@ -54,7 +54,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Starts the services, which subscribe at the nodes with these MQTT ports.
+    /// Starts the demo's subscribers (the services), which connect to the nodes at these MQTT
+    /// ports.
     pub(crate) fn listen(ports: &[u16], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<Self> {
         let (publishing, running) = (AtomicBool::new(true), AtomicBool::new(true));
         let shared = Arc::new(Shared { ledger, publishing, running });
@@ -66,7 +67,7 @@ impl Traffic {
         Ok(traffic)
     }
 
-    /// Starts the trucks, which together publish `rate` messages per second.
+    /// Starts the demo's publishers (the trucks), which together send `rate` messages per second.
     pub(crate) fn publish(&mut self, ports: &[u16], rate: u32) -> anyhow::Result<()> {
         let pause = Duration::from_secs(1) * u32::from(CLIENTS) / rate;
         for number in 0..CLIENTS {
@@ -297,7 +298,7 @@ mod tests {
             stream.write_all(&[0x90, 4, 0, 1, 0, 0x80])?;
             assert_eq!(read_packet(&mut stream)?, disconnect);
         }
-        // Close the listener first, or the services would wait for a CONNACK before they stop.
+        // Close the listener first, or the subscribers would wait for a CONNACK before they stop.
         drop(server);
         drop(traffic);
         Ok(())

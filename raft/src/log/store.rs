@@ -115,7 +115,7 @@ impl LogStore {
     pub(crate) fn stop(&self) {
         let mut thread = self.thread.lock();
         thread.stop_waiting();
-        // The thread may have ended already.
+        // Ignore a send error, because the writer thread may have ended already.
         let _ = self.jobs.send(Job::Stop);
         thread.join();
     }

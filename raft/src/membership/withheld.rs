@@ -3,14 +3,15 @@
 
 use tokio::sync::watch;
 
-/// Permission to keep routes out of the replicated state. No node is admitted until it is dropped.
+/// Permission for a single-node cluster to keep routes out of the replicated state. No other node
+/// can join until this value is dropped.
 #[derive(Debug)]
 pub struct Withholding(watch::Receiver<bool>);
 
 impl Withholding {
     /// Waits until the routes are needed in the replicated state. Drop `self` once they are there.
     pub async fn needed(&mut self) {
-        // An error means that the node has stopped.
+        // Ignore an error: it means that the node has stopped, so there is nothing to wait for.
         let _ = self.0.wait_for(|is_needed| *is_needed).await;
     }
 }
@@ -26,7 +27,8 @@ impl WithheldRoutes {
     /// Permits keeping routes out of the replicated state, if this node is the only member and the
     /// routes were never requested.
     pub(super) fn permit(&self, is_only_member: impl FnOnce() -> bool) -> Option<Withholding> {
-        // Subscribe before checking the members, so that any later join waits for this receiver.
+        // Subscribe before checking the members, so that a node that joins after the check has to
+        // wait until the returned `Withholding` is dropped.
         let needed = self.needed.subscribe();
         let is_only_member = is_only_member();
         let is_needed = *needed.borrow();
@@ -38,7 +40,8 @@ impl WithheldRoutes {
         self.needed.send_replace(true);
     }
 
-    /// Requests all withheld routes, and waits until they are in the replicated state.
+    /// Asks for all routes that were kept out of the replicated state to be added to it, and waits
+    /// until they are there.
     pub(super) async fn await_release(&self) {
         self.request();
         self.needed.closed().await;
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_may_be_withheld_only_by_a_sole_member_and_only_until_requested() {
+    fn only_a_sole_member_may_keep_routes_out_of_raft_and_only_until_they_are_requested() {
         let routes = WithheldRoutes::default();
         assert!(routes.permit(|| false).is_none());
         assert!(routes.permit(|| true).is_some());

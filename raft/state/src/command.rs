@@ -33,10 +33,12 @@ pub const COMMAND_VERSION: u16 = 1;
 /// side.
 pub const FEATURES: u32 = 8;
 
-/// The feature level that introduces numbered batches, which are deduplicated.
+/// The feature level that introduces sequence numbers for command batches, so that a retried batch
+/// is applied only once.
 pub const NUMBERED_LEVEL: u32 = 2;
 
-/// The feature level that allows several numbered batches in one log entry.
+/// The feature level that allows several command batches, each with its own sequence number, in one
+/// log entry.
 pub const JOINT_LEVEL: u32 = 3;
 
 /// The feature level at which a node can serve clients that another node relays to it.
@@ -53,7 +55,7 @@ pub const CROSSING_LEVEL: u32 = 6;
 pub const SITES_LEVEL: u32 = 7;
 
 /// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
-/// in shared-group routes, and traffic classes, caps and demand for links.
+/// in shared-group routes, and the link features `classes`, caps and `demand`.
 pub const BANS_LEVEL: u32 = 8;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
@@ -74,8 +76,8 @@ impl Batch {
         Self { version: COMMAND_VERSION, commands: Arc::new(commands) }
     }
 
-    /// Splits the entry into its numbered batches, each of which starts with its
-    /// `Command::Numbered` header.
+    /// Splits this log entry into the batches that were combined in it. Each starts with a
+    /// `Command::Numbered` header, which gives its proposer and sequence number.
     pub fn parts(&self) -> impl Iterator<Item = &[Command]> {
         self.commands.chunk_by(|_, next| !matches!(next, Command::Numbered(_)))
     }
@@ -216,7 +218,7 @@ pub struct Numbered {
     /// The batch's sequence number. Batches first appear in the log in ascending order of this
     /// number.
     pub number: u64,
-    /// The lowest number whose replies the proposer still waits for. Stored replies of lower
-    /// numbers can be discarded.
+    /// The lowest batch sequence number whose replies the proposer still waits for. The replies
+    /// that are stored to answer retries of earlier batches can be discarded.
     pub awaited: u64,
 }

@@ -1,5 +1,5 @@
-//! P4: after the faults end, all nodes have the same retained value for each topic, and no later
-//! acknowledged write should have replaced it.
+//! Checks P4: after the faults end, all nodes have the same retained value for each topic, and that
+//! value is not one that a later acknowledged write replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// Whether `value` is a valid final value: it comes from a write that no acknowledged write
-/// strictly followed.
+/// Whether `value` is a valid final value: no acknowledged write began after the write that
+/// produced it had ended.
 fn admissible(value: &Value, writes: &[&Operation<'_>]) -> bool {
     let wrote = |write: &&&Operation<'_>| {
         let invoke = write.invoke;
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_must_retain_the_last_acknowledged_write() {
+    fn checker_reports_a_node_without_the_last_acknowledged_retained_write() {
         let mut history: Vec<Event> =
             [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Ok, false)].concat();
         history.extend([
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn write_with_unknown_outcome_may_or_may_not_be_retained() {
+    fn checker_accepts_either_result_of_a_retained_write_with_unknown_outcome() {
         for value in [1, 2] {
             let mut history: Vec<Event> =
                 [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Info, false)].concat();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn cleared_retained_value_must_not_reappear() {
+    fn checker_reports_a_cleared_retained_value_that_reappears() {
         let mut history: Vec<Event> =
             [write(1, 1, Kind::Ok, false), write(3, 2, Kind::Ok, true)].concat();
         history.push(seen("a/n1", Value::Null));

@@ -1,4 +1,4 @@
-//! The faults that a plan can contain (docs/dev/chaos.md).
+//! The faults that a chaos run can inject (docs/dev/chaos.md).
 
 use std::fmt;
 
@@ -74,7 +74,7 @@ pub enum DiskFault {
     Slow,
 }
 
-/// A fault that a plan can inject. The N numbers refer to docs/dev/chaos.md.
+/// A fault that a chaos run can inject. The N numbers refer to docs/dev/chaos.md.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Fault {
@@ -92,7 +92,8 @@ pub enum Fault {
     Flapping { target: Target, period_ms: u64 },
     /// N6: the target's peer traffic is delayed and fragmented into small pieces.
     Slow { target: Target, delay_ms: u64, slice_bytes: usize },
-    /// N6: the links' bandwidth is limited in each direction, and a large message saturates it.
+    /// N6: the bandwidth between the linked clusters is limited in each direction, and a large
+    /// message saturates it.
     Bandwidth { bytes_per_s: u32 },
     /// N7: `percent` % of the packets to and from the target are dropped. Needs `--netns`.
     Loss { target: Target, percent: u8 },

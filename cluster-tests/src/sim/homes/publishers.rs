@@ -15,8 +15,8 @@ const WINDOW: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Record {
-    /// The message's position in the queue. It stays the same when journal cleaning rewrites the
-    /// record.
+    /// The message's position in the session's queue. It stays the same when journal compaction
+    /// copies the record.
     place: u64,
     publisher: usize,
     pub(super) message: u64,
@@ -36,7 +36,8 @@ struct Wire {
     answers: Vec<RangeOutcome>,
 }
 
-/// The primary's receive state for all publishers. It is discarded when the epoch ends.
+/// The primary's state for receiving messages from all publishers. It is discarded when the home's
+/// epoch changes.
 #[derive(Default)]
 pub(super) struct Inbox {
     receivers: BTreeMap<usize, Receiver>,

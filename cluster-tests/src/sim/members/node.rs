@@ -48,7 +48,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Catches up with the group's committed membership, and renews the lease.
+    /// Copies the committed members and voters of the simulated Raft group, and renews the node's
+    /// lease.
     pub(super) fn follow(&mut self, group: &Group) {
         let fresh = &group.members;
         self.removed.extend(self.members.keys().filter(|id| !fresh.contains_key(id)));
@@ -144,7 +145,8 @@ pub(super) fn handshake(dialler: &Node, acceptor: &Node) -> HandshakeOutcome {
 }
 
 impl HandshakeOutcome {
-    /// Converts the outcome for a joining node, as `raft/src/joining/join.rs` does.
+    /// Converts the handshake's outcome into the result that a joining node acts on, as
+    /// `raft/src/joining/join.rs` does.
     pub(super) fn to_joiner(&self) -> HandshakeResult {
         match self {
             Self::Welcome => HandshakeResult::Welcome,
@@ -158,7 +160,8 @@ impl HandshakeOutcome {
         }
     }
 
-    /// Converts the outcome for a bootstrapping node, as `raft/src/joining/bootstrap.rs` does.
+    /// Converts the handshake's outcome into what a bootstrapping node learns about the node it
+    /// contacted, as `raft/src/joining/bootstrap.rs` does.
     pub(super) fn to_founder(&self) -> SeedStatus {
         match self {
             Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => SeedStatus::NoCluster,

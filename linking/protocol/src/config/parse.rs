@@ -29,7 +29,8 @@ const READ_ONLY: [&str; 14] = [
     "routes",
     "certificates",
 ];
-/// Maximum connections per pool. EMQX has no limit, but a typo must not exhaust file descriptors.
+/// Maximum `pool_size`, the number of connections over which a link sends messages. EMQX has no
+/// limit, but a typo must not exhaust file descriptors.
 const POOL_SIZE_MAX: u32 = 1024;
 const NAME_BYTES_MAX: usize = 254;
 const HEALTH_CHECK_MS: std::ops::RangeInclusive<u64> = 1..=3_600_000;
@@ -42,8 +43,9 @@ pub struct ParseContext<'a> {
 }
 
 impl ParseContext<'_> {
-    /// Returns the default client ID. A sink's includes the link name, because several sinks may
-    /// share a server, and links with the same server need different client IDs.
+    /// Returns a link's default client ID: the cluster name. For a sink the link name is appended,
+    /// because several sinks may share a server, and links with the same server need different
+    /// client IDs.
     fn default_clientid(self, protocol: Protocol, link: &str) -> String {
         let cluster = self.local_cluster;
         if protocol.is_sink() { format!("{cluster}-{link}") } else { cluster.to_owned() }
@@ -52,11 +54,12 @@ impl ParseContext<'_> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strictness {
-    /// REST create: the naming rules of C-2 also apply.
+    /// The link comes from a REST create request, so its name must satisfy all rules of C-2.
     Create,
     /// REST update: the link name comes from the URL path.
     Update,
-    /// Configuration file: strict, but `mqtts://` without `ssl.enable` is only a warning.
+    /// The link comes from the configuration file. Unknown fields are errors, but `mqtts://`
+    /// without `ssl.enable` is only a warning.
     File,
     /// Replicated state: unknown fields are ignored, because they come from a newer version.
     Stored,
@@ -294,7 +297,8 @@ fn broken_rule_of_create(name: &str) -> Option<String> {
     ))
 }
 
-/// Whether `name` is unusable as a topic level. This part of C-2 applies to links from any source.
+/// Whether the link name is unusable as a topic level. This naming rule (C-2) applies to all links,
+/// not only to those created over REST.
 fn is_unusable(name: &str) -> bool {
     name.is_empty()
         || name.len() > NAME_BYTES_MAX

@@ -53,7 +53,8 @@ impl Prefixes {
         let Some(rest) = below(&self.local, subscription) else { return Vec::new() };
         let mut common = topics.intersections(&rest);
         if !self.local.is_empty() && rest.starts_with(['+', '#']) {
-            // After a prefix, `$SYS` is an ordinary topic level, so wildcards match it.
+            // Also intersect with the link's filters that begin with `$`: after the local prefix,
+            // `$SYS` is no longer the first level, so the subscription's wildcard matches it.
             let reserved = topics.iter().filter(|filter| filter.starts_with('$'));
             common.extend(reserved.filter_map(|filter| {
                 let both = intersect(subscription, &joined(&self.local, filter)?)?;

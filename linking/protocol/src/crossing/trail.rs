@@ -8,8 +8,8 @@ pub const VIA: &str = "spanmq-via";
 /// A message that has passed this many clusters is not forwarded further.
 pub const CLUSTERS_MAX: usize = 16;
 
-/// Returns the entry that identifies a cluster in a message's trail. The hash of `id` distinguishes
-/// clusters with the same name.
+/// Returns a cluster's entry in the trail, the list of clusters that a message has passed. The
+/// entry includes a hash of `id`, which distinguishes clusters with the same name.
 pub fn signature(name: &str, id: &[u8]) -> String {
     format!("{name}#{:08x}", crc32fast::hash(id))
 }
@@ -22,13 +22,14 @@ pub(super) fn name_in(signature: &str) -> &str {
 pub struct Trail {
     /// When a retained message was first published, in Unix milliseconds.
     pub written_ms: Option<u64>,
-    /// The clusters passed, oldest first. Each entry is the cluster's signature, or the link's name
-    /// if the remote added no signature.
+    /// The clusters that the message has passed, oldest first. Each entry is the cluster's name
+    /// with a hash of its ID, or the link's name if the remote added no entry for itself.
     pub clusters: Vec<String>,
 }
 
-/// Ties a trail to one message. Applications copy user properties from a request to its reply, and
-/// without the checksum such a reply would be mistaken for a loop.
+/// A checksum that ties the list of passed clusters to one message. Applications copy user
+/// properties from a request to its reply, and without the checksum such a reply would be mistaken
+/// for a loop.
 fn checksum(topic: &str, payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(topic.as_bytes());
@@ -56,7 +57,8 @@ impl Trail {
         Self::find(&record.properties.user_properties, &record.topic, &record.payload)
     }
 
-    /// Replaces the trail among the user properties; an empty trail is left out.
+    /// Writes this list of passed clusters into the user properties, replacing any previous one. An
+    /// empty list is not written.
     pub fn write<T: AsRef<str> + From<String>>(
         &self,
         properties: &mut Vec<(T, T)>,

@@ -3,7 +3,8 @@ use std::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Test fixture: the expiry machine of a leader, with a simulated clock.
+/// Test fixture: the state machine with which the leader expires silent remote actors, and a
+/// simulated clock.
 struct Rig {
     expiry: Expiry,
     now: Instant,
@@ -64,7 +65,7 @@ fn silent_actor_expires_after_its_ttl_if_another_remote_node_is_active() {
 }
 
 #[test]
-fn no_actor_expires_when_all_fall_silent_one_by_one() {
+fn no_actor_expires_when_all_actors_of_a_remote_fall_silent_one_by_one() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.now += 9 * SECOND;
@@ -100,7 +101,7 @@ fn silent_remote_is_removed_after_the_route_hold_time() {
 }
 
 #[test]
-fn with_zero_route_hold_actors_expire_by_ttl_alone() {
+fn actors_of_a_silent_remote_expire_after_their_ttl_if_route_hold_is_zero() {
     let mut rig = Rig::new(ExpirySettings { route_hold: Duration::ZERO, ..Default::default() });
     rig.init("eu", "n1", 1, false);
     rig.now += 5 * SECOND;
@@ -110,7 +111,7 @@ fn with_zero_route_hold_actors_expire_by_ttl_alone() {
 }
 
 #[test]
-fn silence_is_tracked_separately_for_each_remote() {
+fn heartbeat_from_one_remote_does_not_hide_the_silence_of_another() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
@@ -142,7 +143,7 @@ fn new_leader_gives_every_actor_a_fresh_ttl() {
 }
 
 #[test]
-fn heartbeat_revives_stale_routes_after_a_leader_change() {
+fn heartbeat_ends_a_remotes_silence_recorded_by_the_previous_leader() {
     let mut rig = Rig::new(ExpirySettings::default());
     let stored =
         StoredActor { actor: key("eu", "n1"), incarnation: 1, sweeping: false, seen_ms: 0 };
@@ -162,7 +163,7 @@ fn heartbeat_of_an_older_incarnation_does_not_prevent_expiry() {
 }
 
 #[test]
-fn old_routes_are_removed_at_a_heartbeat_after_the_last_batch() {
+fn routes_from_before_a_bootstrap_are_removed_at_a_heartbeat_after_its_last_batch() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, true);
     let sweep = Command::Sweep { actor: key("eu", "n1"), incarnation: 1 };
@@ -177,7 +178,7 @@ fn old_routes_are_removed_at_a_heartbeat_after_the_last_batch() {
 }
 
 #[test]
-fn old_routes_are_removed_after_ten_seconds_without_a_batch() {
+fn routes_from_before_a_bootstrap_are_removed_after_10_s_without_a_route_batch() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, true);
     rig.now += SECOND;
@@ -209,7 +210,7 @@ fn externally_removed_actor_is_not_expired_again() {
 }
 
 #[test]
-fn nothing_expires_before_the_gc_interval_has_passed() {
+fn remote_actor_past_its_ttl_expires_only_at_the_next_gc_interval() {
     let settings = ExpirySettings {
         route_hold: Duration::ZERO,
         gc_interval: 20 * SECOND,

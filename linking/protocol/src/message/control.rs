@@ -16,11 +16,12 @@ mod key {
     pub(super) const VERSION: i64 = 14;
     pub(super) const RESULT: i64 = 15;
     pub(super) const NEED_BOOTSTRAP: i64 = 16;
-    /// The marker that begins the tuple of a route deletion.
+    /// The integer that is the first element of the tuple that encodes a route deletion.
     pub(super) const DELETE: i64 = 100;
 }
 
-/// The handshake request, by which the downstream cluster registers a replication actor.
+/// The handshake request, by which a node registers as an actor with the cluster that will receive
+/// its routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActorInit {
     pub actor: String,
@@ -31,7 +32,7 @@ pub struct ActorInit {
     pub protocol_version: i64,
 }
 
-/// The upstream cluster's result for an actor's handshake.
+/// The answer to an actor's handshake, from the cluster that receives the actor's routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InitResult {
     Accepted { need_bootstrap: bool },
@@ -58,7 +59,7 @@ pub struct Heartbeat {
     pub incarnation: u64,
 }
 
-/// Any control payload.
+/// The payload of a link control message: a handshake, its response, a route batch or a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlOp {
     ActorInit(ActorInit),
@@ -193,7 +194,7 @@ impl Heartbeat {
     }
 }
 
-/// Encodes one route batch, without an intermediate tree.
+/// Encodes one route batch directly into bytes, without first building a tree of Erlang terms.
 pub(crate) fn encode_batch<'a>(
     actor: &str,
     incarnation: u64,

@@ -7,20 +7,24 @@
 
 use std::time::{Duration, Instant};
 
-/// Messages per batch while catching up. Several batches fit into half of a default session queue.
+/// Messages per batch while the link reads the messages that the remote queued during an outage.
+/// Several batches fit into half of a default session queue.
 const PORTION: usize = 128;
-/// Minimum messages per second while catching up, on top of the rate before the outage.
+/// Minimum messages per second at which the link reads what the remote queued during an outage. The
+/// message rate before the outage is added to it.
 const RATE_MIN: f64 = 500.0;
-/// The minimum rate doubles at this interval, so that the link catches up with any live rate.
+/// The minimum rate for reading the remote's queued messages doubles at this interval, so that it
+/// eventually exceeds the rate of new messages.
 const DOUBLES_AFTER: Duration = Duration::from_secs(30);
-/// Pacing ends when no subscriber has lagged for this long. Also the window for measuring the live
-/// rate.
+/// The link stops throttling its reads when no local subscriber has lagged for this long. Also the
+/// window for measuring the normal message rate.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Intake {
     live_per_s: f64,
-    /// Start time and message count of the current measurement window or batch.
+    /// A start time and the messages delivered since: of the current batch while reads are
+    /// throttled, and otherwise of the window for measuring the normal message rate.
     counted: (Instant, usize),
     catching_up: Option<CatchingUp>,
 }
@@ -36,7 +40,8 @@ impl Intake {
         Self { live_per_s: 0.0, counted: (now, 0), catching_up: None }
     }
 
-    /// Starts pacing after a connect if the remote kept the session; otherwise there is no backlog.
+    /// Starts throttling reads after a connect if the remote kept the session, because only then
+    /// can it have queued messages.
     pub fn connected(&mut self, now: Instant, session_present: bool) {
         self.counted = (now, 0);
         self.catching_up = session_present.then_some(CatchingUp { since: now, behind_at: now });
@@ -90,14 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn slow_subscriber_cannot_push_intake_below_the_minimum_rate() {
+    fn link_reads_queued_messages_at_a_minimum_rate_despite_a_slow_subscriber() {
         let start = Instant::now();
         assert_eq!(slowest(&mut Intake::new(start), start, 5_120).as_secs(), 10);
         assert!(slowest(&mut Intake::new(start), start, 1_000_000) < Duration::from_secs(200));
     }
 
     #[test]
-    fn minimum_intake_rate_includes_the_rate_before_the_outage() {
+    fn link_catches_up_faster_than_messages_arrived_before_the_outage() {
         let (start, mut intake) = (Instant::now(), Intake::new(Instant::now()));
         intake.connected(start, false);
         assert_eq!(
@@ -109,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn pacing_ends_when_no_subscriber_has_been_behind_for_a_while() {
+    fn link_stops_throttling_reads_when_no_subscriber_has_lagged_for_a_while() {
         let (start, mut intake) = (Instant::now(), Intake::new(Instant::now()));
         intake.connected(start, true);
         assert!(intake.delivered(start + QUIET_PERIOD / 2, PORTION).is_some());

@@ -134,7 +134,7 @@ fn changed(filter: &str) -> Event {
 }
 
 #[test]
-fn handshake_carries_incarnation_target_and_response_topic() {
+fn handshake_carries_incarnation_target_cluster_and_response_topic() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
@@ -198,7 +198,7 @@ fn empty_route_snapshot_sends_no_batch() {
 }
 
 #[test]
-fn a_large_bootstrap_waits_for_each_puback_and_keeps_its_heartbeats() {
+fn large_route_bootstrap_sends_one_batch_per_puback_and_still_sends_heartbeats() {
     let mut rig = Rig::new();
     rig.accepted(true);
     let all = (0..9000).map(|n| RouteKey::new(&format!("t/{n}"), "#")).collect();
@@ -241,7 +241,7 @@ fn route_changes_during_a_bootstrap_are_sent_after_it() {
 }
 
 #[test]
-fn route_changes_before_the_first_snapshot_are_not_queued() {
+fn route_changes_are_not_queued_before_the_first_bootstrap_begins() {
     let mut rig = Rig::new();
     rig.feed(changed("a"));
     assert_eq!(rig.actor.counters().pending, 0);
@@ -276,7 +276,7 @@ fn interrupted_bootstrap_restarts_after_reconnect() {
 }
 
 #[test]
-fn reconnect_after_ten_seconds_bootstraps_even_if_not_requested() {
+fn reconnect_after_10_s_of_silence_resends_all_routes_even_if_not_requested() {
     let mut rig = Rig::new();
     rig.online();
     rig.now += 11 * SECOND;
@@ -308,7 +308,7 @@ fn periodic_resync_resends_all_routes_and_stays_online() {
 }
 
 #[test]
-fn interrupted_resync_restarts_after_reconnect() {
+fn interrupted_periodic_resend_of_all_routes_restarts_after_reconnect() {
     let mut rig = Rig::new();
     rig.online();
     rig.feed(changed("a"));
@@ -316,7 +316,8 @@ fn interrupted_resync_restarts_after_reconnect() {
     let commands = rig.feed(Event::Tick);
     rig.ack(token(&commands));
     rig.feed(changed("b"));
-    // The resync is due before the batched change is sent, so its snapshot includes the change.
+    // The periodic resend of all routes is due before change "b" is sent, so expect a snapshot of
+    // the routes instead of a batch.
     let commands = rig.after(Duration::from_millis(1));
     assert!(commands.contains(&Command::TakeSnapshot), "{commands:?}");
     rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));
@@ -345,7 +346,7 @@ fn refused_handshake_shows_its_reason_and_retries_within_5_seconds() {
 }
 
 #[test]
-fn handshake_from_the_remote_hastens_a_retry_only_after_a_refusal() {
+fn inbound_handshake_triggers_an_early_reconnect_only_if_ours_was_refused() {
     let mut rig = Rig::new();
     rig.handshake();
     rig.answer(InitResult::Refused { reason: "unknown_cluster".into() });
@@ -370,7 +371,7 @@ fn failure_reason_stays_visible_during_the_next_attempt() {
 }
 
 #[test]
-fn a_refused_subscription_is_reported_at_once() {
+fn refused_subscription_to_the_handshake_response_topic_is_reported_at_once() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
@@ -402,7 +403,7 @@ fn unanswered_handshake_and_batch_time_out() {
 }
 
 #[test]
-fn refused_batch_is_retried_after_500_ms_or_with_the_next_change() {
+fn refused_route_batch_is_retried_after_500_ms_or_with_the_next_route_change() {
     let refused = |token| Event::PubAck { token, code: 0x97.into() };
     let mut rig = Rig::new();
     rig.online();
@@ -422,7 +423,7 @@ fn refused_batch_is_retried_after_500_ms_or_with_the_next_change() {
 }
 
 #[test]
-fn too_many_pending_changes_start_a_new_incarnation() {
+fn too_many_unsent_route_changes_make_the_actor_reconnect_with_a_new_incarnation() {
     let mut rig = Rig::new();
     rig.online();
     rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));

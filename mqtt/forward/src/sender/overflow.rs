@@ -8,8 +8,9 @@ use crate::event::{Command, Token};
 use crate::frame::Item;
 
 impl<T: Token> Sender<T> {
-    /// The effective overflow policy. If the peer's sessions are replicated, no queued message has
-    /// been acknowledged yet, so new messages are refused and their publishers retry.
+    /// The overflow policy in effect. If the peer's sessions are replicated, it is always to refuse
+    /// new messages, whatever is configured: publishers are not acknowledged while their messages
+    /// are queued, so they can retry.
     pub(super) fn overflow(&self) -> Overflow {
         if self.replicated { Overflow::Refuse } else { self.limits.overflow }
     }
@@ -19,7 +20,8 @@ impl<T: Token> Sender<T> {
         self.end(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
     }
 
-    /// Asks the shell to choose items to evict when less than an eighth of the queue is free.
+    /// Asks the caller to choose queued messages to drop, when less than an eighth of the queue is
+    /// free and the policy is drop-oldest.
     pub(super) fn choose_evictions(&mut self, out: &mut Vec<Command<T>>) {
         if !self.is_half_empty() {
             self.split_bursts();
@@ -35,8 +37,9 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Evicts these items with the outcome 0x97 (quota exceeded). Under drop-oldest the publisher
-    /// sees no refusal, but the outcome lets another member of a shared group get the message.
+    /// Drops the queued messages with these sequence numbers, with the outcome "refused" (0x97,
+    /// quota exceeded). The publisher is not told of this refusal, but it lets a shared-group
+    /// message be rerouted to another member.
     pub(super) fn evict_all(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
         for &sequence in sequences {
             if self.queue.get(sequence).is_some_and(|entry| !entry.reassigning) {
@@ -55,7 +58,8 @@ impl<T: Token> Sender<T> {
         spooled.map(|entry| &entry.item)
     }
 
-    /// Whether at least half of the queue's capacity is free, which ends an overflow.
+    /// Whether at least half of the queue's capacity is free, so that the queue no longer counts as
+    /// overflowing.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         let Limits { items_max, bytes_max, .. } = self.limits;
@@ -86,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn almost_full_queue_requests_one_eviction_and_refuses_the_evicted_items() {
+    fn almost_full_queue_asks_once_which_messages_to_drop_and_reports_them_as_refused() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits { items_max: 16, ..Limits::default() }, 1);
         for byte in 1..=14 {
@@ -105,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn full_queue_drops_the_oldest_without_waiting_for_an_eviction_choice() {
+    fn completely_full_queue_drops_its_oldest_message_immediately() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits { items_max: 2, ..Limits::default() }, 1);
         append(&mut sender, now, 1);

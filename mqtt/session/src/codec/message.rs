@@ -181,8 +181,8 @@ pub fn decode_message(
     assemble(&head, read_topic(head.topic)?, read_tail(tail, now, since_encoded)?)
 }
 
-/// Decodes several freshly encoded records. Consecutive messages share the allocations of equal
-/// strings.
+/// Decodes several records that were encoded just now, so that no time is added to their ages.
+/// Consecutive messages share the allocations of equal strings.
 #[derive(Debug)]
 pub struct MessageReader {
     now: Instant,

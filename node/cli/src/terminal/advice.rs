@@ -10,8 +10,9 @@ pub(crate) fn command(words: &[&str]) -> String {
     quoted.fold("spanmq".to_owned(), |line, word| line + " " + &printable(&word))
 }
 
-/// The command that fixes a link's problem, if a single command can. Upper-case words are
-/// placeholders. `advice` may end with the missing setting as JSON.
+/// Returns the command that fixes the problem `code` of the link `name`, if a single command can.
+/// Upper-case words in the command are placeholders for the user. `advice` is the problem's help
+/// text, from whose trailing JSON the missing setting is read.
 pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<String>> {
     let edit = |flags: &[&str]| {
         let words = [&["link", "edit", name], flags].concat();

@@ -19,15 +19,17 @@ const BYTES_MAX: usize = 4 << 20;
 const INCLUDE_DEPTH_MAX: usize = 16;
 /// Maximum number of files, including the main one.
 const FILES_MAX: usize = 256;
-/// The key of the link list. Links expand `${…}` in quoted certificate paths themselves.
+/// The key of the link list. `${…}` inside quotes causes no warning below this key, because the
+/// link code expands it in certificate paths.
 const LINKS: &str = "cluster.links";
 
 /// The assignments to one key, or to one element of a list.
 #[derive(Default)]
 pub(super) struct Slot {
-    /// The position of the last assignment.
+    /// The source location (file and line) of the last assignment.
     pub(super) origin: Origin,
-    /// The assignments, oldest first. Consecutive sections are merged into one layer.
+    /// The values assigned to the key, oldest first. Consecutive assignments of sections (`{ … }`)
+    /// are merged into one entry.
     pub(super) layers: Vec<Layer>,
 }
 
@@ -194,7 +196,8 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Adds an assignment to `slot`. Its position is that of the key or list element.
+    /// Adds `value` to the assignments in `slot`, with the source location of the key or list
+    /// element.
     fn assign(
         &mut self,
         value: Value,
@@ -233,8 +236,8 @@ impl<'a> Builder<'a> {
                 PartKind::List(items) => Piece::List(self.list(items, scope)?),
             };
             if is_section {
-                // Each part of a section concatenation becomes a layer, as if it were assigned
-                // separately.
+                // The value is a concatenation that includes a section (`{ … }`), so store each
+                // part as a separate assignment. They are merged later.
                 let (origin, parts) = (origin.clone(), vec![(gap, piece)]);
                 slot.layers.push(Layer::Joined(Joined { origin, parts, is_section }));
             } else {
@@ -343,7 +346,8 @@ fn add(slot: &mut Slot, item: Slot) {
         && let Some((_, Piece::List(items))) = joined.parts.last_mut()
         && !item.has_references()
     {
-        // Append in place instead of adding a layer, because there may be thousands of `+=` lines.
+        // Append to the existing list instead of recording another assignment, because there may be
+        // thousands of `+=` lines.
         joined.origin = origin;
         items.push(item);
         return;

@@ -31,7 +31,7 @@ fn single_member_sees_changes_as_visible_immediately() {
 }
 
 #[test]
-fn new_leader_stops_waiting_once_all_members_report_progress() {
+fn new_leader_reports_a_change_visible_as_soon_as_all_members_have_applied_it() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, Some(BTreeSet::from([2, 3])));
     grantor.renew(at(10), 2, 5);
     assert_eq!(grantor.visible(at(10), 5, None), Visibility::NotBefore(at(3_000)));
@@ -40,7 +40,7 @@ fn new_leader_stops_waiting_once_all_members_report_progress() {
 }
 
 #[test]
-fn visibility_wait_skips_a_suspected_dead_member_once_it_stops_renewing() {
+fn change_is_visible_without_a_suspected_dead_member_that_stopped_renewing_its_lease() {
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.renew(at(3_000), 3, 5);
@@ -92,14 +92,14 @@ fn member_restarted_at_a_lower_index_gets_no_lease_until_caught_up() {
 }
 
 #[test]
-fn grants_end_within_one_lease_of_the_last_quorum_confirmation() {
+fn leases_end_within_one_lease_period_of_the_leaders_last_contact_with_a_quorum() {
     let mut grantor = settled();
     assert_eq!(grantor.renew(at(5_000), 2, 4), Some(Duration::from_millis(400)));
     assert_eq!(grantor.renew(at(5_400), 2, 4), None);
 }
 
 #[test]
-fn new_leader_denies_leases_to_members_missing_earlier_entries() {
+fn new_leader_denies_a_lease_until_the_member_applies_entries_of_earlier_leaders() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None).requiring_applied(7);
     grantor.confirm(T0);
     assert_eq!(grantor.renew(T0, 2, 6), None);
@@ -117,7 +117,7 @@ fn delayed_grant_for_an_earlier_request_does_not_shorten_the_lease() {
 }
 
 #[test]
-fn lease_regained_after_a_long_gap_counts_as_a_lapse() {
+fn lease_is_counted_as_lost_only_if_renewed_long_after_it_expired() {
     let lease = HeldLease::default();
     lease.granted(at(0), LEASE);
     lease.granted(at(3_999), LEASE);
@@ -145,7 +145,7 @@ fn member_gets_no_lease_until_it_has_applied_the_removal_of_its_routes() {
 }
 
 #[test]
-fn leader_delays_route_gc_after_being_suspended() {
+fn leader_waking_from_suspend_waits_before_removing_a_silent_members_routes() {
     let (after, hours) = (Duration::from_secs(2), 7_200_000);
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
@@ -156,7 +156,7 @@ fn leader_delays_route_gc_after_being_suspended() {
 }
 
 #[test]
-fn new_leader_waits_for_old_leases_to_expire_before_route_gc() {
+fn new_leader_waits_for_old_leases_to_expire_before_removing_a_members_routes() {
     let after = Duration::from_secs(2);
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None);
     grantor.confirm(at(4_000));

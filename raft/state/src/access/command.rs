@@ -12,9 +12,9 @@ use crate::types::{AccessKind, Revision, SecretText};
 pub enum AccessCommand {
     /// Adds or replaces a record.
     Put {
-        /// The table that holds the record.
+        /// The kind of record: user, API key or ACL override. Each kind has its own table.
         kind: AccessKind,
-        /// The record's key in that table.
+        /// The record's key, unique among the records of its `kind`.
         name: Arc<str>,
         /// The record as JSON text. It contains password hashes, never passwords.
         record: SecretText,
@@ -25,9 +25,9 @@ pub enum AccessCommand {
     },
     /// Deletes a record.
     Delete {
-        /// The table that holds the record.
+        /// The kind of record: user, API key or ACL override. Each kind has its own table.
         kind: AccessKind,
-        /// The record's key in that table.
+        /// The record's key, unique among the records of its `kind`.
         name: Arc<str>,
         /// If set, fail unless the record has this revision.
         expected: Option<Revision>,

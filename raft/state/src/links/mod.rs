@@ -36,8 +36,8 @@ pub struct Link {
     pub counter: u64,
 }
 
-/// The links that a command deleted or changed, for updating the learnt routes and the routing
-/// view.
+/// The links that a command deleted or changed. The caller uses them to update the routes received
+/// from those remotes, and the view.
 #[derive(Debug, Default)]
 pub(crate) struct LinkEffects {
     pub(crate) deleted: Vec<Arc<str>>,
@@ -203,7 +203,7 @@ impl Links {
             effects.changed.push(spec.name.clone());
         }
         if effects.changed.is_empty() {
-            // Links were only deleted or reordered, but the list still needs a new revision.
+            // Advance the revision of the link list even if links were only deleted or reordered.
             self.next_revision(context);
         }
         Ok(LinkReply::Done { revision: self.revision, counter: 0 })
@@ -268,8 +268,9 @@ impl Links {
         self.revision
     }
 
-    /// Increments the change counter of `name`, which is never deleted (C-12). An imported value
-    /// `given` is used if it is higher.
+    /// Increments and returns the count of configuration changes of the link `name`. The count
+    /// survives the link's deletion (C-12). It is raised to `given`, the count of an imported link,
+    /// if that is higher.
     fn next_counter(&mut self, name: &Arc<str>, given: u64) -> u64 {
         let next = self.counters.get(name).map_or(0, |last| last.saturating_add(1)).max(given);
         self.counters.insert(name.clone(), next);

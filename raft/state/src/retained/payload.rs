@@ -55,7 +55,8 @@ impl Movable {
 }
 
 impl Payload {
-    /// A payload for the state, which a store may move to disk if it is large enough.
+    /// Creates a payload for a retained message in the replicated state. The node's payload store
+    /// may later move it to disk, if it is large enough.
     pub(super) fn movable(Opaque(bytes): Opaque) -> Self {
         match bytes.len() {
             ..MOVABLE_BYTES_MIN => Self(Repr::InMemory(bytes)),
@@ -92,7 +93,8 @@ impl Payload {
         matches!(&self.0, Repr::Movable(it) if matches!(*it.location(), Location::Disk(_)))
     }
 
-    /// Whether both handles refer to the same payload. Always false if it can never move to disk.
+    /// Whether both handles are clones of the same payload. Always false for a payload that always
+    /// stays in memory, because such payloads have no tracked identity.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         matches!((&self.0, &other.0), (Repr::Movable(a), Repr::Movable(b)) if Arc::ptr_eq(a, b))

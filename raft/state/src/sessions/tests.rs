@@ -154,7 +154,7 @@ fn abandoned_claim_returns_the_session_to_its_owner() {
 }
 
 #[test]
-fn takeover_on_the_same_node_completes_in_one_step() {
+fn takeover_on_the_same_node_needs_only_the_claim_command() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     let reply = rig.claim(Connect::to(1));
@@ -163,7 +163,7 @@ fn takeover_on_the_same_node_completes_in_one_step() {
 }
 
 #[test]
-fn other_principal_cannot_take_over_even_with_clean_start_a6() {
+fn other_user_cannot_take_over_a_session_even_with_clean_start_a6() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     for clean_start in [false, true] {
@@ -216,7 +216,7 @@ fn epoch_is_not_reused_after_the_session_ends() {
 }
 
 #[test]
-fn unreachable_former_owner_is_tracked_until_its_queue_is_drained() {
+fn unreachable_former_owner_is_remembered_until_it_passes_on_the_sessions_messages() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -318,7 +318,7 @@ fn disconnect_with_expiry_0_ends_the_session_unless_a_takeover_is_pending() {
 }
 
 #[test]
-fn all_sessions_of_a_dead_node_are_found() {
+fn paged_listing_returns_all_sessions_of_a_node() {
     let mut rig = Rig::default();
     for n in 0..500u64 {
         rig.apply(&SessionCommand::Claim {

@@ -77,7 +77,8 @@ impl Draft {
         self.files.contains_key(name)
     }
 
-    /// Reports the rules for EMQX's legacy security profile, which never match in SpanMQ.
+    /// Adds a report note for each imported ACL rule with the condition `{security_profile,
+    /// legacy}`, which matches no client in SpanMQ.
     pub(super) fn note_legacy_rules(&mut self) {
         let of_file = |(name, content): (&String, &Vec<u8>)| {
             let text = String::from_utf8_lossy(content);
@@ -106,8 +107,8 @@ impl Draft {
         json!({ "type": "file", "path": self.add_file(name, rules) })
     }
 
-    /// Returns a deny-all source to replace one that cannot be imported. Without it, the later
-    /// sources might allow too much.
+    /// Returns an authorization source that denies everything, to replace one that cannot be
+    /// imported. Without it, the later sources might allow too much.
     pub(super) fn deny_all(&mut self, subject: impl ToString) -> Value {
         self.note(
             Level::Action,
@@ -117,8 +118,8 @@ impl Draft {
         self.rule_file("deny-all.conf", DENY_ALL)
     }
 
-    /// Makes `finish` disable all listeners, because a restriction on all clients cannot be
-    /// imported.
+    /// Makes `finish` disable all listeners in the generated configuration. Used when an access
+    /// restriction that applies to all clients cannot be imported.
     pub(super) fn close_listeners(&mut self, subject: impl ToString, advice: &str) {
         self.note(Level::Action, subject, advice);
         self.closes_listeners = true;
