@@ -36,7 +36,7 @@ pub(crate) async fn report_unknown_parameters(
     if let Ok(value) = HeaderValue::try_from(Vec::from_iter(encoded).join(",")) {
         response.headers_mut().insert(HEADER, value);
     }
-    // Streaming bodies are passed through unchanged.
+    // Add the warnings to a body that is fully in memory, and leave a streaming body unchanged.
     Ok(response.map_body(|_, body| {
         body.try_into_bytes()
             .map(|bytes| with_warnings(&bytes, &unknown).map_or(bytes, Into::into).boxed())

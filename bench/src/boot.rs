@@ -1,4 +1,5 @@
-//! lboot: the initial route sync over a new link, from a cluster that already has its subscribers.
+//! The `lboot` benchmark: measures the initial route sync over a new link, from a cluster that
+//! already has its subscribers.
 
 use std::time::{Duration, Instant};
 

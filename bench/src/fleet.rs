@@ -93,8 +93,8 @@ impl Fleet {
     pub(crate) fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
-            // Version 0.1.0 has no session copies to wait for. Its error response has no `homes`,
-            // so the check passes.
+            // Treat a response without `homes` as success, because version 0.1.0 answers with an
+            // error and has no session copies to wait for.
             let mut homes = all["homes"].as_array().into_iter().flatten();
             anyhow::ensure!(
                 homes.all(|home| home["state"] == "ok" && home["server"] == home["home"]),

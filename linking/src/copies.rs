@@ -35,9 +35,9 @@ impl Linking {
         Some(buffer.lock().progress(log, was_dropped))
     }
 
-    /// Appends batches recovered from a lost buffer of the link. Returns them as batches of this
-    /// buffer, which must be replicated in turn, or `None` if the caller should retry later. May
-    /// block on disk I/O.
+    /// Appends to the link's buffer the message batches that were recovered from another node's
+    /// lost buffer. Returns the appended records, which the caller must replicate to other nodes
+    /// again, or `None` if the caller should retry later. May block on disk I/O.
     #[must_use]
     pub fn adopt(
         &self,

@@ -27,7 +27,7 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
         async move {
             loop {
                 let clock = clock.clone();
-                // A panic here is already logged, and the next iteration retries.
+                // Ignore a panic of the task: it is already logged, and the next iteration retries.
                 let _ = tokio::task::spawn_blocking(move || clock.lock().note()).await;
                 tokio::time::sleep(CLOCK_PERIOD).await;
             }
@@ -47,7 +47,8 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
                 let was_high = gauge.is_high();
-                // Force a collection: an idle allocator does not return freed memory to the system.
+                // While usage is high, force the allocator to return freed memory to the system,
+                // which it does not do by itself when idle.
                 mimalloc::collect(was_high);
                 let Some(used) = resident_memory() else { continue };
                 let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };

@@ -15,8 +15,9 @@ const RAW_FILE: &str = "%8m%c.profraw";
 /// The LLVM options that memory-mapped counters need: relocatable counters, and no value profiling.
 const MAPPED_COUNTERS: &str = "-Cllvm-args=-runtime-counter-relocation";
 const NO_VALUES: &str = "-Cllvm-args=-disable-vp";
-/// Code counts as hot if it is among the blocks that make up 99.9 % of all counts. With the default
-/// of 99 %, bulk message handling would crowd out code that runs once per wake-up or Raft entry.
+/// Makes LLVM treat as hot the most executed blocks that together make up 99.9 % of all executions.
+/// With the default of 99 %, bulk message handling would crowd out code that runs once per thread
+/// wake-up or Raft entry.
 const HOT: &str = "-Cllvm-args=-profile-summary-cutoff-hot=999000";
 
 pub(crate) struct Pgo {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_or_empty_training_fails_the_build() -> anyhow::Result<()> {
+    fn pgo_build_fails_if_the_training_run_fails_or_writes_no_profile() -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         for (program, complaint) in [("false", "failed"), ("true", "has not run the binary")] {

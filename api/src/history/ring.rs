@@ -12,7 +12,7 @@ use spanmq_api_model::HistoryView;
 /// are omitted and show a gap.
 const LINKS_MAX: usize = 64;
 
-/// The name of a series, and how the values of two nodes combine.
+/// The name of a metric, and the function that combines its values from two nodes.
 type Column = (&'static str, fn(f32, f32) -> f32);
 const SUM: fn(f32, f32) -> f32 = |a, b| a + b;
 pub(crate) const TOTALS: [Column; 4] =
@@ -46,8 +46,8 @@ pub(crate) struct LinkReading {
     pub(crate) buffered: u64,
     pub(crate) lag_ms: u64,
     pub(crate) latency_us: Option<[u64; 3]>,
-    /// Further metrics of the link and its traffic classes, by series name. Names that end in
-    /// `_per_s` hold counters, which are converted to rates.
+    /// The metrics of the link and its traffic classes that have no field of their own, by name.
+    /// Names that end in `_per_s` hold counters, which are converted to rates.
     pub(crate) named: BTreeMap<Arc<str>, u64>,
 }
 
@@ -58,7 +58,8 @@ struct LinkSample {
     buffered: f32,
     lag_ms: f32,
     latency_us: Option<[f32; 3]>,
-    /// Further metrics of the link and its traffic classes, by series name. Zeros are omitted.
+    /// The metrics of the link and its traffic classes that have no field of their own, by name.
+    /// Zeros are omitted.
     named: Box<[(Arc<str>, f32)]>,
 }
 
@@ -125,8 +126,8 @@ impl Sample {
     }
 }
 
-/// One node's history, as sent to the requesting node. A row omits trailing values that were not
-/// measured.
+/// One node's metrics history, as sent to the node that answers the REST request. A row is a time
+/// and the values at that time; it omits trailing values that were not measured.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Points {
     now_ms: u64,
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn counter_reset_or_clock_step_back_causes_no_spike() {
+    fn counter_reset_or_clock_step_back_causes_no_spike_in_the_rates() {
         let rows = ring([(1, 0), (2, 500), (3, 4), (9, 8), (4, 12)]).points(0, Some("eu")).rows;
         let sent: Vec<_> = rows.iter().map(|(at, values)| (*at, values[0])).collect();
         assert_eq!(sent, [(2_000, 500.0), (3_000, 4.0), (4_000, 4.0)]);
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn links_over_the_per_sample_limit_are_omitted_but_count_in_the_total() {
+    fn sample_of_too_many_links_omits_the_least_busy_but_counts_them_in_the_total() {
         let link =
             |sent: u64| (sent.to_string().into(), LinkReading { sent, ..LinkReading::default() });
         let (uptime, links) = (Duration::from_secs(1), (1..=100).map(link).collect());

@@ -223,12 +223,14 @@ fn session_subscribe(rounds: usize) {
     }
 }
 
-/// Picks the node and worker for a message to a busy shared group (three nodes, four workers).
+/// Picks the node and worker for a message to a shared subscription group with a high message rate
+/// (three nodes, four workers).
 fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
     let mut now = message.received;
-    // 3,000 warm-up rounds make the group count as busy. They add only a constant to the cost.
+    // Run 3,000 extra rounds, so that the balancer sees a high message rate for the group. They add
+    // only a constant to the measured cost.
     for round in 0..3_000 + rounds as u64 {
         now += Duration::from_micros(50);
         let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);

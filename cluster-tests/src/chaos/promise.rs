@@ -1,4 +1,5 @@
-//! The guarantees and their violations. Checkers report violations, and a plan may exempt some.
+//! The guarantees that chaos runs check, and the violations that checkers report. A run's fault
+//! schedule may declare some violations as expected.
 
 use serde::{Deserialize, Serialize};
 

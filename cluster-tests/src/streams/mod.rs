@@ -127,7 +127,7 @@ fn check_one(numbers: &[u64], total: u64, exactly_once: bool) -> anyhow::Result<
 }
 
 #[test]
-fn check_detects_loss_duplicates_and_reordering() {
+fn checker_reports_lost_duplicated_and_reordered_messages() {
     assert!(check_one(&[0, 1, 2], 3, true).is_ok());
     assert!(check_one(&[0, 1, 0, 1, 2], 3, false).is_ok());
     assert!(check_one(&[0, 1, 1, 2], 3, true).is_err());

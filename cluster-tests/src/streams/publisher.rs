@@ -12,8 +12,8 @@ use super::load::{Load, Next, next};
 
 /// The maximum number of messages in flight.
 const WINDOW: usize = 8;
-/// The wait for a reply between two publishes. It paces the load, so that offline subscribers'
-/// queues stay below their limit.
+/// How long the publisher waits for an acknowledgement before it publishes the next message. This
+/// slows it down, so that offline subscribers' queues stay below their limit.
 const PACE: Duration = Duration::from_millis(4);
 const PACKET_ID_NOT_FOUND: u8 = 0x92;
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -145,8 +145,8 @@ impl Publisher {
             anyhow::bail!("unexpected {packet:?}")
         };
         let place = self.window.iter().position(|message| packet_id(message.number) == id);
-        // If the server handled the PUBREL before it was killed, it no longer knows the packet ID.
-        // During recovery that is not an error (MQTT 5.0 §4.3.3).
+        // Accept "Packet Identifier not found" in the PUBCOMP for a resent message, because the
+        // server may have handled the PUBREL before it was killed (MQTT 5.0 §4.3.3).
         let forgotten = kind == 7
             && code == PACKET_ID_NOT_FOUND
             && place.is_some_and(|place| self.window[place].was_resent);

@@ -78,7 +78,7 @@ fn has_diagnostics(properties: &Properties) -> bool {
 #[test]
 fn acks_have_no_reason_string_when_problem_information_is_off() -> anyhow::Result<()> {
     let node = node();
-    // The packet size limit fits plain acknowledgements, but none with a reason string.
+    // Set a Maximum Packet Size that fits plain acknowledgements, but none with a reason string.
     let connect =
         Connect::new("bare").property(Property::Byte(0x17, 0)).property(Property::Four(0x27, 40));
     let (mut client, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
@@ -163,7 +163,8 @@ fn connack_has_no_reason_string_or_user_property() -> anyhow::Result<()> {
         Connect::new("text").property(method).property(Property::Four(0x27, 20)),
     ];
     for connect in connects {
-        // The test client itself rejects CONNACK flags other than 0 and 1.
+        // The CONNACK flags need no assertion here, because the test client itself rejects values
+        // other than 0 and 1.
         let (_, connack) = Client::try_connect(node.mqtt_port(), &connect)?;
         let Packet::ConnAck { properties, .. } = &connack else { anyhow::bail!("{connack:?}") };
         assert!(!has_diagnostics(properties), "{connack:?}");

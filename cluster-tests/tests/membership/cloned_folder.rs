@@ -67,7 +67,7 @@ fn original_data_folder_rejoins_after_its_copy_has_run() -> anyhow::Result<()> {
     assert_eq!(members(&cluster.nodes[2])?, [name(1), name(2), name(3)]);
     write(&cluster.nodes[2], 3)?;
     agree(&cluster.nodes.iter().collect::<Vec<_>>())?;
-    // All three members are voters again, so the cluster tolerates one failure.
+    // Wait until all three members are voters again, so that the cluster tolerates one failure.
     eventually(SETTLE, || {
         let status = cluster.nodes[0].rest().get("/status")?.expect(200)?;
         anyhow::ensure!(status["failures_tolerated"] == 1, "{status}");

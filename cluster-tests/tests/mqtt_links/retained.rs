@@ -51,7 +51,8 @@ fn mosquitto_retained_values_and_deletions_sync_under_the_local_prefix() -> Resu
         let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
         retain(broker.port, &["down/a=1", "down/b=1", "other=1"])?;
         let line = proxy(broker.port)?;
-        // Without a session, the remote queues nothing, so only retained sync can find the changes.
+        // Use a session expiry of 0, so that the remote queues nothing during an outage and only
+        // retained sync can find the changes.
         let mqtt = json!({ "version": version, "session_expiry": "0s" });
         let site = site(
             line.address().port(),
@@ -213,7 +214,7 @@ fn resync_does_not_resend_a_value_that_the_remote_cannot_retain() -> Result<()> 
 }
 
 #[test]
-fn denied_retained_sync_warns_and_live_retained_values_still_arrive() -> Result<()> {
+fn retained_sync_denied_by_acl_warns_but_newly_retained_messages_still_arrive() -> Result<()> {
     let rules = r#"{deny, {clientid, "site:retained"}, subscribe, ["down/#"]}. {allow, all}."#;
     let hub = Setup::default().file("acl.conf", rules).start(HUB, 1)?;
     let site = site(port(&hub), json!({ "retained": "sync" }))?;

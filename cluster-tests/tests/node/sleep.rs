@@ -59,7 +59,8 @@ fn suspend_expires_only_sessions_and_messages_with_shorter_lifetimes() -> anyhow
             Ok(())
         })
     };
-    // The publisher is not counted: a single node keeps clean sessions out of the directory.
+    // Expect two sessions, without the publisher's, because a single node keeps clean sessions out
+    // of the directory.
     sessions_become(2)?;
     sleep(&cluster)?;
     sessions_become(1)?;

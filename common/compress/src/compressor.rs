@@ -7,9 +7,11 @@ use flate2::{Compress, Compression, FlushCompress};
 
 use crate::{CHUNK_BYTES, Effort, FIRST, FLUSH_END, HEAD};
 
-/// Smaller writes, such as a few acknowledgements, would grow if compressed.
+/// Writes below this size, such as a few acknowledgements, are sent uncompressed, because
+/// compression would make them larger.
 const BYTES_MIN: usize = 32;
-/// Maximum overhead that a carrier packet adds to an incompressible chunk.
+/// Maximum number of bytes by which an incompressible chunk grows when it is compressed and wrapped
+/// in a PUBLISH packet.
 const GROWTH_MAX: usize = 128;
 /// Rate limit of [`Effort::Limited`], in input bytes: the sustained rate and the burst size.
 const BYTES_PER_S: f64 = 256.0 * 1024.0;
@@ -17,7 +19,8 @@ const BURST_BYTES: f64 = 2048.0 * 1024.0;
 /// If a write of at least this size shrinks by less than 3 %, large writes are sent uncompressed
 /// for a while. Smaller writes are still compressed, because their topics compress well.
 const LARGE_BYTES: usize = 2 * 1024;
-/// After an incompressible write, skip compression for this multiple of its size, up to a limit.
+/// After a write that did not compress, this many times its size (at most `SKIP_BYTES_MAX`) is sent
+/// uncompressed before large writes are compressed again.
 const SKIP_FACTOR: usize = 16;
 const SKIP_BYTES_MAX: usize = 1 << 20;
 
@@ -50,8 +53,8 @@ impl Compressor {
         })
     }
 
-    /// Compresses `pieces`, which together must form whole packets, into carrier packets. Returns
-    /// `None` if they should be sent uncompressed.
+    /// Compresses `pieces`, which together must form whole MQTT packets, into PUBLISH packets that
+    /// carry the compressed data. Returns `None` if the pieces should be sent uncompressed.
     pub fn compress(&mut self, now: Instant, pieces: &[&[u8]]) -> Option<Vec<u8>> {
         let bytes = pieces.iter().map(|piece| piece.len()).sum();
         if !self.is_worthwhile(now, bytes) {
@@ -65,7 +68,8 @@ impl Compressor {
             .chunks(self.chunk_bytes)
             .all(|chunk| append_carrier(stream, chunk, &mut carriers).is_some());
         if !is_whole {
-            // Compression failed. Start a new deflate stream, which cannot refer to unsent data.
+            // Compression failed, so discard the deflate stream: its later output could refer to
+            // data that the receiver never got.
             self.stream = None;
         } else if bytes >= LARGE_BYTES && carriers.len() > bytes - bytes / 32 {
             self.to_skip = SKIP_BYTES_MAX.min(bytes.saturating_mul(SKIP_FACTOR));
@@ -89,7 +93,7 @@ impl Compressor {
     }
 }
 
-/// Compresses one chunk and appends it to `out` as a carrier packet.
+/// Compresses one chunk, and appends it to `out` as the payload of a PUBLISH packet.
 fn append_carrier(stream: &mut Compress, chunk: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let mut deflated = Vec::with_capacity(chunk.len() + GROWTH_MAX);
     stream.compress_vec(chunk, &mut deflated, FlushCompress::Sync).ok()?;

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn higher_priority_class_is_never_evicted() {
+    fn new_message_never_evicts_messages_of_a_higher_priority_class() {
         assert_eq!(admit(&[(9, 100, 100), (1, 0, 100)], 1, 1, DropOldest), Full);
         assert_eq!(admit(&[(9, 90, 100), (1, 10, 100)], 1, 11, DropOldest), Full);
     }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 /// The first this many failures with the same reason are logged above debug level; after that, only
 /// every [`LOUD_EVERY`]th is.
 const LOUD_FIRST: u32 = 10;
-/// At one attempt per 5 s, this logs a repeated failure once per 30 s.
+/// After the first `LOUD_FIRST` failures with the same reason, only one in this many is logged
+/// above debug level. At one attempt per 5 s, that is once per 30 s.
 const LOUD_EVERY: u32 = 6;
 /// Minimum interval between the starts of two attempts when a retry is brought forward.
 const EARLY_RETRY_MIN: Duration = Duration::from_millis(500);
@@ -54,7 +55,8 @@ impl Retry {
         (started + jittered(self.base, random)).max(now)
     }
 
-    /// The earliest time at which an early retry may start.
+    /// The earliest time for a connection attempt that does not wait for the regular retry
+    /// interval.
     pub(crate) fn soonest(&self, now: Instant) -> Instant {
         self.started_at.map_or(now, |started| (started + EARLY_RETRY_MIN).max(now))
     }

@@ -16,9 +16,11 @@ use super::log::Log;
 use super::log_name::LogName;
 use super::stats::BufferStats;
 
-/// Maximum logs per class. At this limit, new messages queue behind the last outage's backlog.
+/// Maximum number of logs (separate message queues) per class. At this limit, new messages no
+/// longer get a log of their own after an outage, and wait behind the older messages.
 const LOGS_MAX: usize = 8;
-/// Maximum messages expired per log in one pass, so that the buffer lock does not delay appends.
+/// Maximum number of expired messages removed from one log at a time, so that the buffer's lock is
+/// not held long enough to delay appends.
 const EXPIRED_MAX: usize = 100_000;
 
 #[derive(Debug)]
@@ -29,7 +31,8 @@ pub(super) struct Class {
     pub(super) settings: Option<(u8, Arc<TrafficClass>)>,
     /// The logs of this class, oldest first.
     pub(super) logs: Vec<Log>,
-    /// Round-robin counter value of the last fetch that took messages from this class.
+    /// When messages were last taken from this class for sending, as the value of a counter. It
+    /// lets classes take turns.
     pub(super) turn: u64,
     pub(super) counted: BufferStats,
     pub(super) sent: u64,
@@ -78,7 +81,8 @@ impl Class {
         }
     }
 
-    /// Whether the newest log holds a backlog that new messages would have to queue behind.
+    /// Whether the newest log starts with a message that has been queued for long enough to count
+    /// as late (`is_late`). New messages would have to wait behind it.
     pub(super) fn has_late_messages(&self, now_ms: u64) -> bool {
         let oldest = self.logs.last().and_then(|log| log.queue.first());
         oldest.is_some_and(|entry| entry.head.is_late(now_ms))

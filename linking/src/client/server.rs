@@ -23,7 +23,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Returns a new state that keeps the link's byte counters but forgets all about the server.
+    /// Returns a copy that keeps only the link's traffic meter, and resets everything that was
+    /// learned about the remote server.
     pub(crate) fn renewed(&self) -> Self {
         Self { meter: self.meter.clone(), ..Self::default() }
     }

@@ -62,7 +62,8 @@ impl HttpSender {
             let (body, idle) = (self.http.has_body().then_some(&body[..]), self.idle.take());
             let (stream, response, written) = self.ask(idle, &request, body).await?;
             (verdict, bytes) = (judge(&response, body), written);
-            // Reuse only after success: a server may refuse a request without reading all of it.
+            // Keep the connection for reuse only if the request succeeded, because a server may
+            // refuse a request without reading all of it.
             self.idle = (response.is_reusable && verdict == Verdict::Delivered).then_some(stream);
         }
         self.credentials =

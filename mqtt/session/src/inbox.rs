@@ -98,8 +98,8 @@ impl Inbox {
         Placement::Memory
     }
 
-    /// Removes the oldest QoS 1 or 2 entry. If the store is loading its message, the result is
-    /// ignored.
+    /// Removes the oldest QoS 1 or 2 entry. If its message is being loaded from the store, the
+    /// loaded message will be ignored.
     fn take_oldest(&mut self) -> Option<InboxEntry> {
         if let Some(oldest) = self.acked.pop_front() {
             self.bytes -= oldest.size();
@@ -236,8 +236,8 @@ impl Inbox {
         Some(queued)
     }
 
-    /// Once the in-memory queue is half empty, lists up to half a queue of spilled messages to
-    /// load.
+    /// Once the in-memory queue is at most half full, appends to `out` the IDs of the messages to
+    /// load back from the store, up to half of the queue's capacity.
     pub(crate) fn refill(&mut self, limits: &Limits, out: &mut Vec<MessageId>) {
         let messages_max = (limits.inbox_messages_max as usize / 2).max(1);
         let bytes_max = limits.inbox_bytes_max / 2;

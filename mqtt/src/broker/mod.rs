@@ -96,7 +96,7 @@ impl Broker {
         Self::start_as(config, ports, Role::Own(Arc::default()))
     }
 
-    /// Like `Broker::start`, but the first instance has the given role.
+    /// Like `Broker::start`, but with `role` for the broker instance that owns the listeners.
     ///
     /// # Errors
     /// As [`Broker::start`].
@@ -148,7 +148,7 @@ fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartErro
 #[derive(Clone)]
 pub struct BrokerHandle {
     host: Arc<Host>,
-    /// If set, the handle covers only this instance.
+    /// If set, the handle acts only on this broker instance, not on all instances of the node.
     only: Option<Arc<Instance>>,
 }
 
@@ -156,7 +156,8 @@ struct Host {
     resources: NodeResources,
     bound: Vec<BoundListener>,
     listeners: Vec<Arc<ListenerState>>,
-    /// The instance that owns the listeners, followed by those that serve other nodes' homes.
+    /// One broker instance per served home. The first owns the listeners; the others serve the
+    /// homes of other nodes.
     instances: RwLock<Vec<Arc<Instance>>>,
 }
 
@@ -186,7 +187,8 @@ impl BrokerHandle {
         }
     }
 
-    /// The instance that holds the client's session, or the first instance if none does.
+    /// The state of the broker instance that has the client's session. If none has it, the state of
+    /// the first instance that this handle covers.
     pub(crate) fn holder_of(&self, client_id: &str) -> Arc<Shared> {
         let mut all = self.each().into_iter().map(|it| it.shared());
         all.find(|shared| shared.clients.place(client_id).is_some())
@@ -246,7 +248,8 @@ impl BrokerHandle {
     }
 
     /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to
-    /// sessions, peers and, if their origin is local, links. Order is kept per `from`.
+    /// sessions, peers and, if they originate in this cluster, links. Messages with the same
+    /// publisher (`Message::from`) stay in order.
     pub fn publish(&self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let Some(first) = messages.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
@@ -305,7 +308,8 @@ impl BrokerHandle {
         }
     }
 
-    /// Splits a batch with several lanes by worker, and answers once all parts have an outcome.
+    /// Splits a peer's batch among the workers by lane, and calls `done` once every worker has
+    /// reported the outcomes of its part.
     fn receive_mixed(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let workers = self.shared().workers.len();
         let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
@@ -325,7 +329,8 @@ impl BrokerHandle {
             let gather = gather.clone();
             let lane = part.first().map_or(0, |forward| forward.lane);
             let done = Done::new(move |outcomes: Option<Outcomes>| {
-                // If a worker ends before it answers, the whole batch is dropped unanswered.
+                // If a worker ended without reporting outcomes, return, so that the whole batch
+                // stays unanswered.
                 let Some(outcomes) = outcomes else { return };
                 let part = indexes.into_iter().flatten().zip((0..).map(|at| outcomes.get(at)));
                 if let Some((done, all)) = gather.lock().add(part) {

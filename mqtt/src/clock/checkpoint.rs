@@ -1,5 +1,5 @@
-//! A checkpoint of the expiry clock. It pairs the clock value with the machine's boot ID and
-//! uptime, so that the next run of the node can compute how much time has passed.
+//! A checkpoint of the clock by which sessions expire. It pairs the clock value with the machine's
+//! boot ID and uptime, so that the next run of the node can compute how much time has passed.
 
 use std::fs;
 use std::path::Path;

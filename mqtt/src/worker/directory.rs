@@ -47,13 +47,15 @@ pub(crate) async fn claim_session(
     let ends = !terms.expiry.is_persistent() && will.is_none();
     if shared.clients.place(client_id).is_some() {
         if !propose.has_session(client_id) {
-            // Register the existing session first, so that the claim checks its owner.
+            // This node has a session for the client ID that the directory lacks. Register it
+            // first, so that the claim can check that the same user is connecting.
             sync_presence(shared, client_id.clone(), UNCLAIMED).await;
         }
     } else if ends
         && propose.is_alone()
         && !propose.has_session(client_id)
-        // Claims are ordered after pending retained writes, so the new client will see those.
+        // Do not skip the claim while retained writes are pending: Raft orders the claim after
+        // them, which ensures that the new client sees those retained messages.
         && shared.retained_in_flight.load(Ordering::SeqCst) == 0
     {
         let (previous, subscriptions) = (None, Vec::new());
@@ -63,11 +65,12 @@ pub(crate) async fn claim_session(
     if let Some(will) = will {
         let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
         let _turn = if is_large { shared.large_wills.acquire().await.ok() } else { None };
-        // Proposed separately, so that a will too large for the log does not fail other claims.
+        // Propose a claim with a will on its own, so that a will too large for the Raft log does
+        // not fail a whole batch of claims.
         return claimed(propose_one(shared, command).await);
     }
     let reply = worker.borrow_mut().ask_directory(command);
-    // The reply channel is dropped only when the worker stops.
+    // Report a dropped reply channel as `Stopping`, because only a stopping worker drops it.
     claimed(reply.await.unwrap_or(Err(ProposeError::Stopping)))
 }
 
@@ -174,7 +177,8 @@ pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: E
     let name = client_id.clone();
     let presence = ask(mailbox, move |worker| worker.presence(&name, epoch)).await.flatten();
     let Some(presence) = presence else { return };
-    // If the claim fails, the next presence sync tries again.
+    // Give up if the claim fails: the node's next periodic comparison of its connections with the
+    // directory tries again.
     let Ok(claimed) = claim_again(shared, &presence).await else { return };
     let me = shared.ports.identity.node;
     let elsewhere = claimed.previous.is_some_and(|previous| previous.node != me);

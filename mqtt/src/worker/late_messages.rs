@@ -1,12 +1,12 @@
 //! Forwards messages that arrive late for sessions that have moved to other nodes
 //! (docs/guarantees.md).
 //!
-//! A session move uses fences: after them, the new node gets every message that the former node
-//! gets. A node that cannot reach the former node cannot send its fence. It keeps the messages that
-//! it has acknowledged in its queue or spool, and delivers them to the former node later. The
-//! former node therefore keeps the session's filters, forwards the messages from such nodes, and
-//! acknowledges them only when the new node has them. This ends when a fence from each of those
-//! nodes has arrived.
+//! During a hand-over, every other node sends a fence: a marker that follows all messages that it
+//! has routed to the session's former node so far. A node that cannot reach the former node cannot
+//! send its fence. It keeps the messages that it has acknowledged in its queue or spool, and
+//! delivers them to the former node later. The former node therefore keeps the session's filters,
+//! forwards the messages from such nodes, and acknowledges them only when the new node has them.
+//! This ends when a fence from each of those nodes has arrived.
 //!
 //! To be deleted with `handover`.
 //!
@@ -31,7 +31,8 @@ use crate::session_store::StoreHandle;
 
 pub(crate) use self::journal::sources_of;
 
-/// Maximum number of moved sessions that are tracked. Beyond it, the oldest is dropped.
+/// Maximum number of sessions that have moved to other nodes and still get late messages forwarded.
+/// Beyond it, forwarding ends for the session that moved first.
 const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of messages queued for forwarding, across all sessions. Beyond it, the session
 /// with the most loses its oldest message. With `drop_newest`, the new message is refused
@@ -40,15 +41,16 @@ const WAITING_MAX: usize = 100_000;
 /// Maximum messages and bytes in one forwarded batch, chosen to fit into a frame.
 const BATCH_MESSAGES: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
-/// Maximum number of sessions for which batches are forwarded in one round.
+/// Maximum number of moved sessions for which one call of `parts` returns a batch of messages to
+/// forward.
 const PARTS: usize = 32;
 
 /// A message queued for forwarding to a moved session.
 struct LateMessage<T> {
     message: Arc<Message>,
     options: MatchedOptions,
-    /// The sender that waits for the outcome. `None` if the message is already acknowledged, in
-    /// which case it is in the journal.
+    /// Identifies the sender that waits for this message's outcome. `None` if the message is
+    /// already acknowledged to its sender, in which case it is stored in the journal.
     token: Option<T>,
     /// The message's sequence number in the journal.
     kept: u64,
@@ -57,7 +59,8 @@ struct LateMessage<T> {
 struct MovedSession<T> {
     client_id: Arc<str>,
     filters: Vec<Subscription>,
-    /// Nodes that may still hold messages for the session.
+    /// Nodes that may still send messages for the session to this node, because they queued them
+    /// before the session moved away.
     pending_sources: HashSet<NodeId>,
     /// Whether the session is still on this node but about to be removed.
     leaving: bool,
@@ -74,12 +77,14 @@ struct Inner<T> {
     names: HashMap<Arc<str>, usize>,
     waiting: usize,
     next: u64,
-    /// Round-robin position, so that sessions on an unreachable node do not starve the others.
+    /// The index in `left` at which the round-robin choice of sessions to forward to continues, so
+    /// that sessions on an unreachable node do not starve the others.
     cursor: usize,
     journal: Journal,
 }
 
-/// One batch of late messages to forward to one session.
+/// One batch of messages that arrived here after their session had moved away, to be forwarded to
+/// the session's new node.
 pub(crate) struct Part {
     pub(crate) client_id: Arc<str>,
     pub(crate) count: usize,
@@ -95,7 +100,8 @@ pub(crate) struct LateMessages<T> {
 }
 
 impl<T> LateMessages<T> {
-    /// Creates an empty table. Without a store, queued messages do not survive a restart.
+    /// Starts with no moved sessions. If `store` is `None`, the messages queued for forwarding do
+    /// not survive a restart.
     pub(crate) fn new(store: Option<StoreHandle>, overflow: Overflow) -> Self {
         let inner = Inner {
             table: Table::default(),
@@ -113,9 +119,11 @@ impl<T> LateMessages<T> {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Starts to track a moved session. `pending_sources` may still hold messages for it, and
-    /// `arrived` has the messages that arrived after it was copied. If another session is evicted for
-    /// it, returns the senders that waited for that session's messages.
+    /// Starts to track a session that has moved to another node, so that its late messages are
+    /// forwarded. `pending_sources` are the nodes that may still send such messages, and `arrived`
+    /// has those that arrived after the session's state was copied to its new node. If the limit on
+    /// tracked sessions evicts another one, returns the senders that waited for the outcome of the
+    /// evicted session's messages.
     pub(crate) fn keep(
         &self,
         client_id: &Arc<str>,
@@ -133,7 +141,8 @@ impl<T> LateMessages<T> {
         let (mut pending_sources, mut arrived) =
             (pending_sources.into_iter().collect::<HashSet<_>>(), arrived.collect());
         let mut inner = self.inner.lock();
-        // Merge with an existing entry: the session may be leaving, or may have moved away twice.
+        // Merge with this client ID's existing entry, if any. There is one if the session was
+        // tracked before its removal from this node, or has moved away before.
         let mut in_flight = 0;
         if let Some(before) = inner.remove(client_id) {
             in_flight = before.in_flight;
@@ -154,8 +163,10 @@ impl<T> LateMessages<T> {
         given_up.map_or_else(Vec::new, MovedSession::tokens)
     }
 
-    /// Queues a message from node `from` for each moved session that matches, calling `token` once
-    /// per session. Returns the number of matches, and the tokens of messages dropped on overflow.
+    /// Queues a message from node `from` for forwarding to each moved session that subscribes to
+    /// it. `token` is called once per session, and returns a value that identifies the waiting
+    /// sender. Returns the number of matching sessions, and the tokens of the messages that were
+    /// dropped because the forwarding queue is full.
     pub(crate) fn take(
         &self,
         from: NodeId,
@@ -194,8 +205,8 @@ impl<T> LateMessages<T> {
         (wanted, refused)
     }
 
-    /// Marks a session as about to be removed. Until then, its messages are both delivered locally
-    /// and queued for forwarding.
+    /// Sets whether a moving session is about to be removed from this node. While that is so, its
+    /// messages are both delivered locally and queued for forwarding to its new node.
     pub(crate) fn leaving(&self, client_id: &str, leaving: bool) {
         let mut inner = self.inner.lock();
         let Some(&slot) = inner.names.get(client_id) else { return };
@@ -212,9 +223,10 @@ impl<T> LateMessages<T> {
         (nodes.collect(), inner.next)
     }
 
-    /// Removes `node` as a pending source of the sessions that the mark `upto` covers. Call it when
-    /// a fence from `node` has arrived that was requested after [`Self::pending_sources`] returned
-    /// the mark.
+    /// Records that `node` has no more messages for the moved sessions whose sequence number is
+    /// below `upto`, a value from [`Self::pending_sources`]. Call it only when a fence (a marker
+    /// behind all earlier messages) has arrived from `node` that was requested after `upto` was
+    /// obtained.
     pub(crate) fn settled(&self, node: NodeId, upto: u64) {
         let mut inner = self.inner.lock();
         for (_, left) in inner.left.iter_mut().filter(|(_, left)| left.number < upto) {
@@ -234,8 +246,8 @@ impl<T> LateMessages<T> {
         self.note(&inner);
     }
 
-    /// Returns one batch to forward for each of the next sessions in round-robin order. The
-    /// messages are flagged as possible duplicates.
+    /// Returns one batch of messages to forward for each of up to `PARTS` moved sessions, which are
+    /// chosen round-robin. The messages are flagged as possible duplicates.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let mut inner = self.inner.lock();
         let cursor = inner.cursor;
@@ -249,13 +261,15 @@ impl<T> LateMessages<T> {
         slots.iter().filter_map(|slot| inner.left.get_mut(*slot)?.part()).collect()
     }
 
-    /// Removes the first `count` messages of a session after its node has received them. Returns
-    /// the senders to acknowledge.
+    /// Removes the first `count` messages from a moved session's forwarding queue, after its new
+    /// node has received them. Returns the senders that wait for an acknowledgement of those
+    /// messages.
     pub(crate) fn given(&self, client_id: &str, count: usize) -> Vec<T> {
         let mut inner = self.inner.lock();
         let Some(&slot) = inner.names.get(client_id) else { return Vec::new() };
         let Some(left) = inner.left.get_mut(slot) else { return Vec::new() };
-        // Clamp the count: the confirmation may refer to an earlier entry for this client ID.
+        // Remove no more messages than are in flight, because `count` may refer to a batch from an
+        // earlier move of the same session.
         let count = count.min(left.in_flight).min(left.waiting.len());
         let given: Vec<_> = left.waiting.drain(..count).collect();
         left.in_flight = 0;
@@ -270,7 +284,8 @@ impl<T> LateMessages<T> {
         given.into_iter().filter_map(|waiting| waiting.token).collect()
     }
 
-    /// Stops tracking a session that has ended. Returns the senders that waited for its messages.
+    /// Stops forwarding to a moved session that has ended. Returns the senders that still wait for
+    /// the outcome of its queued messages.
     pub(crate) fn forget(&self, client_id: &str) -> Vec<T> {
         let mut inner = self.inner.lock();
         let left = inner.end(client_id);
@@ -303,7 +318,7 @@ impl<T> Inner<T> {
         let who = subscriber(slot);
         let mut filters = Vec::new();
         for (filter, options) in subscriptions {
-            // Track only plain subscriptions: other members receive a shared group's messages.
+            // Skip shared subscriptions, because the group's other members receive those messages.
             if matches!(filter, Subscription::Plain(_)) {
                 self.table.add(who, &filter, options, false, 0);
                 filters.push(filter);
@@ -334,7 +349,8 @@ impl<T> Inner<T> {
         self.end(&client_id)
     }
 
-    /// Drops the oldest message of the session with the most, except those being forwarded.
+    /// Drops the oldest message from the longest forwarding queue of any moved session. Messages
+    /// that are being forwarded right now are neither counted nor dropped.
     fn drop_oldest(&mut self) -> Option<LateMessage<T>> {
         let rest = |left: &MovedSession<T>| left.waiting.len().saturating_sub(left.in_flight);
         let (_, most) = self.left.iter_mut().max_by_key(|(_, left)| rest(left))?;
@@ -367,8 +383,9 @@ impl<T> MovedSession<T> {
         self.waiting.into_iter().filter_map(|waiting| waiting.token).collect()
     }
 
-    /// Merges `arrived`, the session's queue when it left, into the queued messages and removes
-    /// duplicates. Messages that are being forwarded stay at the front.
+    /// Merges `arrived`, the messages that the session had queued when it left this node, into the
+    /// messages that wait to be forwarded to it, and removes duplicates. Messages that are being
+    /// forwarded stay at the front.
     fn with(mut self, arrived: VecDeque<LateMessage<T>>) -> VecDeque<LateMessage<T>> {
         let tokens = self.waiting.iter().filter(|waiting| waiting.token.is_some());
         let twice: HashSet<MessageId> = tokens.map(|waiting| waiting.message.id).collect();
@@ -389,8 +406,9 @@ impl<T> MovedSession<T> {
     }
 }
 
-/// Builds one batch from the first of these messages, up to the batch limits. They are flagged as
-/// possible duplicates, because the session may already have some.
+/// Builds one batch for a moved session's new node from the front of `waiting`, up to
+/// `BATCH_MESSAGES` and `BATCH_BYTES`. The messages are flagged as possible duplicates, because the
+/// session may already have some.
 pub(crate) fn portion<'a>(
     client_id: &Arc<str>,
     waiting: impl Iterator<Item = (&'a Arc<Message>, &'a MatchedOptions)>,

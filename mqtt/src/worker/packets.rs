@@ -65,7 +65,8 @@ impl Worker {
                 if is_limited {
                     self.spend(key, frame.total);
                 }
-                // Skip the series fast path if an HTTP service or rate limit checks each packet.
+                // Do not batch a series of PUBLISHes if an HTTP authorizer or rate limit must see
+                // each.
                 let later =
                     if rulings_max.is_none() && !is_limited { &mut rest } else { &mut &[][..] };
                 self.on_publish(key, version, frame, bytes, later, &mut publishes)
@@ -99,7 +100,8 @@ impl Worker {
         }
     }
 
-    /// Whether a packet must stay unread until an earlier one is answered, which wakes the reader.
+    /// Whether this packet must stay unread because too many of the client's publishes or
+    /// (un)subscribes await an acknowledgement. Sending one resumes reading.
     pub(super) fn is_backpressured(&mut self, key: SlotKey, frame: Frame) -> bool {
         let is_publish = is_acknowledged_publish(frame);
         if !is_publish && !matches!(frame.kind(), kind::SUBSCRIBE | kind::UNSUBSCRIBE) {
@@ -157,7 +159,8 @@ impl Worker {
         }
     }
 
-    /// Handles and counts a PUBLISH, and any [series](super::series) of it at the start of `later`.
+    /// Handles and counts a PUBLISH. If the unread bytes in `later` continue it as a
+    /// [series](super::series), consumes those packets too.
     fn on_publish(
         &mut self,
         key: SlotKey,
@@ -249,7 +252,8 @@ impl Worker {
         allowed
     }
 
-    /// Checks QoS and retain against the features offered in CONNACK. Link topics are exempt.
+    /// Checks a publish's QoS and retain flag against what CONNACK announced as supported. `$LINK/`
+    /// topics are not checked.
     fn check_offers(&self, topic: &str, qos: QoS, retain: bool) -> Result<(), Close> {
         if topic.starts_with("$LINK/") {
             return Ok(());
@@ -308,7 +312,9 @@ impl Worker {
             .map_err(|error| Close::code(error.reason_code(), "topic alias"))
     }
 
-    /// Starts the acknowledgement flow of a publish. `None`: do not route it. `Some(None)`: QoS 0.
+    /// Starts the QoS 1 or 2 handshake of an incoming publish and returns its ID. Returns
+    /// `Some(None)` for QoS 0, and `None` if the message must not be routed (a duplicate or
+    /// refused).
     pub(super) fn begin_flow(
         &mut self,
         key: SlotKey,
@@ -339,7 +345,7 @@ impl Worker {
         }
     }
 
-    /// Refuses a QoS 2 publish without starting its flow.
+    /// Refuses a QoS 2 publish with a PUBREC error (or, in MQTT 3.1.1, by disconnecting).
     fn refuse_flow(&mut self, key: SlotKey, id: NonZeroU16, code: ReasonCode) -> Result<(), Close> {
         self.shared.metrics.publishes_refused.inc();
         let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
@@ -348,7 +354,7 @@ impl Worker {
         if !conn.version().is_v5() {
             return Err(Close::code(code, "too many unreleased publishes"));
         }
-        // Refused publishes also count against Receive Maximum until their PUBREC is sent.
+        // Enforce Receive Maximum here too, because a refused publish counts until its PUBREC.
         if conn.answers.len() >= usize::from(self.shared.limits.receive_max) {
             return Err(Close::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }

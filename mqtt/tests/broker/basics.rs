@@ -8,7 +8,7 @@ use crate::support::{TestBroker, client};
 
 // [MQTT-3.2.0-1] [MQTT-4.3.1-1]
 #[test]
-fn a_qos_0_message_reaches_its_subscriber_in_both_versions() {
+fn a_qos_0_message_reaches_its_subscriber_in_mqtt_3_and_5() {
     let broker = TestBroker::start();
     let mut v5 = client::v5(broker.address(), "sub5");
     let mut v3 = client::v3(broker.address(), "sub3");
@@ -72,8 +72,8 @@ fn acknowledgements_come_in_the_order_of_the_publishes() {
     subscriber.try_subscribe("#", 1).unwrap();
     let mut publisher = client::v5(broker.address(), "pub");
     for id in 1..=30 {
-        // Only retained messages wait for a replicated write, so the publishes complete out of
-        // order.
+        // Retain every third message: only those wait for a replicated write, so the broker
+        // finishes the publishes out of order.
         let retain = u8::from(id % 3 == 0);
         publisher.publish_raw(2 | retain, &format!("t/{id}"), id, b"x").unwrap();
     }
@@ -226,7 +226,7 @@ fn subscription_is_visible_to_all_workers_after_one_tick() {
 }
 
 #[test]
-fn retained_lookup_during_a_state_update_is_retried() {
+fn subscriber_gets_retained_messages_even_while_the_raft_state_is_being_updated() {
     let broker = TestBroker::start();
     let mut publisher = client::v5(broker.address(), "pub");
     publisher.publish_raw(3, "kept", 1, b"x").unwrap();

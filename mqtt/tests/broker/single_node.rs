@@ -13,7 +13,7 @@ fn alone() -> TestBroker {
 }
 
 #[test]
-fn single_node_registers_only_persistent_sessions_and_wills() {
+fn single_node_adds_only_persistent_sessions_and_wills_to_the_directory() {
     let broker = alone();
     let mut plain = client::v5(broker.address(), "plain");
     assert_eq!(plain.try_subscribe("t", 0).unwrap(), 0);
@@ -56,7 +56,7 @@ fn stale_session_ended_event_does_not_close_the_clients_new_connection() {
 }
 
 #[test]
-fn connection_registered_after_connect_leaves_the_directory_on_close() {
+fn clean_session_added_to_the_directory_later_is_removed_on_disconnect() {
     let broker = alone();
     let client = client::v5(broker.address(), "c");
     let here = block_on(broker.handle.connected());

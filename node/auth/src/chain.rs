@@ -60,7 +60,8 @@ impl External {
 
     fn admit(&self, accepted: Accepted, credentials: &Credentials) -> Authenticated {
         let Accepted { is_superuser, subject, grant } = accepted;
-        // A token must not show up as the username in logs, events and the API.
+        // If the username field holds a JWT, use the token's subject as the username instead, so
+        // that the token does not show up in logs, events and the API.
         let username = match self.tokens() {
             Some(tokens) if tokens.from == TokenField::Username => {
                 subject.as_deref().map(Arc::from)
@@ -82,14 +83,14 @@ impl External {
     }
 }
 
-/// Strips the prefix from the principal of an HTTP, JWT or site login. Returns `None` for other
-/// principals.
+/// Returns an authenticated identity (`principal`) without its `http:`, `jwt:` or `site:` prefix,
+/// or `None` if it has none of these prefixes.
 pub(crate) fn external_principal(principal: &str) -> Option<&str> {
     ["http:", "jwt:", "site:"].into_iter().find_map(|kind| principal.strip_prefix(kind))
 }
 
-/// Asks the authenticators in order. `is_built_in` is true if the client is a built-in user whose
-/// entry comes after all of them.
+/// Asks the authenticators of `chain` in order. `is_built_in` means that the built-in user
+/// database, which is asked after all of them, knows the client.
 pub(crate) async fn run(
     mut chain: &[External],
     credentials: &Credentials,

@@ -27,8 +27,9 @@ pub(crate) async fn follow(
     broker: BrokerHandle,
     lost_after: Duration,
 ) {
-    // The clients of a lost member have `cluster.lost_after` to reconnect before their wills are
-    // due.
+    // If `home` belongs to another member, first wait up to `cluster.lost_after`, so that its
+    // clients can reconnect here before they are marked as disconnected and their wills are
+    // published.
     let is_lost = || home != raft.id() && raft.state().cluster().member(home).is_some();
     let waiting = async {
         while is_lost() {
@@ -76,7 +77,8 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
             mine && session.claim.is_none() && session.detached_at_ms.is_some()
         })
     };
-    // Cloning is cheap. Clone after listing the connected clients, so that it covers all of them.
+    // Take a cheap clone of the directory only after listing the connected clients, so that it
+    // includes the claims of all of them.
     let sessions = raft.state().sessions().clone();
     let forgotten = here.iter().filter(|(id, epoch)| is_forgotten(&sessions, id, **epoch));
     let forgotten: Vec<_> = forgotten.map(|(id, epoch)| (id.clone(), *epoch)).collect();
@@ -85,7 +87,8 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
             let (broker, client_id, epoch) = (broker.clone(), client_id.clone(), *epoch);
             async move { broker.confirm_presence(client_id, epoch).await }
         };
-        // Check again: a client may have reconnected to another node during the earlier chunks.
+        // Check against the current directory that each client is still missing, because it may
+        // have reconnected to another node while earlier chunks were registered.
         let state = raft.state().sessions().clone();
         let some = some.iter().filter(|(id, epoch)| is_forgotten(&state, id, *epoch));
         some.map(confirm).collect::<tokio::task::JoinSet<()>>().join_all().await;
@@ -103,11 +106,13 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
         tracing::info!(count = ended.len(), "marking stale connections of this node as ended");
     }
     for portion in spanmq_state::portions(ended) {
-        // Without a quorum the stale entries remain until the next sync.
+        // Mark the closed connections as ended in the directory. If that fails for lack of a
+        // quorum, the next sync tries again.
         if after_start {
             super::lost_clients::detach(raft, broker, portion).await;
         } else {
-            // The workers have already published the `disconnected` events.
+            // Only update the directory, because the workers have already published the
+            // `disconnected` events of these clients.
             let _ = raft.propose(portion).await;
         }
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::types::{Entry, LogId};
 
-/// The newest entries, kept for replication and apply.
+/// The newest Raft log entries, cached in memory for replicating and applying them.
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// The last entry, or the last purged one when there is none.

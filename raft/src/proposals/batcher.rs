@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn full_batch_is_sent_immediately_without_the_proposals_that_do_not_fit() {
+    fn full_batch_is_sent_immediately_and_excess_proposals_wait_for_the_next() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);

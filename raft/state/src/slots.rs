@@ -1,6 +1,6 @@
-//! A compact set of small numbers, such as those of the actors that announced a route or of the
-//! links that want a filter. It takes 16 bytes and no allocation for up to six members, which is
-//! the usual case.
+//! A compact set of small numbers, such as the IDs of the remote actors that announced a route or
+//! of the links that want a filter. It takes 16 bytes and no allocation for up to six members,
+//! which is the usual case.
 
 const FEW: usize = 6;
 

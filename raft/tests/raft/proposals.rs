@@ -147,7 +147,8 @@ async fn follower_gets_replies_larger_than_the_frame_limit() {
     let subscribe = SessionCommand::Subscriptions { client_id: "c".into(), epoch, changes };
     follower.propose(vec![Command::Session(subscribe)]).await.unwrap();
 
-    // The replies total 19 MB, because each contains the long filter.
+    // Propose 300 claims at once. Their replies total 19 MB, above the frame limit, because each
+    // contains the session's long filter.
     let replies = follower.propose(vec![claim; 300]).await.unwrap();
     let once_each: Vec<_> = (1..=300).map(|number| (epoch + number, 1)).collect();
     assert_eq!(replies.iter().map(claimed).collect::<Vec<_>>(), once_each);

@@ -38,10 +38,10 @@ const COUNTS: [(Class, usize, usize); 6] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hit {
     ResetLine,
-    /// Kill the node that has the backlog with SIGKILL, and restart it.
+    /// Kill the node that has buffered the link's messages with SIGKILL, and restart it.
     KillSender,
     KillLeader,
-    /// Kill the node that has the backlog and delete its data, without a restart.
+    /// Kill the node that has buffered the link's messages, and delete its data, without a restart.
     LoseSender,
 }
 
@@ -177,8 +177,8 @@ impl Run {
                 it["buffer"]["messages"].as_u64() >= Some(count as u64)
             })?;
         }
-        // Let the messages age: `max_age` ones expire, and `live_first` ones no longer count as
-        // new.
+        // Wait so that the messages of the `max_age` class expire, and those of the `live_first`
+        // class become old enough for new messages to overtake them.
         std::thread::sleep(Duration::from_millis(1_500));
         self.line.set(Fault::bandwidth(20_000));
         self.link_is(true)?;

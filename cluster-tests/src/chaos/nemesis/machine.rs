@@ -16,7 +16,8 @@ use crate::harness::within;
 /// Timeout for a node to adopt a new clock offset. It rereads the clock file once a second.
 const CLOCK_LIMIT: Duration = Duration::from_secs(5);
 const REST_LIMIT: Duration = Duration::from_secs(5);
-/// How long applying Raft entries is paused in each cycle. `CAUGHT_UP` is how long it then runs.
+/// The `lag` fault alternately stops a node from applying Raft entries for this long, and lets it
+/// apply them for `CAUGHT_UP`.
 const LAG: Duration = Duration::from_millis(600);
 const CAUGHT_UP: Duration = Duration::from_millis(100);
 
@@ -60,8 +61,8 @@ impl Act<'_> {
             self.set(place, "disk::write", writes)?;
             self.set(place, "disk::sync", syncs)
         };
-        // Keep other faults from restarting the node, which would clear its fail points. Record the
-        // fault only while the fail points are certainly set.
+        // Hold the lock so that no other fault restarts the node, which would clear its fail points
+        // and end the disk fault earlier than the test's history records.
         let _turn = PROCESSES.lock();
         let begun = set(writes, syncs).map_err(|error| format!("{error:#}"));
         self.begin(&[place]);

@@ -1,4 +1,5 @@
-//! The fault injector: performs the faults of a plan and records the actual effect of each.
+//! The fault injector: performs the faults scheduled for a chaos run, and records the actual effect
+//! of each.
 
 mod links;
 mod machine;
@@ -32,8 +33,8 @@ const PURGE_LIMIT: Duration = Duration::from_secs(12);
 /// down a majority by accident. `KillMajority` does that on purpose.
 static PROCESSES: Mutex<()> = Mutex::new(());
 
-/// Performs all steps of the plan. Returns when all faults have ended and all nodes are serving
-/// again.
+/// Injects all faults that are scheduled for the run. Returns when all faults have ended and all
+/// nodes are serving again.
 pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
     let begun = Instant::now();
     thread::scope(|scope| {
@@ -139,7 +140,8 @@ impl Act<'_> {
         }
     }
 
-    /// Applies a network fault to the proxies that `chosen` selects, for the duration of the step.
+    /// Applies a network fault to the proxies that `chosen` selects, for the fault's scheduled
+    /// duration.
     fn through(&self, affected: &[usize], fault: Fault, chosen: impl Fn(Hop) -> bool + Copy) {
         let before = self.arena.grid.effect(chosen);
         self.begin(affected);

@@ -108,7 +108,7 @@ struct World {
     groups: BTreeMap<ClusterId, Group>,
     /// Pairs of nodes that are partitioned from each other.
     cut: BTreeSet<(usize, usize)>,
-    /// The first cluster that each data directory belonged to, by instance ID.
+    /// The first cluster that each data directory belonged to, keyed by the directory's unique ID.
     belonged: BTreeMap<[u8; 16], ClusterId>,
     /// Whether the first node is configured to start with `--init`.
     first_inits: bool,
@@ -305,19 +305,19 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_without_asking_the_seeds_is_detected() {
+    fn simulation_detects_a_node_that_bootstraps_without_asking_its_join_list() {
         let broken = finds(Planted::SkipsSeeds).expect("the bug is detected");
         assert!(broken.contains("two clusters"), "{broken}");
     }
 
     #[test]
-    fn second_cluster_that_keeps_serving_is_detected() {
+    fn simulation_detects_an_accidental_second_cluster_that_keeps_serving() {
         let broken = finds(Planted::MissesOriginal).expect("the bug is detected");
         assert!(broken.contains("serves a second cluster"), "{broken}");
     }
 
     #[test]
-    fn leader_that_admits_duplicate_names_is_detected() {
+    fn simulation_detects_a_leader_that_admits_two_nodes_with_one_name() {
         let broken = finds(Planted::AdmitsAll).expect("the bug is detected");
         assert!(broken.contains("one name"), "{broken}");
     }

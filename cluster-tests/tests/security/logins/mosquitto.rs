@@ -114,7 +114,8 @@ fn imported_users_have_the_same_permissions_as_in_mosquitto() -> Result<()> {
     let groups = [("$share/g/#", 0), ("$share/g/public/#", 0)];
     assert_eq!(connect(node, &Connect::new("guest"))?.subscribe_with(&groups, &[])?, [0x87, 0]);
 
-    // Create a session without knowing its user's password, as the migration guide describes.
+    // Create a session for `ann` without her real password, by putting a temporary password file
+    // first in the authentication chain, as the migration guide describes.
     let imported = node.options.config.clone().unwrap();
     std::fs::write(etc.path("temporary.csv"), "user_id,password\nann,temporary\n")?;
     let first =
@@ -152,7 +153,8 @@ fn mounted_decisions(plain: u16, mounted: u16) -> Result<Vec<String>> {
                 ann.publish(topic, b"", 1)? < 0x80
             ));
         }
-        // mosquitto 2.0.11 does not strip the mount point, contrary to its manual.
+        // Strip the mount point before comparing, because mosquitto 2.0.11 leaves it in the topic,
+        // contrary to its manual.
         seen.push(format!("ann reads {}", ann.received()?.topic.trim_start_matches("m/")));
         drop(ann);
         while let Ok(Some(Packet::Publish { topic, .. })) = root.receive(Duration::from_secs(2)) {

@@ -134,14 +134,15 @@ fn pinning_rejects_wrong_name_expired_and_other_certificates() {
 }
 
 #[test]
-fn x509_v1_certificate_works_if_unverified_or_pinned() {
+fn x509_v1_certificate_is_accepted_if_verification_is_off_or_it_is_pinned() {
     let own = identity(VERSION_1, VERSION_1_KEY);
     for version in BOTH {
         let anybody = ServerTrust::anybody(&default_provider());
         assert_eq!(handshake(anybody, &own, None, version).0, Ok(()));
         let trusted = || trusting(certificates(Source::Text(VERSION_1)).unwrap());
         assert_eq!(handshake(trusted().any_name(true), &own, None, version).0, Ok(()));
-        // With the host name check on, it fails: a version 1 certificate has no subjectAltName.
+        // With the host name check on, expect the handshake to fail, because a version 1
+        // certificate has no subjectAltName.
         let error = explain(&handshake(trusted(), &own, None, version).0.unwrap_err());
         assert!(error.contains("version 1") && error.contains("openssl x509 -req"), "{error}");
     }

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-/// Groups of `(section, field)` aliases for one setting. If a patch sets one alias, it overrides
-/// the old values under the others.
+/// Each entry lists the `(section, field)` names that are aliases of one setting. If a patch sets
+/// one of the names, it overrides the old values under the other names.
 const ALIASES: [&[(&str, &str)]; 3] = [
     &[
         ("resource_opts", "request_ttl"),

@@ -46,8 +46,8 @@ pub struct LinkConfig {
     pub compression: Compression,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
-    /// A connection is replaced after this long, but at least 30 s, without a PUBACK or progress
-    /// (C-13). Default: 15 s.
+    /// A connection is replaced if it has neither received a PUBACK nor transmitted pending data
+    /// for this long (C-13). Values below 30 s act as 30 s. Default: 15 s.
     pub retry_interval: Span,
     /// Unacknowledged messages per forwarding connection; 0 works as 1. Default: [`INFLIGHT_UNSET`].
     pub max_inflight: u32,
@@ -113,8 +113,9 @@ impl LinkConfig {
         classes.of(topic.strip_prefix(&self.prefixes.local)?)
     }
 
-    /// The initial number of forwarding connections per node; the network path may need more. The
-    /// default is one with classes or a cap, because priorities apply only within a connection.
+    /// The number of forwarding connections that each node opens at first; more may be added to
+    /// suit the network path. A link with classes or a cap defaults to a single connection, because
+    /// priorities apply only within a connection.
     pub fn connections(&self) -> u32 {
         let is_single = self.mqtt.is_some() || (self.pool_size == POOL_UNSET && self.has_budget());
         if is_single { 1 } else { self.pool_size }

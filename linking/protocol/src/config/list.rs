@@ -4,7 +4,8 @@ use super::{LinkConfig, ValidationError};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Checks a list that is about to be saved. The errors are for `PathBase::List`.
+/// Validates the complete list of links before it is saved. Render the errors with
+/// `PathBase::List`, because they concern the list and not one link.
 pub fn check_list(links: &[LinkConfig]) -> Vec<ValidationError> {
     let mut errors = Vec::new();
     let duplicates = repeated(links, |link| link.name.clone());
@@ -12,7 +13,8 @@ pub fn check_list(links: &[LinkConfig]) -> Vec<ValidationError> {
         let names: Vec<String> = duplicates.into_iter().map(|(name, _)| name).collect();
         errors.push(list_error("duplicated_cluster_links", "duplicates", &names));
     }
-    // Two links with the same server and client ID would take over each other's sessions (W-4).
+    // Reject two links with the same server and client ID, because they would take over each
+    // other's sessions (W-4).
     let clashes = repeated(links, |link| (link.clientid.clone(), format!("{:?}", sorted(link))));
     for (_, names) in clashes {
         if names.iter().any(|name| Some(name) != names.first()) {

@@ -40,8 +40,8 @@ impl Rig {
         self.feed(Event::Connected { receive_maximum: Some(32), maximum_packet_size: None })
     }
 
-    /// Connects and feeds `items` as the first fetch. Returns the fixture and the resulting
-    /// commands.
+    /// Creates a connected forwarder, and gives it `items` as the first messages read from the
+    /// link's buffer. Returns the fixture and the resulting commands.
     fn with(max_inflight: u16, items: Vec<Item>) -> (Rig, Vec<Command>) {
         let mut rig = Rig::new(max_inflight);
         rig.connect();
@@ -68,7 +68,7 @@ fn items(seqs: std::ops::RangeInclusive<u64>) -> Vec<Item> {
 }
 
 #[test]
-fn fetched_items_can_be_reencoded_before_a_reconnect() {
+fn payloads_reencoded_while_disconnected_are_resent_in_their_new_encoding() {
     let (mut rig, _) = Rig::with(1, items(1..=2));
     rig.lose();
     rig.feed(Event::Tick);
@@ -107,7 +107,7 @@ fn trimmed(commands: &[Command]) -> Option<u64> {
 }
 
 #[test]
-fn new_connection_fetches_one_window_of_items() {
+fn new_connection_reads_enough_buffered_messages_to_fill_its_inflight_window() {
     let mut rig = Rig::new(100);
     assert!(rig.connect().contains(&Command::Fetch { count: 32 }), "the remote allows 32");
     let mut rig = Rig::new(0);
@@ -115,7 +115,7 @@ fn new_connection_fetches_one_window_of_items() {
 }
 
 #[test]
-fn full_window_sends_one_more_item_per_ack() {
+fn with_a_full_inflight_window_each_puback_lets_one_more_message_be_sent() {
     let (mut rig, commands) = Rig::with(2, items(1..=3));
     assert_eq!(published(&commands), [(1, false), (2, false)]);
     assert_eq!(rig.forwarder.inflight(), 2);
@@ -134,7 +134,7 @@ fn the_buffer_is_trimmed_only_below_the_oldest_unacknowledged() {
 }
 
 #[test]
-fn reconnect_resends_unacknowledged_items_in_order() {
+fn reconnect_resends_unacknowledged_messages_in_order() {
     let (mut rig, _) = Rig::with(3, items(1..=5));
     rig.ack(2, 0);
     rig.lose();
@@ -182,7 +182,7 @@ fn duplicate_or_late_ack_is_counted_and_ignored() {
 }
 
 #[test]
-fn batch_of_acks_causes_a_single_fetch() {
+fn batch_of_pubacks_causes_only_one_read_from_the_link_buffer() {
     let (mut rig, _) = Rig::with(3, items(1..=3));
     let commands = rig.feed(Event::Acks(vec![(1, 0.into()), (2, 0x97.into()), (9, 0.into())]));
     let refused = Outcome::Refused(0x97.into());
@@ -194,7 +194,7 @@ fn batch_of_acks_causes_a_single_fetch() {
 }
 
 #[test]
-fn qos_0_completes_on_send_and_stays_in_order() {
+fn qos_0_message_needs_no_puback_and_keeps_its_order_among_other_messages() {
     let all = vec![
         item(1, Qos::AtMostOnce),
         item(2, Qos::ExactlyOnce),
@@ -215,7 +215,7 @@ fn qos_0_completes_on_send_and_stays_in_order() {
 }
 
 #[test]
-fn expired_and_oversized_items_are_dropped_unsent() {
+fn expired_and_oversized_messages_are_dropped_unsent() {
     let mut rig = Rig::new(8);
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { receive_maximum: None, maximum_packet_size: Some(100) });
@@ -266,7 +266,7 @@ fn a_paused_link_keeps_its_connection_and_sends_nothing() {
 }
 
 #[test]
-fn empty_buffer_is_not_fetched_again_until_items_are_available() {
+fn empty_link_buffer_is_not_read_again_until_it_reports_new_messages() {
     let mut rig = Rig::new(2);
     rig.connect();
     assert_eq!(rig.feed(Event::Fetched(Vec::new())), []);
@@ -276,7 +276,7 @@ fn empty_buffer_is_not_fetched_again_until_items_are_available() {
 }
 
 #[test]
-fn items_fetched_while_disconnected_are_sent_after_reconnect() {
+fn messages_read_from_the_buffer_while_disconnected_are_sent_after_reconnect() {
     let mut rig = Rig::new(2);
     rig.connect();
     rig.lose();
@@ -285,7 +285,7 @@ fn items_fetched_while_disconnected_are_sent_after_reconnect() {
 }
 
 #[test]
-fn after_stop_nothing_is_sent() {
+fn stopped_forwarder_sends_nothing() {
     let (mut rig, _) = Rig::with(1, items(1..=2));
     assert!(rig.feed(Event::Stop).contains(&Command::Close));
     assert_eq!(rig.feed(Event::Available), []);
@@ -293,7 +293,7 @@ fn after_stop_nothing_is_sent() {
 }
 
 #[test]
-fn watchdog_does_not_fire_while_the_connection_makes_progress() {
+fn missing_puback_causes_no_reconnect_while_data_is_still_being_transmitted() {
     let (mut rig, _) = Rig::with(8, items(1..=2));
     for _ in 0..600 {
         rig.feed(Event::Progress(Progress { read_until: None }));
@@ -331,7 +331,7 @@ fn unacknowledged_message_is_dropped_only_if_later_ones_are_acked() {
 }
 
 #[test]
-fn with_classes_unacked_items_return_to_the_buffer_on_disconnect() {
+fn link_with_classes_returns_unacked_messages_to_its_buffer_on_disconnect() {
     let mut rig = Rig::of(8, true);
     rig.connect();
     rig.feed(Event::Fetched([90, 3, 70, 4].map(|seq| item(seq, Qos::AtLeastOnce)).to_vec()));

@@ -8,11 +8,14 @@ use crate::reason::{Reason, ReasonWord};
 
 /// The buffer has a backlog once its oldest message is this old.
 const BACKLOG_AGE: Duration = Duration::from_secs(5);
-/// A warning is raised unless the backlog is smaller than it was this long ago.
+/// A link with a backlog (old messages in its buffer) gets a warning unless that backlog is smaller
+/// than it was this long ago.
 const WINDOW: Duration = Duration::from_secs(30);
-/// A warning stays until the backlog has shrunk for this long, so that it does not flap.
+/// The warning about a link's buffer not shrinking stays until the buffer has shrunk for this long,
+/// so that the warning does not flap.
 const CLEARS_AFTER: Duration = Duration::from_secs(10);
-/// A link is stalled after it has been connected for this long without any progress.
+/// A link counts as stalled after it has been connected for this long without getting any of its
+/// buffered messages through.
 const STALLED_AFTER: Duration = Duration::from_secs(15);
 
 /// Whether the link may send.
@@ -41,7 +44,7 @@ pub struct BacklogSample {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BacklogFinding {
-    /// Set if the link is connected but its backlog makes no progress.
+    /// Set if the link is connected but gets none of its buffered messages through.
     pub stalled: Option<Reason>,
     pub not_shrinking: Option<Reason>,
 }
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_backlog_raises_no_warning() {
+    fn shrinking_link_buffer_raises_no_warning() {
         let finding = after_a_minute(|second, sample| sample.bytes -= second);
         assert_eq!(finding, BacklogFinding::default());
     }
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_that_shrinks_by_drops_raises_a_warning() {
+    fn link_buffer_that_shrinks_only_by_dropping_messages_raises_a_warning() {
         let drops = |second, sample: &mut BacklogSample| {
             (sample.bytes, sample.dropped) = (sample.bytes - second, second);
         };
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_stalled_only_if_connected_without_progress() {
+    fn link_counts_as_stalled_only_if_it_is_connected_but_sends_nothing() {
         let stalled = |sending, is_moving| {
             let still = |_, sample: &mut BacklogSample| {
                 (sample.done, sample.sending, sample.line.is_moving) = (0, sending, is_moving);

@@ -63,7 +63,8 @@ struct Pairs<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for Pairs<'a> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        /// Grows the vector as elements arrive, instead of trusting the claimed length (K2).
+        /// A serde visitor that grows its vector as elements arrive, instead of allocating the
+        /// length that the input claims (K2).
         struct Growing;
         impl<'de> Visitor<'de> for Growing {
             type Value = Pairs<'de>;
@@ -135,7 +136,8 @@ impl MessageRecord {
         out.extend_from_slice(&self.id);
         match bincode::serde::encode_into_std_write(&head, out, bincode::config::standard()) {
             Ok(_) => out.extend_from_slice(&self.payload),
-            // Encoding these fields cannot fail. If it does, Erlang terms are a valid fallback.
+            // Fall back to the Erlang term format on an error, although none is expected for these
+            // fields.
             Err(_) => {
                 out.truncate(begin);
                 out.extend_from_slice(&self.encode_compressed(share_client_address));
@@ -154,12 +156,13 @@ pub fn is_compact(payload: &[u8]) -> bool {
 pub fn in_terms(payload: &Bytes) -> Option<Bytes> {
     let received =
         is_compact(payload).then(|| decode(payload, &mut LastTexts::default()).ok())??;
-    // If the publisher's address must not be shared, the compact encoding already omitted it.
+    // Pass `true` to keep any publisher address: if it must not be shared, the compact encoding has
+    // already omitted it.
     Some(received.message.encode_compressed(true))
 }
 
-/// Caches the strings of the previous message, so that the next one can reuse them if they are
-/// equal.
+/// The strings of the previously decoded message. Decoding the next message reuses their
+/// allocations where its strings are equal.
 #[derive(Debug, Default)]
 pub struct LastTexts {
     from: Option<Arc<str>>,
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_header_or_oversized_count_is_refused() {
+    fn decoder_rejects_a_truncated_header_or_a_huge_attribute_count() {
         let whole = plain().encode_compact(true);
         for end in 0..whole.len() - plain().payload.len() {
             let cut = whole.slice(..end);

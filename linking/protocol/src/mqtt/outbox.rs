@@ -31,11 +31,13 @@ pub(super) const HANGUPS_MAX: u32 = 3;
 const HANGUP_WITHIN: Duration = Duration::from_secs(2);
 /// A message is dropped after this many refusals with a reason code that may be temporary.
 pub(super) const REFUSALS_MAX: u32 = 20;
-/// Maximum number of messages or topics with a failure history. Above it, all history is cleared.
+/// Maximum number of messages, or of topics, for which failed sends are remembered. Above it, all
+/// those records are cleared.
 const FAILURES_MAX: usize = 16_384;
 /// After this long without a PUBACK, a ping checks whether the remote has read the message.
 const PING_AFTER: Duration = Duration::from_secs(10);
-/// After two messages on a topic were dropped as unacknowledged, it is sent at QoS 0 for this long.
+/// After two messages on a topic were dropped because the remote never acknowledged them, messages
+/// on that topic are sent at QoS 0 for this long.
 pub(super) const IGNORED_FOR: Duration = Duration::from_secs(600);
 
 struct Flight {
@@ -75,11 +77,12 @@ struct ConnectionState {
     departing: VecDeque<MessageRef>,
     /// Bytes that the socket can accept now.
     send_capacity: usize,
-    /// Whether the message in flight is sent alone, because the remote is suspected of refusing it.
+    /// Whether only one message may be in flight, because the remote is suspected of refusing that
+    /// message.
     is_alone: bool,
     sent: u64,
-    /// The highest acknowledged send sequence number. Earlier messages still in flight were
-    /// overtaken.
+    /// The highest send sequence number that the remote has acknowledged. A message in flight with
+    /// a lower number may have been ignored by the remote.
     answered: u64,
     moved_at: Option<Instant>,
     progress: Option<Progress>,
@@ -95,7 +98,9 @@ pub(super) struct Outbox {
     conn: ConnectionState,
     failures: HashMap<[u8; 16], FailureCounts>,
     silent_topics: HashMap<Arc<str>, SilentTopic>,
-    /// Whether the last connection ended with messages that had gone unacknowledged twice.
+    /// Whether the remote left a message unacknowledged twice without acknowledging any later one.
+    /// If so, the next connection starts with a message on another topic, to test whether the
+    /// remote acknowledges anything.
     is_blocked: bool,
     last_id: u16,
 }
@@ -153,7 +158,8 @@ impl Outbox {
         }
     }
 
-    /// Takes the next message that may be sent, and returns whether it is a probe.
+    /// Takes the next message that may be sent. The boolean is true if the message skips the queue,
+    /// to test whether the remote acknowledges anything at all.
     fn next(&mut self, is_stable: bool) -> Option<(MessageRef, Offered, bool)> {
         let (node, message) = self.streams.peek()?;
         let failures = self.failures.get(&message.record.id);
@@ -260,8 +266,9 @@ impl Outbox {
         ) {
             let failures = self.failures.entry(flight.message).or_default();
             failures.refusals += 1;
-            // Retry "Quota exceeded" without limit, as the next message would be refused too. Not
-            // for a retained message: only the remote's retained store may be full.
+            // Retry "Quota exceeded" without limit, because the next message would be refused too.
+            // Keep the limit for a retained message, because the cause may be a full retained store
+            // at the remote, which does not affect other messages.
             if failures.refusals < REFUSALS_MAX
                 || (code == ReasonCode::QUOTA_EXCEEDED && !flight.retain)
             {
@@ -273,7 +280,8 @@ impl Outbox {
         None
     }
 
-    /// Whether the oldest in-flight message has had neither a PUBACK nor progress for `timeout`.
+    /// Whether the oldest in-flight message has waited `timeout` for its PUBACK. The wait restarts
+    /// whenever the connection transmits data that the message or its PUBACK may be queued behind.
     pub(super) fn is_overdue(
         &mut self,
         now: Instant,
@@ -291,8 +299,8 @@ impl Outbox {
         is_overdue
     }
 
-    /// Counts a failure for each message that the remote has read but not acknowledged. On a dead
-    /// connection there are none.
+    /// Counts a failure for each in-flight message that the remote has read but not acknowledged.
+    /// If the remote has read nothing, as on a dead connection, no message is blamed.
     fn count_unanswered(&mut self, now: Instant, out: &mut Vec<Command>) {
         let ConnectionState { flights, answered, progress, .. } = &self.conn;
         let is_read = |flight: &Flight| progress.is_some_and(|it| !it.delays(flight.at));
@@ -319,8 +327,9 @@ impl Outbox {
         out.extend(warning.map(Command::Warn));
     }
 
-    /// Handles a lost connection and ends all streams. `hung_up` means that the remote closed it,
-    /// perhaps because of a message.
+    /// Handles a lost connection, and ends the streams through which the nodes pass their buffered
+    /// messages to this connection. `hung_up` means that the remote closed the connection, perhaps
+    /// because of a message.
     pub(super) fn lost(&mut self, now: Instant, hung_up: bool, out: &mut Vec<Command>) {
         if self.failures.len().max(self.silent_topics.len()) > FAILURES_MAX {
             (self.failures, self.silent_topics) = Default::default();

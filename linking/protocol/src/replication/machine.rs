@@ -1,4 +1,4 @@
-//! The state machine of one replication actor (docs/dev/link-protocol.md).
+//! The state machine that sends one node's routes to a link's remote (docs/dev/link-protocol.md).
 
 mod changes;
 
@@ -30,23 +30,26 @@ const ANSWER_LIMITS: DecodeLimits =
 /// The state machine that replicates the routes of one node to the remote of one link.
 pub struct Replication {
     settings: ReplicationSettings,
-    /// The actor's incarnation; `None` while the shell is persisting a new one.
+    /// The actor's incarnation; `None` while the calling I/O code is persisting a new one.
     incarnation: Option<u64>,
     entropy: Entropy,
     state: State,
     retry: Retry,
     limits: BatchLimits,
     syncer: Syncer,
-    /// This incarnation has taken a route snapshot, so all further changes must be recorded.
+    /// Whether this incarnation has taken its route snapshot. From then on, route changes are
+    /// recorded so that they can be sent to the remote.
     collecting: bool,
     /// The remote has acknowledged a complete bootstrap of this incarnation.
     bootstrapped: bool,
     /// When the remote last acknowledged a handshake or a route batch.
     acknowledged_at: Option<Instant>,
     heartbeat_at: Instant,
-    /// The heartbeat that awaits its PUBACK, in which a remote reports that it revoked our access.
+    /// The heartbeat that awaits its PUBACK, if any. The PUBACK's reason code shows whether the
+    /// remote has revoked this cluster's access.
     heartbeat: Option<PacketToken>,
-    /// An online actor is repeating its handshake; it is still shown as online unless that fails.
+    /// Whether the actor is repeating its handshake after it was already online. Its reported phase
+    /// stays online unless the handshake fails.
     is_rechecking: bool,
     resync_at: Option<Instant>,
     /// When the last request was sent.
@@ -328,7 +331,8 @@ impl Replication {
     }
 
     fn start_bootstrap(&mut self, now: Instant, out: &mut Vec<Command>) {
-        // Pending adds are included in the snapshot; pending deletes are not, so they are kept.
+        // Drop the unsent route additions, because the snapshot includes them. Keep the unsent
+        // deletions, which a snapshot cannot express.
         self.syncer.forget_adds();
         self.collecting = true;
         self.bootstrapped = false;
@@ -443,7 +447,8 @@ impl Replication {
         self.show(Phase::Disabled, Some(ReasonWord::Disabled.into()), true, out);
     }
 
-    /// Reports an intermediate phase at debug level, keeping the last failure reason visible.
+    /// Reports a phase on the way to online, and logs it only at debug level. The link's status
+    /// keeps the reason for the last failure.
     fn show_quietly(&mut self, phase: Phase, out: &mut Vec<Command>) {
         if self.is_rechecking {
             return;

@@ -45,7 +45,7 @@ fn route_is_added_for_the_first_worker_and_removed_after_the_last() {
 }
 
 #[test]
-fn route_is_withheld_from_raft_only_if_it_has_no_persistent_subscriber() {
+fn single_node_keeps_a_route_out_of_raft_only_if_it_has_no_persistent_subscriber() {
     let routes = NodeRoutes::new(Arc::default());
     routes.set_sharing(RouteSharing::Withheld);
     assert_eq!(report(&routes, 0, vec![op("a", TRANSIENT)]), []);
@@ -75,7 +75,8 @@ fn links_see_the_filters_of_non_persistent_sessions_of_all_homes() {
         let change = InterestChange { filter: filter.parse().unwrap(), wanted };
         assert_eq!(stream.try_next(), Some(InterestEvent::Changes(vec![change])));
     };
-    // The second home's existing filters were not registered yet; its next report adds them.
+    // The snapshot counted only the first home's filters. Report a change for the second home,
+    // which makes its existing filters count too.
     report(&homes[1], 0, vec![group("b", 1)]);
     expect_change("$share/g/b", true);
     report(&homes[0], 0, vec![op("a", NOBODY)]);

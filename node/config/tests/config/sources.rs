@@ -38,7 +38,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
-fn every_flag_sets_its_key() {
+fn every_command_line_flag_sets_its_config_key() {
     let flags = Flags {
         data_dir: Some("d".into()),
         node_name: Some("n@h".into()),
@@ -151,7 +151,7 @@ fn unknown_environment_variables_only_cause_warnings() {
 }
 
 #[test]
-fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
+fn invalid_hocon_in_an_environment_variable_is_reported_with_the_variable_name() {
     let env = [("SPANMQ_CLUSTER__LINKS", "[{name = x")];
     assert_eq!(
         Files::default().load(&env, Flags::default()).unwrap_err(),
@@ -163,7 +163,7 @@ fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
 }
 
 #[test]
-fn included_and_substituted_values_load_with_their_origin() {
+fn included_and_substituted_config_values_record_where_they_were_set() {
     let files = Files::with_config(
         "include \"base.conf\"\nbase = \"/srv\"\nnode.data_dir = ${base}/data\nmqtt {\n  include file(\"mqtt\")\n}\n\
          log.console.level = ${?LEVEL}\nnode.name = \"n@\"${HOST}\n",
@@ -219,7 +219,7 @@ fn secrets_can_be_read_from_files() {
 }
 
 #[test]
-fn last_entry_of_only_a_few_characters_is_parsed() {
+fn config_file_that_ends_with_a_very_short_entry_is_parsed() {
     assert_eq!(common::errors("i=1"), ["1:1: unknown key `i`"]);
     config("dev=on");
     config("mqtt {max_inflight = 1,},");
@@ -271,7 +271,7 @@ fn api_listener_is_disabled_by_bind_zero_or_by_https_without_bind() {
 }
 
 #[test]
-fn single_section_is_accepted_in_place_of_a_list() {
+fn single_config_object_is_accepted_where_a_list_of_objects_is_expected() {
     let text = "authentication { mechanism = password_based, user_id_type = clientid }\n\
                 authorization.sources { type = file, enable = false }";
     let env = [("EMQX_AUTHENTICATION__1__ENABLE", "false")];

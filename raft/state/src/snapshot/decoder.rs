@@ -161,8 +161,8 @@ impl SnapshotDecoder {
         if state.digest() == digest { Ok(state) } else { Err(SnapshotError::DigestMismatch) }
     }
 
-    /// Returns the state decoded so far without requiring the end chunk, because a fuzzer cannot
-    /// guess the digest.
+    /// For fuzzing: returns the state decoded so far without requiring the snapshot's final chunk,
+    /// whose digest a fuzzer cannot guess.
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn finish_unsealed(self) -> Result<State, &'static str> {
         self.restore.finish()
@@ -232,7 +232,8 @@ type Chunk<'a> = (u8, &'a [u8], &'a [u8]);
 /// Decodes the first record of a chunk's `body` and returns it with its length. A large chunk is
 /// decoded with a higher memory limit than a small one.
 fn record(body: &[u8]) -> Result<(Record, usize), CodecError> {
-    /// Worst-case growth on decoding: bincode counts an integer encoded in one byte as eight.
+    /// The largest factor by which a record's size can grow in bincode's memory accounting: an
+    /// integer encoded in one byte counts as eight.
     const GROWTH: usize = size_of::<u64>();
     if body.len() <= ENCODED_MAX / GROWTH {
         codec::decode_prefix::<_, ENCODED_MAX>(body)

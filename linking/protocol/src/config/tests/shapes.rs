@@ -118,13 +118,13 @@ fn address_without_a_port_defaults_to_1883() {
 }
 
 #[test]
-fn connection_round_tries_each_address_exactly_once() {
+fn one_pass_of_connection_attempts_tries_each_server_address_exactly_once() {
     let servers = Servers::parse("a,b,c").unwrap();
     for (home, random, order) in [
         (None, 0, "abc"),
         (None, 1, "bca"),
         (None, 5, "cab"),
-        // The address of the last connection comes first (W-44).
+        // Start with the address that the previous connection used (W-44).
         (Some(1), 0, "bac"),
         (Some(1), 2, "bca"),
         (Some(3), 0, "abc"),
@@ -146,7 +146,7 @@ fn read_only_response_fields_are_accepted_in_a_request() {
 }
 
 #[test]
-fn update_keeps_the_name_and_ps_actor_incarnation() {
+fn link_update_cannot_change_the_name_or_ps_actor_incarnation_fields() {
     let stored = LinkConfig { ps_actor_incarnation: 41, ..created(json!({})) };
     let sent = body(json!({ "name": "other", "ps_actor_incarnation": 0 }));
     let updated = parse_update(&sent, &stored, CONTEXT).unwrap();
@@ -161,7 +161,7 @@ fn update_resets_omitted_options_to_their_defaults() {
 }
 
 #[test]
-fn changed_alias_of_a_buffer_limit_overrides_the_unchanged_one() {
+fn update_of_a_buffer_limit_with_two_names_uses_the_value_that_was_changed() {
     let stored = created(json!({}));
     let shown = stored.to_json(Reveal::Redacted);
     let mut old_name = shown.clone();
@@ -187,7 +187,7 @@ fn unknown_fields_are_ignored_in_stored_state_but_not_in_files() {
 }
 
 #[test]
-fn inline_pems_lists_only_certificates_given_as_text() {
+fn inline_pems_lists_certificates_given_as_pem_text_but_not_file_paths() {
     let pem = "-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----";
     let link = created(json!({ "ssl": { "cacertfile": pem, "certfile": "etc/c.pem" } }));
     assert_eq!(link.ssl.inline_pems(), [("cacertfile", pem)]);

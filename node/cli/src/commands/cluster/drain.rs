@@ -13,8 +13,8 @@ use crate::terminal::prompt::confirm;
 
 /// Interval between two polls of a node's drain status.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// After this many polls with an unchanged session count, no more clients are expected to claim
-/// their sessions.
+/// Stop waiting for clients to reconnect elsewhere and take their sessions along once the node's
+/// session count is unchanged for this many polls.
 const UNCHANGED_POLLS_MAX: u32 = 6;
 
 /// Moves a node's clients and leadership to other nodes, in preparation for a restart.
@@ -78,7 +78,8 @@ fn is_drained(state: &Value) -> bool {
     state["connections"] == 0 && state["leader"] == false && homes(state) == 0
 }
 
-/// The number of session homes that still depend on the node. Version 0.1.0 reports none.
+/// The number of homes that the draining node still serves, or that would have too few copies
+/// without it. 0 for version 0.1.0, which does not report it.
 fn homes(state: &Value) -> u64 {
     state["homes"].as_u64().unwrap_or(0)
 }

@@ -16,7 +16,8 @@ const SSL_KEYS: [&str; 7] =
 /// The kind and name of an EMQX action.
 type Action = (&'static str, String);
 
-/// Replaces EMQX's rules and its HTTP and Kafka connectors and actions in the draft with links.
+/// Converts EMQX's rules and its HTTP and Kafka connectors and actions into links, in the
+/// configuration that is being imported (`draft`).
 pub(super) fn convert(draft: &mut Draft) {
     let mut take = |section: &str, key: &str| {
         let object = draft.config.get_mut(section).and_then(Value::as_object_mut);
@@ -175,7 +176,8 @@ fn link(
     let Err(errors) = parse_file(&link, ParseContext { local_cluster: "" }) else {
         return Ok(link);
     };
-    // Report only paths and advice, because the values may be secrets.
+    // Report only each error's setting path and advice, because the setting's value may be a
+    // secret.
     let problems = errors.iter().map(|error| {
         let advice = error
             .body
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_and_covered_topic_filters_are_removed() {
+    fn topic_filters_that_repeat_or_are_covered_by_a_wider_filter_are_removed() {
         assert_eq!(widest(&["t/1", "u", "t/#", "u", "t/+"].map(String::from)), ["u", "t/#"]);
     }
 }
