@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 fn main() {
-    // The variable supplies the commit for builds from a source archive, which has no repository.
+    // `SPANMQ_COMMIT` supplies the commit for builds from a source archive, which has no Git
+    // repository.
     println!("cargo::rerun-if-env-changed=SPANMQ_COMMIT");
     let given = std::env::var("SPANMQ_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = given.or_else(checked_out).unwrap_or_else(|| "unknown".to_owned());
@@ -16,11 +17,13 @@ fn main() {
 /// Returns the commit of the workspace's own repository, ignoring any enclosing repository.
 fn checked_out() -> Option<String> {
     let commit = git(&["rev-parse", "--short=7", "HEAD"])?;
-    // The reflog changes with each commit and checkout, also when the branch is a packed ref.
+    // Watch the reflog as well as HEAD and the branch, because it changes with each commit and
+    // checkout even when the branch is a packed ref.
     let branch = git(&["symbolic-ref", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // If a watched file does not exist, Cargo reruns this script at every build.
+        // Watch only files that exist, because a missing one makes Cargo rerun this script at every
+        // build.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_waits_only_for_regular_health_checks() {
+    fn drain_waits_for_load_balancers_only_if_health_checks_arrive_regularly() {
         assert_eq!(wait_s(&[0, 2_000, 2_100], 3_000), 8);
         assert_eq!(wait_s(&[0, 5_000], 9_000), 20);
         assert_eq!(wait_s(&[0, 30_000], 31_000), 40);

@@ -102,7 +102,7 @@ struct Brokers {
 }
 
 impl Brokers {
-    /// The recipes of all selected brokers, SpanMQ first.
+    /// How to configure and start each selected broker, SpanMQ first.
     fn recipes(&self) -> anyhow::Result<Vec<Recipe>> {
         anyhow::ensure!(
             std::path::Path::new(&self.spanmq).is_file(),

@@ -30,7 +30,8 @@ pub(crate) trait Monitored {
 /// A child process that is killed on drop.
 pub(crate) struct Process {
     child: Child,
-    /// A SpanMQ node exits when this pipe closes, so it does not outlive a killed load generator.
+    /// The child's standard input. A SpanMQ node exits when this pipe closes, so it does not
+    /// outlive a killed load generator.
     _stdin: Option<ChildStdin>,
     log: std::path::PathBuf,
 }

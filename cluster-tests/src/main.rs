@@ -289,8 +289,8 @@ fn show(part: &Part) -> Verdict {
 
 /// Runs all parts of `--short` or `--long`, and writes a summary page.
 fn all_parts(plans: Vec<Plan>, prove: bool, out: &Path) -> anyhow::Result<Verdict> {
-    // This starts a node, so do it first: a broken binary then fails before the minute of
-    // simulation.
+    // Check first whether the binary supports planted bugs. The check starts a node, so a broken
+    // binary fails before the minute of simulation.
     let has_planted_bugs = prove::possible(out)?;
     let mut parts = vec![simulate(1, SIMULATED), scenarios(&[], out)?, lost_disks(1, 3)];
     let (mut done, mut failed) = (Vec::new(), Vec::new());

@@ -22,7 +22,8 @@ pub(crate) enum Kind {
     IsBehind = 5,
     RateDemand = 6,
     Backlog = 7,
-    /// Requests the last report of each site. The link name is unused.
+    /// Requests the latest status report that the node has received from each site. The request's
+    /// link name is unused.
     SiteReports = 8,
 }
 

@@ -74,7 +74,8 @@ impl Actor for SinkActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.show_no_replication();
-        // Repeat the status update: after a change of `protocol`, old actors may overwrite it.
+        // Report the replication status again after a delay, because after a change of the link's
+        // `protocol` the old protocol's actors may still overwrite it.
         ctx.run_later(CHECK_PERIOD_MIN, |actor, _| actor.show_no_replication());
         let sender = Sender::new(self.parts.context.login(), &self.sink);
         let connection = Connection {
@@ -242,7 +243,7 @@ impl Connection {
         self.count_for_classes(&items[..results.len()], bytes);
         self.settle(&items, &events, &results, began.elapsed());
         match failure {
-            // No request was sent, so the receiver's health is still unknown.
+            // No request was sent, so update the status without marking the receiver as healthy.
             None if bytes == 0 => self.show(0),
             None => self.is_up(),
             Some((reason, pause)) => {

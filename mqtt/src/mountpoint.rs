@@ -7,7 +7,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Separates login and mountpoint in a principal. MQTT forbids NUL in names and topics.
+/// Separates the login from the mountpoint in a principal, the string that identifies a session's
+/// owner. MQTT forbids NUL in names and topics.
 const SEPARATOR: char = '\0';
 
 /// Splits a principal into the login identity and the mountpoint, which is empty if there is none.

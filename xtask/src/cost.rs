@@ -42,7 +42,7 @@ pub(crate) fn run(update: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The instruction count of one round of `step`.
+/// The instruction count of one iteration of the benchmark step `step`.
 fn instructions(step: &str) -> anyhow::Result<u64> {
     let [few, many] = ROUNDS.map(|rounds| collected(step, rounds));
     Ok((many?.saturating_sub(few?)) / (ROUNDS[1] - ROUNDS[0]))
@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn only_steps_exceeding_their_baseline_by_over_the_tolerance_are_reported() {
+    fn cost_check_reports_only_instruction_counts_above_baseline_plus_tolerance() {
         let before = costs(&[("a", 1_000), ("b", 1_000), ("c", 1_000)]);
         let now = costs(&[("a", 1_049), ("b", 1_051), ("c", 500)]);
         assert_eq!(compare(&before, &now), ["b: 1051 instead of 1000 (+5.1 %)"]);
     }
 
     #[test]
-    fn added_or_removed_step_needs_a_new_baseline() {
+    fn cost_check_fails_if_a_benchmark_step_was_added_or_removed_since_the_baseline() {
         let problems = compare(&costs(&[("old", 1)]), &costs(&[("new", 1)]));
         assert_eq!(
             problems,

@@ -194,8 +194,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// The next event, or `None` once the stream's lifetime is over or the login or session has
-    /// ended.
+    /// The next event for the browser, or `None` once the subscription's lifetime is over, or the
+    /// user's login or the MQTT session has ended.
     async fn next(&mut self) -> Option<String> {
         if let Some(left) = self.due.checked_duration_since(Instant::now())
             && let Ok(event) = timeout(left, self.events.recv()).await

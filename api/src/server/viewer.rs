@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn page_uses_only_embedded_files_and_no_inline_code() {
+    fn api_docs_page_uses_only_embedded_files_and_no_inline_code() {
         let page = text("/api-docs");
         assert_eq!(page, text("/api-docs/"));
         let referred: Vec<&str> = ["href=\"", "src=\""]

@@ -247,8 +247,8 @@ fn enabled_link_with_unusable_certificates_is_refused() {
 }
 
 #[test]
-fn settings_that_an_older_member_would_ignore_are_refused() {
-    // The rig's members report feature level 0, so they count as running an old version.
+fn link_settings_that_a_node_of_an_older_version_would_ignore_are_refused() {
+    // The test cluster's members report feature level 0, so they count as running an old version.
     let rig = Rig::start();
     for (field, value) in
         [("protocol", "mqtt"), ("local_prefix", "p/"), ("retained", "sync"), ("transit", "true")]

@@ -144,7 +144,7 @@ fn answer(
     match request {
         Request::Connect { client_id, clean_start } => {
             seen().clients.push((client_id, clean_start));
-            // Receive-Maximum 32, as EMQX sends it.
+            // Send a CONNACK with Receive Maximum 32, as EMQX does.
             wire::write(stream, 0x20, &[0, 0, 3, 0x21, 0, 32])
         }
         Request::Subscribe { id, filter } => {
@@ -172,8 +172,7 @@ fn answer(
                 _ => anyhow::bail!("published to {topic}"),
             };
             let [high, low] = id.to_be_bytes();
-            // EMQX publishes the handshake reply while it handles the request, so the reply
-            // precedes the PUBACK.
+            // Send the handshake reply before the PUBACK, as EMQX does.
             if let Some((topic, correlation, payload)) = reply {
                 *next_id += 1;
                 let with = [Property::Binary(CORRELATION_DATA, correlation)];

@@ -30,7 +30,7 @@ static NODE: LazyLock<SharedNode> = LazyLock::new(|| {
 fn ann() -> anyhow::Result<()> {
     let add = ["users", "add", "ann", "--password-file", "-"];
     let made = on_node_with(&NODE.lease(), &add, b"ann-password\n", 0);
-    // Another test in this file may already have created the user.
+    // Ignore a 409 error, because another test in this file may already have created the user.
     made.map(|_| ()).or_else(|error| match error.to_string().contains("409") {
         true => Ok(()),
         false => Err(error),
@@ -235,7 +235,7 @@ fn cluster_acl_rules_are_set_shown_and_removed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn https_context_connects_only_with_the_right_ca_certificate() -> anyhow::Result<()> {
+fn cli_connects_to_a_saved_https_address_only_with_the_right_ca_certificate() -> anyhow::Result<()> {
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["localhost".into()])?.self_signed(&key)?;
     let config = "dashboard { listeners { https { bind = \"127.0.0.1:0\"\n\

@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[test]
-fn queue_keeps_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()> {
+fn offline_session_gets_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("outlives", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..20)?;
@@ -76,8 +76,8 @@ fn publish_is_acknowledged_only_once_two_disks_have_it() -> anyhow::Result<()> {
     ensure!(publisher.receive(Duration::from_secs(3)).is_err(), "acknowledged too early");
     fail_point(&cluster.nodes[2], "homes::mirror", "off")?;
     assert_eq!(publisher.finish_publish(id, 1)?, 0);
-    // The second mirror is still blocked. It is dropped from the in-sync set, and the status says
-    // why.
+    // Wait until the home's status reports that the second mirror, which is still blocked, was
+    // dropped from the in-sync mirrors for being too slow.
     wait_for_home(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("too slow"))?;
     collect(&cluster.nodes[0], "s", 0..1)
 }
@@ -184,7 +184,7 @@ fn primary_with_an_old_backup_or_no_journal_does_not_overwrite_its_mirrors() -> 
 }
 
 #[test]
-fn any_majority_serves_sessions_regardless_of_stop_order() -> anyhow::Result<()> {
+fn restarted_majority_of_nodes_serves_sessions_whichever_node_stopped_last() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("majority", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     cluster.nodes[0].stop()?;

@@ -38,7 +38,8 @@ fn wait_for_disk(node: &Node) -> Result<()> {
     eventually(SETTLE, || {
         let (stored, all) =
             (node.metric("spanmq_retained_disk_bytes")?, node.metric("spanmq_retained_bytes")?);
-        // `spanmq_retained_bytes` counts the topic names as well as the payloads.
+        // Add the size of the topic names, because `spanmq_retained_bytes` counts them as well as
+        // the payloads.
         let names: usize = (0..TOPICS).map(|topic| format!("state/{topic}").len()).sum();
         ensure!(stored + names as f64 == all, "{stored} of {all} bytes are on disk");
         Ok(())
@@ -58,7 +59,7 @@ fn expect_replay(node: &Node, version: usize) -> Result<()> {
 }
 
 #[test]
-fn payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<()> {
+fn retained_payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<()> {
     let mut cluster = Cluster::start_with("payloads", 3, &without_cache())?;
     let (leader, [other, away]) = leader_and_others(&cluster)?;
     retain_all(&cluster.nodes[leader], 1)?;
@@ -92,7 +93,8 @@ fn stored_value_on_disk_precedes_a_live_message_during_a_replay() -> Result<()> 
     wait_for_disk(node)?;
     let mut reader = Client::simple(node.mqtt_port(), "reader")?;
     reader.subscribe("state/#", 1)?;
-    // The replay is stalled meanwhile, because the reader acknowledges nothing yet.
+    // Publish live messages during the replay, which is stalled because the reader has acknowledged
+    // nothing yet.
     let mut writer = Client::simple(node.mqtt_port(), "writer")?;
     for topic in (0..TOPICS).step_by(10) {
         writer.publish(&format!("state/{topic}"), b"live", 1)?;

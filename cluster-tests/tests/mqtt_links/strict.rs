@@ -216,7 +216,8 @@ fn inbound_backlog_reaches_a_slow_subscriber_without_loss() -> Result<()> {
     line.heal();
     for number in 0..COUNT {
         assert_eq!(next(&mut subscriber)?.payload, number.to_be_bytes());
-        // Read at 1 ms per message. A few long sleeps stay more accurate on a busy machine.
+        // Read at 1 ms per message on average. Sleep once per 50 messages, because few long sleeps
+        // are more accurate on a busy machine.
         if number % 50 == 0 {
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -25,7 +25,8 @@ const USERS: &str = "user_id,password,is_superuser\n\
     watch,watch-secret,false\n\
     root,root-secret,true\n";
 
-/// The catch-all rules come last. They do not name `$SYS` or `$LINK`, so must not allow them.
+/// The ACL rules for these tests. The catch-all rules at the end do not name `$SYS` or `$LINK`, so
+/// they must not allow those topics.
 const RULES: &str = r##"
 {deny, {username, "bob"}, all, ["secret/#", "ann/#"]}.
 {deny, {username, "bob"}, publish, ["read/only"]}.
@@ -243,7 +244,8 @@ fn filters_are_authorized_individually_and_denied_ones_are_not_stored() -> anyho
                     matches!(bob.message()?, Packet::Publish { topic: got, .. } if got == topic)
                 );
             }
-            // The second iteration checks that the refused filters were not stored in the session.
+            // Resume the session, so that the next iteration checks that it did not store the
+            // refused filters.
             bob.disconnect()?;
             let (back, present) = Client::connect(node.mqtt_port(), &connect)?;
             assert!(present);

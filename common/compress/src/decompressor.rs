@@ -1,4 +1,5 @@
-//! The receiving side: turns a mix of plain packets and compressed carriers into plain packets.
+//! The receiving side of compression: turns a mix of plain MQTT packets and carriers (packets that
+//! hold compressed data) into plain packets.
 
 use flate2::{Decompress, FlushDecompress, Status};
 
@@ -40,8 +41,8 @@ impl Decompressor {
                 Ok(Next::Packet(bytes)) => self.passing = bytes,
                 Ok(Next::Incomplete) => break,
                 _ if out.len() > start => break,
-                // Inflate one compressed packet per call. One may produce no output, so the caller
-                // cannot bound its work by output size alone.
+                // Inflate only one compressed packet per call. Such a packet may produce no output,
+                // so limiting the output size alone would not limit the work.
                 Ok(Next::Carrier { payload, rest }) => {
                     self.inflate(payload, out)?;
                     *input = rest;

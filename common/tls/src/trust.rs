@@ -236,7 +236,8 @@ fn explained(error: Error, certificate: &CertificateDer<'_>, of_a_server: bool) 
     let is_its_own = || Certificate::read(certificate).is_some_and(|own| own.is_its_own_issuer());
     let found = match &error {
         Error::InvalidCertificate(BadEncoding | Other(_)) => match flaw(certificate, false) {
-            // A self-signed CA certificate that is presented as the leaf and is not trusted.
+            // Report an untrusted self-signed CA certificate that is presented as the leaf as
+            // having an unknown issuer.
             None if is_its_own() => return CertificateError::UnknownIssuer.into(),
             found => found,
         },

@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn steady_map_behaves_like_a_hash_map(steps in prop::collection::vec((0_u8..4, 0_u16..300), 0..2_000)) {
+        fn incrementally_growing_map_behaves_like_a_hash_map(steps in prop::collection::vec((0_u8..4, 0_u16..300), 0..2_000)) {
             let (mut steady, mut plain) = (SteadyMap::<String, u16>::default(), HashMap::new());
             for (step, number) in steps {
                 let key = number.to_string();

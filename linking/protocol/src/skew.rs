@@ -7,7 +7,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The window within which the smallest message age is taken.
+/// The length of one measurement window. The smallest age of a message on arrival within it is
+/// taken as the clock skew.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Minimum number of messages in a window; with fewer, all of them may have been delayed.
 const MESSAGES_MIN: u32 = 5;
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn one_fresh_message_in_a_backlog_rules_out_skew() {
+    fn no_clock_skew_is_reported_if_one_message_among_old_ones_is_fresh() {
         let (queue, now) = after(&[90_000, 80_000, 70_000, 60_000, 50_000, 4_000]);
         assert_eq!(queue.skew_ms(now), None);
     }

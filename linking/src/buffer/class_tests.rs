@@ -116,7 +116,7 @@ fn higher_priority_overtakes_requeued_messages() {
 }
 
 #[test]
-fn full_buffer_evicts_lowest_priority_except_with_reject_qos1() {
+fn full_buffer_evicts_lowest_priority_unless_overflow_policy_is_reject_qos1() {
     // The disk limit is enough for three messages.
     let full = |overflow: &str| {
         let buffer = json!({ "disk_max_bytes": "75B", "overflow": overflow });
@@ -145,7 +145,7 @@ fn class_buffer_share_and_max_age_are_enforced() {
 }
 
 #[test]
-fn only_exempt_classes_are_sent_when_the_volume_cap_is_reached() {
+fn only_classes_exempt_from_the_volume_cap_are_sent_once_it_is_reached() {
     let mut rig = Rig::new(json!([{ "name": "a", "priority": 0, "exempt": true }]));
     rig.add(&["x=1", "a=1"]);
     let (limits, now) =
@@ -159,7 +159,7 @@ fn latest() -> Rig {
 }
 
 #[test]
-fn replacing_a_queued_value_keeps_its_queue_position() {
+fn newer_message_in_a_latest_only_class_takes_the_replaced_ones_queue_position() {
     let mut rig = latest();
     rig.add(&["s/fast=1", "s/slow=1", "s/fast=2"]);
     rig.add(&["s/fast=3"]);
@@ -168,7 +168,7 @@ fn replacing_a_queued_value_keeps_its_queue_position() {
 }
 
 #[test]
-fn value_superseded_in_flight_but_acknowledged_is_not_counted_as_dropped() {
+fn message_replaced_while_in_flight_but_acknowledged_is_not_counted_as_dropped() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);
     let first = fetch(&mut rig.buffer, 0, 10);
@@ -178,7 +178,7 @@ fn value_superseded_in_flight_but_acknowledged_is_not_counted_as_dropped() {
 }
 
 #[test]
-fn never_replaced_value_does_not_block_log_compaction() {
+fn latest_only_class_compacts_its_log_even_if_one_topic_is_never_updated() {
     let (mut rig, padding) = (latest(), "x".repeat(1_000));
     rig.add(&["s/once=1"]);
     for round in 0..300 {
@@ -194,7 +194,7 @@ fn never_replaced_value_does_not_block_log_compaction() {
 }
 
 #[test]
-fn copy_of_replaced_value_is_kept_until_the_new_value_is_replicated() {
+fn replica_of_a_replaced_message_is_kept_until_the_newer_message_is_replicated() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);
     let CopiedBatch { log, run, end, .. } = rig.copies.remove(0);
@@ -206,7 +206,7 @@ fn copy_of_replaced_value_is_kept_until_the_new_value_is_replicated() {
 }
 
 #[test]
-fn value_recovered_from_a_lost_node_does_not_replace_a_newer_one() {
+fn message_recovered_from_a_lost_node_does_not_replace_a_newer_one_on_its_topic() {
     let (mut lost, mut rig) = (latest(), latest());
     lost.add_aged(5_000, &["s/a=old", "s/b=old"]);
     rig.add(&["s/a=new"]);
@@ -233,7 +233,7 @@ fn live_first_messages_overtake_backlog_and_are_not_resent_on_restart() {
 }
 
 #[test]
-fn flapping_connection_creates_bounded_logs_and_loses_no_message() {
+fn repeated_reconnects_create_a_bounded_number_of_buffer_logs_and_lose_no_message() {
     let mut rig = live_first();
     for outage in 0..30 {
         rig.add_aged(5_000, &[format!("l={outage}")]);
@@ -253,7 +253,7 @@ fn backlog_recovered_from_a_lost_node_does_not_delay_new_messages() {
 }
 
 #[test]
-fn messages_of_a_removed_class_are_sent_and_its_copies_released() {
+fn messages_of_a_removed_class_are_still_sent_and_then_released_on_replicas() {
     let mut rig = Rig::new(json!([{ "name": "a" }]));
     rig.add(&["a=1"]);
     rig.buffer.configure(config(json!([]), json!({})));

@@ -58,7 +58,8 @@ impl Frames {
 
     /// Encodes `bytes` as frames, preceded by any pending replies to the server's pings.
     pub(super) fn wrap(&mut self, bytes: &[u8]) -> Vec<u8> {
-        // Writing fails only after a close, which the reader reports.
+        // Ignore write errors: they occur only after the WebSocket has closed, which the reading
+        // side reports.
         for part in bytes.chunks(SENT_FRAME_BYTES) {
             let _ = self.0.write(Message::binary(part.to_vec()));
         }
@@ -75,7 +76,8 @@ impl Frames {
                     return Err(Reason::with_detail(ReasonWord::NotMqtt, "a WebSocket text frame"));
                 }
                 Ok(_) => {}
-                // After a close frame, keep the packets read so far. The TCP close reports the end.
+                // No more input, or a close frame: return the data read so far. The end of the
+                // connection is reported when TCP closes.
                 Err(Error::Io(_) | Error::ConnectionClosed) => return Ok(()),
                 Err(error) => {
                     return Err(Reason::with_detail(

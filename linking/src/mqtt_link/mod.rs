@@ -53,7 +53,8 @@ pub(crate) struct MqttLink {
     /// The session state, present only while this node is the runner and holds the connection.
     run: Option<Run>,
     shown: Option<(Phase, Option<Reason>)>,
-    /// The revision of the hub's demand (its wanted filters) that this node currently applies.
+    /// The revision of the list of topic filters that the hub wants from this site, as currently
+    /// applied on this node.
     demand_revision: Option<u64>,
 }
 
@@ -64,7 +65,8 @@ struct Run {
     _demand: Task,
     /// A waiter to notify once the count of answered pings reaches the given number.
     awaited_ping: Option<(u64, oneshot::Sender<()>)>,
-    /// Whether the remote is a hub that has not received a backlog report on this connection yet.
+    /// Whether this site still has to start reporting its buffer's backlog to the hub on this
+    /// connection. Always false if the remote is not a hub.
     is_report_due: bool,
     reporting: Option<Task>,
 }
@@ -128,15 +130,16 @@ impl MqttLink {
         }
     }
 
-    /// Reports TCP-acknowledged messages and the send capacity to the state machine, so that it
-    /// sends more.
+    /// Tells the link's state machine which messages TCP has acknowledged and how many more bytes
+    /// the connection can take, so that it sends more.
     fn poll_line(&mut self, ctx: &mut Context<Self>) {
         let is_paused = self.context.state.entry.read().paused;
         while let Some(connection) = &self.wire.connection {
             let send_capacity = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
             let has_sent =
                 self.step(Event::Line { send_capacity, departed: connection.departed() }, ctx);
-            // With classes or a cap, each step may send only a little, so loop while it sends.
+            // With traffic classes or a cap, one call of the state machine may send only a little,
+            // so repeat until a call sends nothing.
             if !(has_sent && self.context.link.has_budget()) {
                 break;
             }
@@ -149,11 +152,13 @@ impl MqttLink {
         let Some(run) = &mut self.run else { return false };
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
-        // The hub's reply to a backlog report needs our subscription, so report only once online.
+        // Start reporting the buffer's backlog to the hub only once the link is online, because the
+        // hub's reply needs the link's subscription.
         if phase.0 == Phase::Online && std::mem::take(&mut run.is_report_due) {
             let reports = site::reports(self.context.clone());
             run.reporting = Some(Task::of(reports, ctx, |(topic, report), link, _| {
-                // Ignore the size error: a report is far smaller than any packet limit.
+                // Ignore a packet-too-large error: the backlog report is far smaller than any
+                // packet size limit.
                 link.wire
                     .connection
                     .iter()

@@ -38,7 +38,8 @@ async fn examine(
     login: &Login,
 ) -> ProbeReport {
     let (options, began) = (link.mqtt.clone().unwrap_or_default(), Instant::now());
-    // The expiry granted to a clean session says nothing about persistent sessions.
+    // Omit the session expiry from the test result, because what the remote grants a clean session
+    // says nothing about persistent ones.
     remote.session_expiry_s = None;
     let mut report = ProbeReport {
         done: stages,

@@ -72,7 +72,8 @@ impl KafkaSender {
         let mut room = self.bytes_max();
         for event in events {
             let next = match (pending.last(), KafkaRecord::of(&self.options, *event)) {
-                // Fail all records after a failed one, so that none overtakes its retry.
+                // Once a record has failed, fail all later records of the batch too, so that none
+                // overtakes it when it is retried.
                 (Some(Err(failed @ Verdict::Failed(..))), _) => Err(failed.clone()),
                 (_, Err(refusal)) => Err(Verdict::Unsendable(refusal)),
                 (_, Ok(record)) if record.framed_bytes() > room => break,

@@ -60,7 +60,8 @@ pub enum DropReason {
     Expired,
     /// The message is larger than the client's maximum packet size [MQTT-3.1.2-25].
     TooLarge,
-    /// The message was spilled to the store, which no longer has it.
+    /// The message was kept only in the store on disk, to save memory, and the store no longer has
+    /// it.
     Lost,
     /// The session has moved to another owner, under a newer epoch.
     Moved,

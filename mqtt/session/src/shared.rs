@@ -135,8 +135,8 @@ pub(crate) fn hash(text: &str) -> u64 {
 pub struct SharedBalancer {
     strategy: SharedStrategy,
     next: u64,
-    /// The round-robin position or random state for picking a worker, kept apart from that for
-    /// picking a node. Used, for example, for messages from other nodes.
+    /// The round-robin position or random state for picking a worker. It is separate from the one
+    /// for picking a node, because messages from other nodes need only a worker.
     next_inside: u64,
     sticky_node: Option<u64>,
     sticky_worker: Option<u64>,
@@ -194,7 +194,8 @@ impl SharedBalancer {
     }
 }
 
-/// Picks a node or worker, weighted by member count. `salt` decorrelates the node and worker steps.
+/// Picks a node or worker, weighted by its number of group members. `salt` differs between the
+/// choice of node and of worker, so that the two are independent.
 fn choose(
     strategy: SharedStrategy,
     shares: impl Iterator<Item = Share> + Clone,

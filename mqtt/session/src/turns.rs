@@ -13,17 +13,20 @@ pub type Share = (u64, u32);
 
 /// Length of the window over which a group's message rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
-/// A worker may get ahead of its fair share by as many messages as the group receives in this time.
+/// A worker may receive more of a shared group's messages than strict round robin would give it.
+/// The excess is limited to as many messages as the whole group receives in this time.
 const LEAD: Duration = Duration::from_millis(10);
-/// Workers deliver out of turn only if they may get at least this many messages ahead of their
-/// share. For a group below 10,000 messages per second, round robin is therefore strict.
+/// Round robin is relaxed only if the group's message rate allows a worker at least this many
+/// messages more than its round-robin share. Below 10,000 messages per second it is therefore
+/// strict.
 const LEAD_MIN: i32 = 100;
 
 /// Tracks how far each worker of a node is ahead of or behind its round-robin share of one group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turns {
     window: Option<Window>,
-    /// How many messages a worker may get ahead of its share; 0 while round robin is strict.
+    /// How many messages a worker may receive beyond its round-robin share; 0 while round robin is
+    /// strict.
     lead: i32,
     /// How far each worker is ahead of or behind its round-robin share, indexed by worker number.
     accounts: Vec<Account>,
@@ -101,8 +104,8 @@ mod tests {
 
     const WORKERS: [Share; 3] = [(0, 6), (1, 4), (2, 0)];
 
-    /// Simulates two seconds of round robin. Returns (publishing, due, chosen) worker for each
-    /// message.
+    /// Simulates two seconds of round robin. Returns three workers for each message: the one that
+    /// published it, the one whose turn it was, and the one that was chosen.
     fn run(per_second: u32, from: impl Fn(u32) -> u64) -> Vec<(u64, u64, u64)> {
         let (mut turns, period) = (Turns::default(), Duration::from_secs(1) / per_second);
         let one = |number: u32| {
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_group_keeps_most_messages_on_their_worker_with_bounded_imbalance() {
+    fn busy_shared_group_delivers_mostly_on_the_publishers_worker_and_stays_balanced() {
         let all = run(100_000, |number| u64::from(number / 100 % 2));
         let crossed = all.iter().filter(|(from, _, chosen)| from != chosen).count();
         assert!(crossed < all.len() / 7, "expected about a tenth to change workers: {crossed}");

@@ -120,7 +120,8 @@ impl BrokerHandle {
             first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
             return found;
         }
-        // The cursor has only client IDs; the query's other filters need data from the sessions.
+        // Check whether the query filters by more than the client ID, because such filters need
+        // data from the sessions themselves.
         let picks = query.username.is_some()
             || query.like_username.is_some()
             || query.connected.is_some()
@@ -180,7 +181,7 @@ impl BrokerHandle {
                 }
                 found
             }
-            // An invalid filter cannot have subscribers.
+            // Return nothing for an invalid topic filter, because it cannot have subscribers.
             Err(_) => Vec::new(),
         };
         found.retain(|info| is_subscription_wanted(&query, info));

@@ -23,7 +23,8 @@ pub(super) struct Bypass {
 }
 
 impl Bypass {
-    /// Passes the input to the reader if the bypass is on. Returns the unconsumed bytes.
+    /// Passes socket input straight to the packet handler, if that is enabled. Returns the
+    /// unconsumed bytes, which belong in the read buffer.
     pub(super) fn offer<'a>(&self, input: &'a [u8]) -> &'a [u8] {
         if !self.is_on.get() || input.is_empty() {
             return input;

@@ -62,8 +62,8 @@ pub(crate) struct RouteBatch {
 #[derive(Default)]
 pub(crate) struct Applied {
     pub(super) changes: Vec<RouteChange>,
-    /// Whether to send a Raft proposal even if no route changed, so that the SUBACKs of these
-    /// batches wait for earlier proposals, such as retained messages.
+    /// Whether to send a Raft proposal even if no route changed, so that the SUBACKs of the new
+    /// subscriptions wait until earlier proposals, such as retained messages, are applied.
     pub(super) keeps_order: bool,
     pub(super) waiting: Vec<(u16, u64)>,
 }
@@ -112,7 +112,8 @@ pub(crate) struct NodeRoutes {
     pub(crate) proposed: Arc<Proposed>,
 }
 
-/// Whether the cluster is sent the plain routes that only transient sessions subscribe to.
+/// Whether this node announces to the cluster the non-shared filters whose only subscribers are
+/// sessions that end with their connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RouteSharing {
     Withheld,
@@ -123,19 +124,21 @@ pub(super) enum RouteSharing {
 }
 
 struct Sums {
-    /// The worker view. It also serves as the record of plain subscribers, to avoid a second table
-    /// with up to a million filters.
+    /// The view that maps each filter to its subscribing workers. It is also the only record of
+    /// non-shared subscriptions, to avoid a second table with up to a million filters.
     view: ViewWriter,
     shared: HashMap<Arc<SharedFilter>, Vec<Members>>,
     sharing: RouteSharing,
-    /// Number of plain filters that only transient sessions subscribe to.
+    /// Number of non-shared filters whose only subscribers are sessions that end with their
+    /// connection.
     only_transient: usize,
-    /// Whether this home has registered its filters with the `InterestHub`, and must report changes
-    /// to it.
+    /// Whether this home has registered its filters with the `InterestHub`, which tells links what
+    /// local clients subscribe to. If so, it must also report each change.
     is_counted: bool,
 }
 
-/// The changes that a batch causes for Raft and for cluster linking.
+/// The results of one worker's batch of subscription changes: route changes to propose to Raft, and
+/// filter changes to report to links.
 #[derive(Default)]
 struct BatchEffects {
     changes: Vec<RouteChange>,
@@ -162,7 +165,7 @@ impl NodeRoutes {
         self.forgotten.notify_one();
     }
 
-    /// Creates a reader of the worker view for one thread.
+    /// Creates one thread's reader of the view that maps filters to subscribing workers.
     pub(crate) fn reader(&self) -> ViewReader {
         ViewReader::new(&self.readers)
     }
@@ -196,12 +199,13 @@ impl NodeRoutes {
             }
         }
         sums.view.publish();
-        // Apply under the lock, so that all interest streams see filter changes in one order.
+        // Report the filter changes to links while holding the lock, so that all links see them in
+        // the same order.
         if !effects.interest.is_empty() {
             self.interest.apply(effects.interest);
         }
-        // A retained message routed before this subscription was not delivered to it, so it must be
-        // committed before the subscriber reads the retained messages.
+        // Make the SUBACK wait for uncommitted retained messages. They were routed before this
+        // subscription existed, so the subscriber can only get them from the retained store.
         let keeps_order =
             sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
         let waiting = vec![(worker, batch)];
@@ -225,7 +229,8 @@ impl NodeRoutes {
         self.sums.lock().sharing = sharing;
     }
 
-    /// The plain routes that are withheld, or not yet fully announced to the cluster.
+    /// The non-shared filters that the cluster may not know yet, because a single node does not
+    /// announce those whose subscribers' sessions all end with their connection.
     pub(crate) fn withheld(&self) -> Vec<TopicFilter> {
         let (sums, mut filters) = (self.sums.lock(), Vec::new());
         if sums.sharing != RouteSharing::Complete {
@@ -236,7 +241,8 @@ impl NodeRoutes {
         filters
     }
 
-    /// Number of withheld filters, excluding those that the cluster knows through a shared group.
+    /// Number of filters that this node has not announced because their subscribers' sessions all
+    /// end with their connection. Excludes those that the cluster knows through a shared group.
     pub(crate) fn withheld_count(&self) -> usize {
         let sums = self.sums.lock();
         if sums.sharing != RouteSharing::Withheld {
@@ -247,7 +253,8 @@ impl NodeRoutes {
         sums.only_transient - known.collect::<HashSet<_>>().len()
     }
 
-    /// Reports this home's current filters to the `InterestHub`, and every change from then on.
+    /// Starts reporting this home's subscription filters to links, through the `InterestHub`: the
+    /// current ones now, and every change from then on.
     pub(crate) fn count_interest(&self) {
         let filters = self.sums.lock().begin_counting();
         self.interest.count_earlier(filters);
@@ -255,8 +262,8 @@ impl NodeRoutes {
 }
 
 impl Sums {
-    /// Marks this home as reporting to the `InterestHub`, and returns the filters of its
-    /// non-persistent sessions; empty if it was already reporting.
+    /// Marks this home as reporting its subscription filters to links. Returns the filters of its
+    /// non-persistent sessions, or an empty list if it was already reporting.
     fn begin_counting(&mut self) -> Vec<Subscription> {
         let mut filters = Vec::new();
         if std::mem::replace(&mut self.is_counted, true) {

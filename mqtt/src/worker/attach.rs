@@ -44,7 +44,8 @@ impl Worker {
         let messages = session.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
         let mut session = self.session_for(&client, &terms, epoch, session, &subscriptions);
         session.connect(&terms, &mut self.scratch.ops);
-        // Discard these ops: a full snapshot of the session is journaled below.
+        // Discard the journal operations of `connect`, because the whole session is journaled
+        // below.
         self.scratch.ops.clear();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
@@ -149,7 +150,8 @@ impl Worker {
         if let Some(JournalOp::Meta(meta)) = export.ops.first()
             && meta.epoch == epoch
         {
-            // Already imported from another node under this epoch, so do not import it again.
+            // The session was already imported from another node under this epoch, so only rebuild
+            // it.
             return rebuild(&export, limits);
         }
         Session::import(export, epoch, limits)
@@ -167,7 +169,7 @@ impl Worker {
         self.close(place.key, Close::taken_over(!keep));
         let delayed_will = self.slots.get(place.key).is_some_and(|slot| slot.will_due.is_some());
         if !keep && delayed_will {
-            // The session ends, so its will is due [MQTT-3.1.2-8].
+            // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
             self.publish_will(place.key);
         }
         if keep {
@@ -176,13 +178,15 @@ impl Worker {
             self.keep_leftovers(place.key);
         }
         let mut slot = if keep { self.remove(place.key) } else { self.forget(place.key) }?;
-        // The next worker rewrites the session's journal, so pending records must be sent first.
+        // Send the pending journal records now, because the worker that takes the session rewrites
+        // its journal.
         self.store.send_now();
         keep.then(|| Box::new(slot.session.export()))
     }
 }
 
-/// Rebuilds a session from an export, without changing its epoch.
+/// Rebuilds a session from its exported state (subscriptions and messages), without changing its
+/// epoch.
 pub(super) fn rebuild(export: &SessionExport, limits: Arc<Limits>) -> Option<Session> {
     let messages = export.by_id();
     let find = |id| messages.get(&id).cloned();

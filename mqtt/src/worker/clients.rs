@@ -62,12 +62,14 @@ impl Clients {
         shard.places.insert(client_id, place);
     }
 
-    /// The sessions that belong to links, in no particular order.
+    /// The client IDs and locations of the sessions that other clusters' links have on this node,
+    /// in no particular order.
     pub(crate) fn of_links(&self) -> Vec<(Arc<str>, Place)> {
         self.shards.iter().flat_map(|shard| shard.lock().links.clone()).collect()
     }
 
-    /// Removes the entry, unless the session has moved to a different worker or slot.
+    /// Removes the client ID from the table, unless its session is no longer in the worker and slot
+    /// `place`.
     pub(crate) fn remove(&self, client_id: &str, place: Place) {
         let mut shard = self.shard(client_id).lock();
         if shard.places.get(client_id) == Some(&place) {
@@ -86,10 +88,12 @@ impl Clients {
         part: &str,
         limit: usize,
     ) -> Vec<(Arc<str>, Place)> {
-        // Per-shard quota: IDs are spread by hash, so a shard rarely holds more of one page.
+        // Take about twice a shard's average share of the page from each shard. Client IDs are
+        // spread by hash, so a shard rarely holds more.
         let share = limit / SHARDS * 2 + 8;
         let mut found: Vec<(Arc<str>, Place)> = Vec::new();
-        // A shard that filled its quota may hold more, so the page is complete only up to this ID.
+        // The last client ID up to which the page has no gaps. A shard that returned the maximum of
+        // `share` IDs may hold more after its last one.
         let mut complete_to: Option<Arc<str>> = None;
         for shard in &self.shards {
             let shard = shard.lock();
@@ -126,7 +130,7 @@ impl Clients {
             };
             match released {
                 None => return Claim { clients: self.clone(), client_id },
-                // The lock is free whether the sender fired or was dropped, so try again.
+                // Wait until the holder releases the client ID's lock, then try to take it again.
                 Some(released) => drop(released.await),
             }
         }
@@ -142,7 +146,8 @@ pub(crate) struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Dropping the senders wakes all waiting tasks.
+        // Remove the lock's entry. That drops its senders, which wakes all tasks that wait for the
+        // lock.
         self.clients.shard(&self.client_id).lock().claims.remove(&self.client_id);
     }
 }
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_removal_keeps_the_newer_session_location() {
+    fn removing_a_session_from_its_old_worker_keeps_its_new_location() {
         let clients = Clients::new();
         clients.put("c".into(), place(0));
         clients.put("c".into(), place(1));
@@ -188,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn second_claim_of_a_client_id_waits_for_the_first() {
+    async fn second_lock_on_a_client_id_waits_until_the_first_is_released() {
         let clients = Arc::new(Clients::new());
         let first = clients.claim("c".into()).await;
         let second = tokio::spawn({

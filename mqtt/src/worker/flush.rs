@@ -19,8 +19,8 @@ use crate::ports::{Outcome, ProposeError};
 use crate::session_store::Stored;
 
 impl Worker {
-    /// Ends the tick if it has reached its size limit, and returns whether it did. Called between
-    /// reads.
+    /// Ends the tick if it has read the maximum number of messages or bytes, and returns whether it
+    /// did. Called between socket reads.
     pub(crate) fn end_long_tick(&mut self) -> bool {
         let is_long = self.outbox.is_tick_long();
         if is_long {
@@ -29,8 +29,9 @@ impl Worker {
         is_long
     }
 
-    /// Counts messages from another worker or node, and ends the tick if it has reached its size
-    /// limit. Thousands of them can arrive at once.
+    /// Adds messages from another worker or node to the amount that this tick has read, because
+    /// thousands can arrive at once. Ends the tick if that reaches its limit, and returns whether
+    /// it did.
     pub(super) fn count_mail(&mut self, messages: u32, bytes: usize) -> bool {
         self.outbox.count_read(u64::from(messages), bytes);
         self.end_long_tick()
@@ -72,8 +73,9 @@ impl Worker {
         self.send_unsent();
     }
 
-    /// Writes the pending output of each dirty session. A session that becomes dirty again
-    /// meanwhile (during a replay of retained messages) is handled in the next tick.
+    /// Writes the pending output of each session that is marked as having some (dirty). A session
+    /// that is marked again meanwhile, during a replay of retained messages, is handled in the next
+    /// tick.
     fn pump_dirty(&mut self) {
         let mut dirty = self.outbox.take_dirty();
         for key in dirty.drain(..) {
@@ -99,7 +101,8 @@ impl Worker {
 
     fn propose_commands(&self, commands: Vec<Command>, waiters: Vec<CommandWaiter>) {
         let mut replies = self.shared.ports.propose.propose(commands);
-        // Poll once, so that the commands are submitted before this function returns.
+        // Poll the future once, so that the commands are submitted to Raft before this function
+        // returns.
         let known = (&mut replies).now_or_never();
         let mailbox = self.mailbox().clone();
         tokio::task::spawn_local(async move {
@@ -151,7 +154,8 @@ impl Worker {
         }
     }
 
-    /// Handles the store's result, and sends everything that waited for it.
+    /// Handles the result of a journal write, and releases the acknowledgements, client output and
+    /// messages for peers that waited for that write.
     pub(super) fn on_stored(&mut self, stored: Stored) {
         let batch = stored.batch;
         let outcome = self.store.confirm(stored, &mut self.slots, &self.shared.clients);
@@ -182,13 +186,13 @@ impl Worker {
         outcomes: Option<&crate::ports::Outcomes>,
     ) {
         if outcomes.is_none() && self.shared.is_stopping() {
-            // During shutdown, the destination may stop just before this worker. Leave its messages
-            // unanswered instead of refusing them.
+            // During shutdown, the messages' destination may stop just before this worker. Leave
+            // the publishers without an acknowledgement instead of refusing their messages.
             return;
         }
         for (index, ticket) in tickets.iter().enumerate() {
             if *ticket != NO_TICKET {
-                // No outcomes means that the destination is gone and did not accept the messages.
+                // If `outcomes` is `None`, the destination is gone, so refuse the messages.
                 let gone = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
                 let outcome = outcomes.map_or(gone, |outcomes| outcomes.get(index));
                 self.release(*ticket, outcome);

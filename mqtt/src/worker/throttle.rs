@@ -9,16 +9,20 @@ use super::slot::Conn;
 use super::{Worker, WorkerCell};
 use crate::codec::{Frame, kind};
 
-/// Fixed overhead in bytes that each Raft command counts against the budget.
+/// Bytes added to the size of each Raft command when it counts against the limit on a connection's
+/// uncommitted commands.
 const COMMAND_WEIGHT: usize = 512;
 /// Maximum total size in bytes of one connection's uncommitted Raft commands (L7).
 const PROPOSED_MAX: usize = 1 << 20;
-/// Above this total size in the worker, each connection may have only one uncommitted command.
+/// If the uncommitted Raft commands of all of a worker's connections reach this many bytes, each
+/// connection may have only one.
 const WORKER_PROPOSED_MAX: usize = 4 << 20;
-/// The prefix of the principals of invited sites.
+/// The prefix of the principal (the authenticated identity) of a site that logs in with an
+/// invitation.
 const SITE: &str = "site:";
 
-/// The amount that one Raft command takes from the budget of the connection that caused it.
+/// The bytes that one uncommitted Raft command counts against the limit of the connection that
+/// caused it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Charge {
     key: SlotKey,
@@ -35,7 +39,8 @@ pub(super) fn may_propose(frame: Frame) -> bool {
 }
 
 impl Worker {
-    /// Counts a Raft command of `bytes` against the connection's budget, until [`Self::refund`].
+    /// Adds a Raft command of `bytes` to the connection's total of uncommitted commands, until
+    /// [`Self::refund`] subtracts it.
     pub(super) fn charge(&mut self, key: SlotKey, bytes: usize) -> Option<Charge> {
         let (conn, weight) = (self.slots.get_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
         conn.proposed += weight;
@@ -99,7 +104,8 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
         conn.resume = (ready_at.is_some() || conn.proposed > 0).then_some(resume);
         ready_at
     };
-    // `resumed` completes when a refund or the end of the connection drops the sender.
+    // Wait until the rate limit allows more, or until `resumed` completes: when one of the
+    // connection's Raft commands finishes, or the connection ends.
     match ready_at {
         Some(at) => drop(tokio::time::timeout(at - now, resumed).await),
         None => drop(resumed.await),

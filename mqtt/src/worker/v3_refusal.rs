@@ -41,8 +41,9 @@ impl Worker {
         self.flusher.arm();
     }
 
-    /// Closes the connections with an unreportable refusal, once their clients could reconnect: the
-    /// node has a lease, enough memory and a writable disk. Called in every tick.
+    /// Closes the MQTT 3.x connections that had a publish refused, which that version cannot
+    /// report. Waits until their clients could reconnect: the node has a lease, enough memory and a
+    /// writable disk. Called in every tick.
     pub(super) fn close_v3_refused(&mut self) {
         let can_return = |worker: &mut Self| {
             let memory_is_high = worker.shared.config.connections.memory_is_high.is_high();

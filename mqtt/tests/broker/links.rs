@@ -49,7 +49,7 @@ fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
 }
 
 #[test]
-fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
+fn puback_for_several_link_messages_in_one_publish_can_carry_a_reason_code_for_each() {
     let broker = TestBroker::start();
     let codes = ("spanmq-link-codes", "0*2,151".to_owned());
     *broker.outside.verdict.lock() = Some(Verdict::AckWith(codes));
@@ -160,8 +160,9 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
     assert!(broker.outside.forwards.lock().is_empty(), "never forwarded again");
 }
 
-/// Publishes one message for group `g`, to which peers respond with `outcomes`. Returns the PUBACK
-/// code and the nodes that were offered the message, each with its `elsewhere` flag.
+/// Publishes one message for the shared group `g`, to which peers respond with `outcomes`. Returns
+/// the PUBACK code and the nodes that were sent the message, each with whether a member on another
+/// node could take it instead.
 fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     broker.outside.outcomes.lock().extend(outcomes);
     broker.outside.forwards.lock().clear();
@@ -210,7 +211,7 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
 
 // On `NoSubscribers`, the publisher's node picks another member of the group (docs/guarantees.md).
 #[test]
-fn backlogged_shared_message_gets_no_subscribers_when_the_last_member_leaves() {
+fn message_waiting_for_a_full_group_reports_no_subscribers_when_its_last_member_leaves() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 1;
         config.limits.in_flight_max = 1;
@@ -225,7 +226,8 @@ fn backlogged_shared_message_gets_no_subscribers_when_the_last_member_leaves() {
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
     broker.handle.receive_peer(2, (0..4).map(forward).collect(), done);
-    // Once the first message arrives, all four have been routed, because that happens in one tick.
+    // Wait for the first message. By then all four have been routed, because that happens in one
+    // tick.
     member.read_publish().unwrap();
     drop(member);
     let outcomes = receiver.recv().unwrap().unwrap();
@@ -234,7 +236,7 @@ fn backlogged_shared_message_gets_no_subscribers_when_the_last_member_leaves() {
 
 // A peer's message that cannot be decoded is refused with 0x99, and the others are delivered.
 #[test]
-fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
+fn undecodable_message_from_a_peer_does_not_affect_the_rest_of_its_batch() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("a", 1).unwrap();
@@ -270,7 +272,7 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
 }
 
 #[test]
-fn local_interest_stream_reports_this_nodes_subscriptions() {
+fn links_are_told_this_nodes_subscribed_filters_and_later_changes() {
     let broker = TestBroker::start();
     let mut one = client::v5(broker.address(), "one");
     one.try_subscribe("a/#", 0).unwrap();
@@ -323,7 +325,7 @@ fn node_declared_dead_reannounces_its_routes_before_the_next_suback() {
 
 // docs/guarantees.md: a node checks its lease before it acknowledges a publish.
 #[test]
-fn without_a_lease_qos_1_waits_and_keeps_its_order() {
+fn without_a_lease_qos_1_publishes_are_delayed_and_keep_their_order() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 1).unwrap();
@@ -349,7 +351,7 @@ fn without_a_lease_qos_1_waits_and_keeps_its_order() {
 
 // docs/guarantees.md: `cluster.minority = strict` refuses a publish instead of using stale routes.
 #[test]
-fn without_a_lease_a_strict_node_refuses_qos_1() {
+fn without_a_lease_a_node_in_strict_minority_mode_refuses_qos_1() {
     let broker = TestBroker::with(|config| config.minority = Minority::Strict);
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 1).unwrap();

@@ -29,7 +29,8 @@ fn connect_while(before: impl FnOnce(&TestBroker)) -> (TestBroker, Client) {
 #[test]
 fn client_completing_a_hand_over_during_a_drain_is_redirected() {
     let (broker, mut client) = connect_while(|broker| {
-        // The drain completes, because no other client is connected.
+        // Drain the node while the CONNECT waits. The drain completes, because no other client is
+        // connected.
         block_on(broker.handle.drain(None, 1_000, std::time::Duration::ZERO));
     });
     assert_eq!(
@@ -50,8 +51,8 @@ fn pending_hand_over_does_not_delay_a_node_stop() {
     );
 }
 
-// A refusal would be final for the publisher. Without an answer, the peer resends after the
-// restart.
+// A refusal would be final for the publisher. If the stopped node does not answer, the peer resends
+// the messages after the node has restarted.
 #[test]
 fn stopped_node_leaves_peer_messages_unanswered_instead_of_refusing() {
     let broker = TestBroker::start();

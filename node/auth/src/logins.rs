@@ -12,7 +12,7 @@ use spanmq_reason_code::ReasonCode;
 
 use super::chain::{ChainStats, External};
 
-/// The principal shared by all unauthenticated clients, which cannot be told apart (A6).
+/// The identity shared by all unauthenticated clients, which cannot be told apart (A6).
 const ANONYMOUS: &str = "anonymous";
 
 /// The configured authenticators, which decide whether a client may connect.
@@ -121,7 +121,8 @@ impl Logins {
         if let (Some(name), None) = (&credentials.cert_cn, &credentials.password)
             && (credentials.username_is_proved || !self.names_need_proof)
         {
-            // Refuse a username that the certificate does not prove, as rules match on usernames.
+            // Refuse a username that the certificate does not prove, because ACL rules match on
+            // usernames.
             let other = credentials.username.as_ref().is_some_and(|username| username != name);
             return Claim::Decided(match other && !credentials.username_is_proved {
                 true => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
@@ -130,7 +131,8 @@ impl Logins {
         }
         let username = credentials.username.as_deref();
         if credentials.password.is_none() {
-            // Rules match on the username, so an anonymous client must not use another user's name.
+            // Refuse a passwordless client that sends a built-in user's name, or any username with
+            // `names_need_proof`, because ACL rules match on usernames.
             let is_borrowed = username.is_some() && self.names_need_proof
                 || self.position(credentials, replicated).is_some();
             return Claim::Decided(if is_borrowed {
@@ -202,7 +204,8 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
     let decoy = match authenticator.bootstrap_type {
         BootstrapType::Plain => Some(HashScheme::Argon2id.decoy()),
         BootstrapType::Hash => Some(scheme.decoy()).filter(|decoy| !decoy.is_quick()),
-        // Any slow hash from the file can be the decoy, because the result is discarded.
+        // Use any slow hash from the file as the dummy that failed logins are checked against. Only
+        // the time matters, not the result.
         BootstrapType::Mosquitto => {
             store.iter().map(|user| &user.password).find(|hash| !hash.is_quick()).cloned()
         }
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn plaintext_user_file_uses_fast_hashes_and_a_slow_decoy() {
+    fn plaintext_user_file_uses_fast_hashes_and_a_slow_dummy_hash_for_failures() {
         let lines: String = (0..100_000).map(|n| format!("u{n},secret\n")).collect();
         let logins = logins("plain", &format!("user_id,password\n{lines}"));
         let Claim::Password { user: Some(user), decoy } = claim(&logins, "u99999", None) else {
@@ -304,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_user_is_checked_against_a_slow_decoy_if_users_exist() {
+    fn unknown_user_is_checked_against_a_slow_dummy_hash_if_users_exist() {
         let nobody = Logins::default();
         let refused = Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
         assert_eq!(claim(&nobody, "ann", None), refused);

@@ -24,7 +24,8 @@ const BARRIER_RETRY: Duration = Duration::from_secs(2);
 /// can reconnect first.
 const COMPARE_AFTER: Duration = Duration::from_millis(500);
 
-/// Keeps one broker instance and its home in sync with the session directory.
+/// Keeps the sessions of one home, and the broker that serves them, in sync with the session
+/// directory.
 #[derive(Clone)]
 pub(crate) struct DirectoryFollower {
     pub(crate) raft: RaftNode,
@@ -35,10 +36,10 @@ pub(crate) struct DirectoryFollower {
 }
 
 impl DirectoryFollower {
-    /// Keeps the broker instance in sync with the directory until it is fenced. The first
-    /// reconciliation completes before this returns, so that no client finds a session that belongs
-    /// to another home. With `is_in_step` it is deferred, because the instance was a standby of a
-    /// primary that was already in sync.
+    /// Keeps the home's sessions in sync with the directory until this node stops being the home's
+    /// primary. The first full comparison completes before this returns, so that no client finds a
+    /// session that belongs to another home. `is_in_step` means that the sessions were mirrored
+    /// from a primary that was already in sync; the comparison then runs later.
     pub(crate) async fn follow(
         self,
         lost_after: Duration,
@@ -184,7 +185,8 @@ impl DirectoryFollower {
         if is_ours && self.broker.is_connected(&client_id, owner.epoch).await {
             let is_taken = self.raft.state().sessions().get(&client_id).is_some();
             if !is_taken {
-                // The cluster wrongly considered this node lost, so register the live client again.
+                // The directory dropped this connected client because the cluster wrongly
+                // considered this node lost, so register the client again.
                 return self.broker.confirm_presence(client_id, owner.epoch).await;
             }
         }
@@ -209,8 +211,8 @@ impl DirectoryFollower {
                     (session.owner, claim)
                 })
             };
-            // `forget_ended` handles sessions that the directory lacks: non-persistent or ended
-            // ones.
+            // Skip sessions that are not in the directory. They are non-persistent or have ended,
+            // and `forget_ended` handles them.
             let Some((owner, claim)) = found else { continue };
             if owner.node != me && owner.epoch > epoch {
                 match orphan(&self.raft, me, &client_id) {

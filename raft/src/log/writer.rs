@@ -42,7 +42,8 @@ const HINT_PERIOD: Duration = Duration::from_millis(10);
 /// The last entry that openraft said was committed.
 pub(super) struct Committed {
     pub(super) last: Option<LogId>,
-    /// Whether the writer thread is already due to check `last`, so that it needs no notification.
+    /// Whether the writer thread has already scheduled a check of `last`, so that it need not be
+    /// notified when `last` changes.
     pub(super) is_watched: bool,
 }
 
@@ -149,7 +150,8 @@ struct Running {
     full: Arc<AtomicBool>,
     /// The first write failure. Once it is set, all further writes fail.
     failed: Option<String>,
-    /// The committed log ID last written to the `committed` file. `hint_due` is the next check.
+    /// The committed log ID last written to the `committed` file. `hint_due` is when to check next
+    /// whether that file is out of date.
     hinted: Option<LogId>,
     hint_due: Option<Instant>,
 }
@@ -298,7 +300,7 @@ impl Writer {
     fn append(&mut self, group: &[Append]) -> Result<(), SegmentError> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
         if self.segments.first() == self.segments.next() && self.segments.next() < first.first {
-            // An empty log may start at a later index.
+            // The log is empty and the new entries start at a later index, so move its start there.
             self.segments.reset(first.first)?;
         }
         if self.segments.next() > first.first {

@@ -32,7 +32,7 @@ impl Pace {
         Some(last)
     }
 
-    /// How many of the `waiting` entries to send in the next request.
+    /// How many of the `waiting` log entries to send in the next replication request.
     pub(crate) fn take(&self, waiting: usize) -> usize {
         waiting.min(self.entries_max)
     }

@@ -37,7 +37,8 @@ pub enum ProposeError {
     DiskFull,
     #[error("too many proposals are waiting for the leader; try again later")]
     Busy,
-    /// The change is committed, but this node or an awaited member did not apply it in time.
+    /// The change is committed, but was not applied in time by this node, or by another member that
+    /// the caller waits for.
     #[error("the change was made, but is not yet visible on all required nodes")]
     NotVisible,
     #[error("this node is stopping")]
@@ -94,8 +95,8 @@ impl Proposer {
         }
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal { commands, reply };
-        // Proposals must be queued in call order, so the send must not yield when tokio's
-        // cooperative budget is used up.
+        // Exempt the send from tokio's cooperative budget, because yielding here could queue
+        // proposals out of call order.
         let sending = tokio::task::unconstrained(self.proposals.send(proposal));
         sending.await.map_err(|_| ProposeError::Stopping)?;
         answer.await.unwrap_or(Err(ProposeError::Stopping))

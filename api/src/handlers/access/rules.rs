@@ -83,7 +83,8 @@ async fn replace(
 ) -> ApiResult<HttpResponse> {
     Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
-    // The ETag "0" means that the cluster has no rules.
+    // Read the expected revision from `If-Match`. "0" means that the cluster must have no rules
+    // yet.
     let expected = if_match(&request)?;
     let command = AccessCommand::Put {
         kind: AccessKind::Acl,

@@ -34,7 +34,8 @@ pub(super) async fn invite(
     check_can_invite(&state, &new, previous.is_some())?;
     let terms = terms(&shared, &state, new.clone(), previous.as_ref()).await?;
     let now_ms = spanmq_mqtt::unix_ms();
-    // The new invitation must be dated after the previous one, even if the members' clocks differ.
+    // Date the new invitation after the site's previous one, even if that was issued by a node
+    // whose clock is ahead.
     let issued_ms = previous.as_ref().map_or(now_ms, |previous| now_ms.max(previous.issued_ms + 1));
     let hub = Identity::of(&state).ok_or(NoQuorum)?;
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())

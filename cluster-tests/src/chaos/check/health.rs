@@ -27,7 +27,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
         if event.number("pid") == 0 {
             continue;
         }
-        // Key the baseline by PID, so that a restarted process is not compared with the old one.
+        // Store each node's initial resource usage by PID, so that a restarted process is not
+        // compared with the old one.
         let before = first.entry((&event.node, event.number("pid"))).or_insert(event);
         for (what, slack) in SLACK {
             let (was, is) = (before.number(what), event.number(what));
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn leaks_panics_and_error_floods_are_reported() {
+    fn checker_reports_leaks_panics_and_error_floods() {
         let start = health(json!({"pid": 7, "descriptors": 100, "threads": 20, "rss_kib": 50_000}));
         let end = health(json!({"pid": 7, "descriptors": 120, "threads": 20, "rss_kib": 90_000}));
         assert_eq!(check(&[start.clone(), end]), []);

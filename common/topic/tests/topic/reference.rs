@@ -128,7 +128,7 @@ const REPLICATED: &[(&str, &[&str], &[&str])] = &[
 ];
 
 #[test]
-fn link_intersections_match_the_spec_t4() {
+fn intersections_of_a_subscription_with_link_filters_match_the_spec_t4() {
     for (subscription, link, expected) in REPLICATED {
         let found = set(intersections(subscription, &filters(link)));
         assert_eq!(found, set(expected.iter().copied()), "{subscription} on {link:?}");
@@ -136,7 +136,7 @@ fn link_intersections_match_the_spec_t4() {
 }
 
 #[test]
-fn link_intersections_match_recorded_emqx_results_t4() {
+fn intersections_of_a_subscription_with_link_filters_match_recorded_emqx_results_t4() {
     let rows = vectors().link_topic_intersections;
     assert_eq!(rows.len(), 9);
     for row in rows {
@@ -154,7 +154,7 @@ const UNIONS: &[(&[&str], &[&str], &[&str])] = &[
 ];
 
 #[test]
-fn unions_match_the_spec_t5() {
+fn unions_of_topic_filters_match_the_spec_t5() {
     for (list, effective, redundant) in UNIONS {
         let found = union(&filters(list));
         assert_eq!(found.effective, filters(effective), "{list:?}");

@@ -38,7 +38,8 @@ struct Actor {
 struct Sweep {
     last_batch: Instant,
     in_flight: u32,
-    /// A heartbeat has arrived since the last batch: the actor is alive and may have finished.
+    /// Whether a heartbeat has arrived since the last route batch, which suggests that the remote
+    /// actor has sent all its routes.
     heard: bool,
 }
 
@@ -91,7 +92,8 @@ impl Expiry {
                     if replaced {
                         entry.sweep = Some(Sweep::new(now));
                     } else if let Some(sweep) = &mut entry.sweep {
-                        // Start over: the old connection's route batches will never be applied.
+                        // The remote actor has reconnected, so restart the tracking of its route
+                        // bootstrap: the old connection's batches will never be applied.
                         *sweep = Sweep::new(now);
                     }
                 }
@@ -121,7 +123,8 @@ impl Expiry {
         }
     }
 
-    /// Every stored actor gets one fresh TTL (W-28).
+    /// Starts expiring remote actors when this node becomes leader. Each stored actor counts as
+    /// just heard from, so it gets a full TTL (W-28).
     fn lead(&mut self, now: Instant, actors: Vec<StoredActor>, held: &BTreeSet<String>) {
         self.leading = true;
         self.remotes.clear();
@@ -219,8 +222,9 @@ impl Remote {
         }
         self.actors.retain(|name, actor| {
             let silent = now.duration_since(actor.heard_at) >= settings.ttl;
-            // In an outage, a remote's actors fall silent one after another. Only activity of
-            // another actor after this one's TTL ran out proves that the remote itself is up.
+            // Check whether another actor was active after this one's TTL ran out. Only that proves
+            // that the remote itself is up, because in an outage its actors fall silent one after
+            // another.
             let alone = last_heard.duration_since(actor.heard_at) >= settings.ttl;
             let gone = silent && (alone || !holds);
             if gone {

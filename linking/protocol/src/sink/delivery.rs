@@ -51,7 +51,7 @@ pub enum DeliveryResult {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// The result for each message, in the order of the verdicts.
+    /// What to do with each message of the attempted batch, in the batch's order.
     pub results: Vec<DeliveryResult>,
     /// If the attempt failed: the reason, and the delay before the next attempt.
     pub failure: Option<(Reason, Duration)>,

@@ -296,8 +296,8 @@ impl MetricsReport {
         MetricsReport { metrics, node_metrics: nodes }
     }
 
-    /// The JSON format of the user guide, in which each `metrics` also has `routers` and `routes`
-    ///
+    /// Returns the metrics as JSON in the format that the user guide documents, in which each
+    /// `metrics` object also has the fields `routers` and `routes`.
     pub fn to_document_json(&self) -> serde_json::Value {
         let nodes: Vec<_> = self
             .node_metrics

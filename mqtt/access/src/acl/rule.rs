@@ -77,7 +77,8 @@ impl ClientMatcher {
             Self::Zone(text) => text.accepts(Some(&client.zone)),
             Self::Listener(text) => text.accepts(Some(&client.listener)),
             Self::Address(nets) => {
-                // A dual-stack socket shows IPv4 clients as ::ffff:a.b.c.d.
+                // Convert IPv4-mapped addresses to IPv4, because a dual-stack socket shows IPv4
+                // clients as ::ffff:a.b.c.d.
                 let ip: IpAddr = client.peer_ip.to_canonical();
                 nets.iter().any(|net| net.contains(&ip))
             }
@@ -129,8 +130,8 @@ impl Rule {
         topic: &str,
         reserved: bool,
     ) -> bool {
-        // Fast path for long files with rules per user: comparing names is cheaper than matching
-        // topics.
+        // Check an exact username first, because that is cheaper than matching topics. This speeds
+        // up long files with rules per user.
         if matches!(self.who, ClientMatcher::Username(Text::Equal(_))) && !self.who.is(client) {
             return false;
         }
@@ -149,7 +150,8 @@ impl Rule {
         reserved: bool,
     ) -> bool {
         match (&self.topics, self.permission) {
-            // only a rule that names a reserved topic explicitly can allow it.
+            // a rule for all topics does not allow `$SYS` or `$LINK` topics; a rule must name
+            // them explicitly.
             (Topics::All, Permission::Allow) => !reserved,
             (Topics::All, Permission::Deny) => true,
             (Topics::List(patterns), Permission::Deny) => patterns

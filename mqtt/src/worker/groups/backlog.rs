@@ -16,8 +16,8 @@ use crate::worker::full_queues::FullQueues;
 /// How long a message waits for a member with queue space. After that it goes to another node, is
 /// dropped, or is refused with 0x97 (see `ticket::despite_full_queues`).
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A group whose members were all full stops counting as stuck after this long without a drop. Its
-/// messages may then wait in the backlog again.
+/// After this long without dropping a message, a shared group whose members' queues were all full
+/// gets a fresh start: new messages may wait for queue space again.
 const STUCK_RESET: Duration = Duration::from_secs(10);
 /// Maximum number of waiting messages across all groups of a worker.
 const WAITING_MAX: usize = 100_000;
@@ -27,11 +27,13 @@ const WAITING_MAX: usize = 100_000;
 pub(crate) struct Backlog {
     groups: HashMap<Arc<SharedFilter>, VecDeque<Waiting>>,
     len: usize,
-    /// Groups whose members are all full: since when, and the time of the last dropped message.
+    /// The shared groups whose members' queues are all full. Each has the time at which that began,
+    /// and the time of its last dropped message.
     stuck: HashMap<Arc<SharedFilter>, (Instant, Option<Instant>)>,
 }
 
-/// A message that waits for a group member with queue space. Its ticket stays open meanwhile.
+/// A message that waits for a shared-group member with queue space. Its publisher is not
+/// acknowledged meanwhile.
 pub(crate) struct Waiting {
     pub(crate) message: Arc<Message>,
     pub(crate) ticket: u32,
@@ -43,7 +45,8 @@ impl Backlog {
         self.len == 0
     }
 
-    /// Whether a new message for the group must queue behind others.
+    /// Whether the shared group already has a queue of waiting messages, which a new message must
+    /// join.
     pub(crate) fn has_queue(&self, filter: &SharedFilter) -> bool {
         self.groups.contains_key(filter)
     }
@@ -53,7 +56,9 @@ impl Backlog {
         self.groups.keys().cloned().collect()
     }
 
-    /// Queues a message for a group whose members are all full. Returns false if it may not wait.
+    /// Queues a message for a shared group whose members' queues are all full. Returns false,
+    /// without queueing, if the message has no ticket, too many are waiting, or the group has been
+    /// full for too long.
     pub(crate) fn push(
         &mut self,
         message: &Arc<Message>,
@@ -81,8 +86,8 @@ impl Backlog {
         waiting
     }
 
-    /// Puts a message that no member accepted back at the front. Returns it instead if it has waited
-    /// too long.
+    /// Puts a message that no member accepted back at the front of its group's queue. Returns the
+    /// message instead if it has waited too long.
     pub(crate) fn put_back(
         &mut self,
         filter: &SharedFilter,
@@ -99,7 +104,7 @@ impl Backlog {
         None
     }
 
-    /// Clears a group's stuck state after a member has accepted a message.
+    /// Records that a member has accepted a message, so the shared group no longer counts as full.
     pub(crate) fn mark_progress(&mut self, filter: &SharedFilter) {
         if !self.stuck.is_empty() {
             self.stuck.remove(filter);
@@ -125,7 +130,7 @@ mod tests {
     use crate::worker::groups::sample;
 
     #[test]
-    fn messages_of_a_stuck_group_wait_again_only_after_progress() {
+    fn messages_for_a_long_full_group_may_wait_again_only_after_a_member_accepts_one() {
         let ((message, filter), mut backlog, now) = (sample(), Backlog::default(), Instant::now());
         assert!(backlog.push(&message, &filter, Some(1), now));
         assert!(!backlog.push(&message, &filter, Some(2), now + WAIT_MAX));
@@ -134,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn message_put_back_stays_first_in_the_backlog_until_it_times_out() {
+    fn message_that_no_group_member_accepts_stays_first_in_line_until_it_times_out() {
         let ((message, filter), mut backlog, now) = (sample(), Backlog::default(), Instant::now());
         (1..=2).for_each(|ticket| assert!(backlog.push(&message, &filter, Some(ticket), now)));
         let first = backlog.pop(&filter).unwrap();

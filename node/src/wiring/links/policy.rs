@@ -148,7 +148,8 @@ pub(crate) fn dated_page(
     let written = page.into_iter().map(|(topic, stored)| {
         let message = stored.message.map(move |bytes| {
             let message = decode_message(&bytes, Instant::now(), Duration::ZERO).ok();
-            // On failure, return empty bytes, which the worker logs as undecodable and skips.
+            // If the message cannot be re-encoded, return empty bytes, which the worker logs as
+            // undecodable and skips.
             message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
         });
         Retained { topic: topic.into(), message, expiry_at_ms: stored.expiry_at_ms }

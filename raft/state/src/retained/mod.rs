@@ -31,8 +31,8 @@ pub struct RetainedMessage {
     pub revision: Revision,
     /// The time and origin of the write.
     pub stamp: Stamp,
-    /// A hash of all fields except `stamp`, cached so that the digest never has to read the
-    /// payload.
+    /// A hash of all fields except `stamp`, cached so that computing the checksum of the replicated
+    /// state never has to read the payload.
     content_hash: u64,
 }
 
@@ -164,7 +164,8 @@ impl Retained {
             .or_else(|| self.tombstones.by_topic.get(topic).copied())
     }
 
-    /// Sets the write time and origin of a topic's message, or records a tombstone if it has none.
+    /// Sets the write time and origin of a topic's retained message. If the topic has no message,
+    /// records them as those of a deletion (a tombstone).
     pub(crate) fn put_stamp(&mut self, topic: &Arc<str>, stamp: Stamp) {
         match self.get(topic).cloned() {
             Some(message) => drop(self.put(topic, RetainedMessage { stamp, ..message })),

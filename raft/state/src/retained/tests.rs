@@ -97,7 +97,7 @@ fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn writes_of_two_clients_converge_in_either_order() {
+fn retained_writes_of_two_clients_give_the_same_value_in_either_order() {
     for (a, b) in [("a", "b"), ("a", ""), ("", "b")] {
         let later = (!b.is_empty()).then(|| b.into());
         assert_eq!(after([(a, "1", 5), (b, "2", 6)]), later);

@@ -27,7 +27,7 @@ fn filters_with_a_common_prefix_all_match_t2() {
 }
 
 #[test]
-fn the_last_removal_frees_all_nodes_and_words() {
+fn removing_the_last_filter_frees_all_trie_nodes_and_interned_topic_levels() {
     let mut trie = WildTrie::default();
     let texts = ["a/+", "a/b/+", "a/b/c/#", "a/b/c/+/d", "x/+/y", "x/+/z", "+/a", "+/b", "+/c"];
     for round in 0..3 {
@@ -43,7 +43,7 @@ fn the_last_removal_frees_all_nodes_and_words() {
 }
 
 #[test]
-fn a_node_with_one_filter_left_becomes_a_leaf_again() {
+fn trie_node_with_one_filter_left_becomes_a_leaf_again() {
     let mut trie = WildTrie::default();
     trie.insert(filter("a/b/c/+"), 1);
     assert_eq!(trie.footprint(), (1, 1));
@@ -54,7 +54,8 @@ fn a_node_with_one_filter_left_becomes_a_leaf_again() {
     assert_eq!(found(&trie, "a/b/c/x"), [1]);
 }
 
-/// Matching keeps more trie paths open than fit into one prefetch batch (L6).
+/// With this many filters, a match follows more trie paths at once than it prefetches from memory
+/// in one batch (L6).
 #[test]
 fn a_thousand_overlapping_wildcard_filters_all_match() {
     let mut trie = WildTrie::default();
