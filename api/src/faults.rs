@@ -26,7 +26,7 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
                 break;
             }
             faults.push(fault.message);
-            // The error is about the body as a whole, so there are no fields to check.
+            // Stop if the error is about the body as a whole: it then has no fields to check.
             if fault.pointer.is_empty() {
                 break;
             }
@@ -40,7 +40,7 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
         let put = match (fault.is_unknown, untried.pop()) {
             (true, _) => remove(&mut value, &fault.pointer),
             (false, Some(placeholder)) => put(&mut value, &fault.pointer, placeholder),
-            // No dummy value fits this field, so deserialization cannot reach the later fields.
+            // Stop: no dummy value fits this field, so deserialization cannot reach later fields.
             (false, None) => false,
         };
         if !put {

@@ -265,7 +265,7 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
             .content("application/json", content);
         builder = builder.request_body(Some(body.build()));
     }
-    // A status may have several content types.
+    // Group the responses by HTTP status, because one status may have several content types.
     let mut responses = BTreeMap::<u16, Vec<(&str, Content)>>::new();
     for (status, content) in op.responses {
         responses.entry(status).or_default().extend(content);

@@ -191,7 +191,8 @@ impl Scenario for Messages {
             }
             Packet::Ack { kind: 5, id } => wire::ack(net.out(index), 6, id),
             Packet::Ack { kind: 6, id } => wire::ack(net.out(index), 7, id),
-            // PUBACKs arrive in publish order. Those for probes come first and are not counted.
+            // Time each PUBACK against the oldest unacknowledged publish. Skip the packet IDs of
+            // the probe messages, which were sent before the measurement.
             Packet::Ack { kind: 4, id } if id > PROBES_MAX => {
                 if let Some(sent) = self.unanswered[index].pop_front() {
                     self.answered.saturating_record(sent.elapsed().as_micros() as u64);

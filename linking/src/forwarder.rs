@@ -1,5 +1,5 @@
-//! One forwarding connection of a link's pool. Executes the commands of its state machine
-//! (docs/dev/link-protocol.md#forwarding).
+//! One of the connections over which a link forwards messages. Executes the commands of its state
+//! machine (docs/dev/link-protocol.md#forwarding).
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -36,10 +36,10 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_m
 #[derive(Clone)]
 pub(crate) struct ForwarderParts {
     pub(crate) context: Arc<LinkContext>,
-    /// This connection's number in the pool, starting at 1.
+    /// This connection's number among the link's forwarding connections, starting at 1.
     pub(crate) number: u32,
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
-    /// The buffer generation (assignment of lanes) for which this connection was created.
+    /// Which version of the buffer's assignment of lanes to connections this one was created for.
     pub(crate) generation: u64,
     /// Set while a wake-up message is pending, so that at most one is queued.
     pub(crate) woken: Arc<AtomicBool>,
@@ -72,13 +72,14 @@ pub(crate) struct ForwardActor {
     bundle_of: (Qos, ClassTag),
     /// The largest payload that the remote accepts, in bytes.
     payload_max: usize,
-    /// Number of messages to fetch as soon as the connection can accept more bytes.
+    /// Number of messages to fetch from the link's buffer once the connection accepts more bytes.
     postponed: usize,
     is_pausing: bool,
     pause: Duration,
-    /// QoS 0 messages written in this step and not yet passed to `Connection::track`.
+    /// QoS 0 messages written since the connection was last told to track their TCP
+    /// acknowledgement.
     untracked: usize,
-    /// The value of [`Machine::departing`] last reported to the link's status.
+    /// The number of QoS 0 messages that await TCP's acknowledgement, as last put in the status.
     departing: usize,
 }
 
@@ -123,7 +124,7 @@ impl ForwardActor {
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Instant::now();
         let mut events = std::collections::VecDeque::from([event]);
-        // A fetch command produces another event; queue it instead of recursing.
+        // Loop instead of recursing, because fetching from the buffer produces a further event.
         while let Some(event) = events.pop_front() {
             let departing = self.machine.departing() as u64;
             let commands = self.machine.handle(now, event);
@@ -132,7 +133,7 @@ impl ForwardActor {
             }
             self.settle(&commands);
             for command in commands {
-                // Flush already fetched messages, so that the next fetch sees the real free space.
+                // Send what was fetched so far, so that this fetch sees how full the socket is.
                 if matches!(command, Command::Fetch { .. }) {
                     self.flush();
                 }
@@ -167,8 +168,8 @@ impl ForwardActor {
                 client::connect(self, ctx, login, async {});
             }
             Command::Fetch { count } => return self.fetch(count, now, ctx),
-            // A new connection has no session, so a resent message is new there: DUP stays 0
-            // (W-32).
+            // Send with DUP 0 even on a resend: the remote keeps no session between connections, so
+            // the packet is new to it (W-32).
             Command::Publish { item, carrier_qos, .. } => self.publish(&item, carrier_qos, now),
             Command::TooLarge { item, payload_max } => self.log_too_large(&item, payload_max),
             Command::Unacknowledged { item } => {
@@ -180,7 +181,7 @@ impl ForwardActor {
                 self.sent_before.clear();
                 self.parts.buffer.lock().give_back(self.parts.generation, &sequences);
             }
-            // `settle` has already removed these messages, which leaves nothing to trim.
+            // Nothing to do: `settle` has already removed these messages from the link's buffer.
             Command::Settle { .. } | Command::Trim { .. } => {}
             Command::Close => self.wire.close(),
             Command::Report { state, reason, loud } => self.report(state, reason, loud),
@@ -231,7 +232,7 @@ impl ForwardActor {
         }
     }
 
-    /// Queues a message for sending. Messages of one step are bundled if the remote supports it.
+    /// Queues a message for sending. Consecutive ones share a PUBLISH if the remote supports that.
     fn publish(&mut self, item: &Item, qos: Qos, now: Instant) {
         let joins = self.reads_bundles && self.bundle_of == (qos, item.class);
         if !(joins && self.bundle.add(&item.payload, self.payload_max)) {
@@ -284,7 +285,7 @@ impl ForwardActor {
         self.sent_before.extend(unanswered);
     }
 
-    /// Removes all messages that `commands` settle from the buffer, in one call.
+    /// Removes the messages that `commands` mark as finished from the link's buffer, in one call.
     fn settle(&mut self, commands: &[Command]) {
         let mut done = Vec::new();
         for command in commands {
@@ -326,7 +327,7 @@ impl ForwardActor {
     }
 
     fn report(&self, state: ConnectionState, reason: Option<Reason>, loud: bool) {
-        // Do not report a stop: the connection number may have been reused or removed already.
+        // Do not report `Stopped`: this connection's status entry may be gone or have a new owner.
         if state == ConnectionState::Stopped {
             return;
         }
@@ -423,7 +424,7 @@ impl Connected for ForwardActor {
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
         self.count_departed(ctx);
         let now = Instant::now();
-        // With classes or a cap, a PINGRESP proves that earlier bytes were read, so send more.
+        // On a link with classes or a cap, send more after a PINGRESP: earlier bytes were read.
         let has_room = self.parts.context.link.has_budget()
             && packets.iter().any(|it| matches!(it, Packet::Pong));
         let (mut acks, mut latencies) = (Vec::new(), Vec::new());
@@ -476,7 +477,7 @@ impl Handler<SetPaused> for ForwardActor {
     }
 }
 
-/// Closes the connection and stops the actor. Unsettled messages stay in the buffer.
+/// Closes the connection and stops the actor. Unacknowledged messages stay in the buffer.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StopForwarding;

@@ -11,7 +11,7 @@ use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::{InboundClient, Linking};
 
-/// Timeout for fetching the site reports from another node.
+/// Timeout for asking another node for the reports that sites sent it about their buffers.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 impl Linking {
@@ -34,8 +34,8 @@ impl Linking {
         answer.await.unwrap_or_default().into()
     }
 
-    /// Records a report published on the report topic of `site`. Returns false, and ignores the
-    /// report, if the client is not that site.
+    /// Records a report that `site` published about its buffered messages. Returns false, and
+    /// ignores the report, if the publishing client is not that site.
     pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
         // Only the site itself can log in with this client ID, so comparing it is sufficient.
         let is_site = client.identity.client_id == login_name(site);
@@ -45,7 +45,8 @@ impl Linking {
         is_site
     }
 
-    /// Returns the latest report of each site, gathered from all nodes that respond.
+    /// Returns each site's latest report about its buffered messages, gathered from all nodes that
+    /// respond.
     pub async fn site_reports(&self) -> BTreeMap<String, ReportedBacklog> {
         let mut all = self.hub.reports();
         let asked = nodes::ask_others(&self.common, Kind::SiteReports, "", ASK_LIMIT);

@@ -236,7 +236,7 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
             };
             let Some(change) = change else { continue };
             let command = command(limit, &change, &full, &names, raft.id());
-            // Without a quorum the proposal fails, and the next check retries.
+            // Change `is_active` only if Raft commits the alarm; else the next check retries.
             if raft.propose(vec![Command::Alarm(command)]).await.is_ok() {
                 watch.is_active = change != Change::End;
                 match change {
@@ -306,13 +306,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alarm_is_raised_at_first_hit_and_cleared_a_minute_after_the_last() {
+    fn alarm_is_raised_when_a_limit_is_hit_and_cleared_a_minute_after_the_last_hit() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut watch = Watch::default();
         assert_eq!(watch.check(at(0), 0), None);
         assert_eq!(watch.check(at(1), 3), Some(Change::Raise));
-        // The alarm was not committed, so it is raised again.
+        // `is_active` is still false, as after a failed Raft proposal, so the raise is repeated.
         assert_eq!(watch.check(at(2), 3), Some(Change::Raise));
         watch.is_active = true;
         assert_eq!(watch.check(at(50), 4), None);

@@ -12,7 +12,7 @@ pub(crate) enum QueryKind {
     TakeOver = APPLICATION_KINDS + 1,
     /// Asks for data that only the other node has, to answer a REST API request.
     ApiQuestion = APPLICATION_KINDS + 2,
-    /// Reports the heartbeats of remote link actors to the leader, as JSON.
+    /// Tells the leader which remote actors have sent this node a heartbeat, as JSON.
     Heartbeats = APPLICATION_KINDS + 3,
     /// First step of a hand-over: asks the previous owner to freeze a session.
     Freeze = APPLICATION_KINDS + 4,
@@ -28,7 +28,8 @@ pub(crate) enum QueryKind {
     /// Stores a batch of a link buffer in the home of the requesting node. The response says
     /// whether the batch is safely stored.
     KeepLinkBatch = APPLICATION_KINDS + 17,
-    /// Asks for the progress of a link buffer's log. The request is the name of the log.
+    /// Asks how far the messages in one log of a link's buffer have been forwarded. The request is
+    /// the name of the log.
     LinkProgress = APPLICATION_KINDS + 18,
     /// Asks a mirror to start a standby broker instance for a home. The request is the home ID and
     /// the epoch to prepare for, as JSON. The response says whether the instance is ready.

@@ -10,8 +10,8 @@ pub(crate) const SNAPSHOT_PART: u16 = 1;
 pub(crate) const SNAPSHOT_INSTALL: u16 = 2;
 pub(crate) const LEADER: u16 = 3;
 pub(crate) const ELECT: u16 = 4;
-/// A member that the leader can no longer reach sends its new address to any member. Also valid on
-/// join connections.
+/// The request with which a member that the leader can no longer reach sends its new address to any
+/// member. Also valid on join connections.
 pub(crate) const MOVED: u16 = 5;
 /// An append without entries, sent while a large append occupies the Raft connection. Releases up
 /// to 0.3.0 reject it as an unknown kind.

@@ -1,4 +1,4 @@
-//! xsub: many clients send small SUBSCRIBE packets as fast as they can.
+//! The `xsub` benchmark: many clients send small SUBSCRIBE packets as fast as they can.
 
 use std::time::{Duration, Instant};
 

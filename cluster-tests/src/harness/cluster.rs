@@ -62,7 +62,7 @@ impl Cluster {
             let view = last.get("/cluster")?.expect(200)?;
             let members = view["nodes"].as_array().map_or(0, Vec::len);
             anyhow::ensure!(members == size && view["settled"] == true, "{view}");
-            // Tests that kill a node next rely on the cluster tolerating that failure.
+            // Wait for full failure tolerance too, because a test may kill a node right away.
             let tolerated = view["failures_tolerated"].as_u64();
             anyhow::ensure!(tolerated == Some((size as u64 - 1) / 2), "{view}");
             Ok(())

@@ -72,8 +72,8 @@ impl Profile {
         if self == Self::P6 { record.encode_compressed(true) } else { record.encode(true) }
     }
 
-    /// The routes that this release reports for one subscription. The oldest releases report only
-    /// the first.
+    /// The routes that this release sends for a subscription, given its `intersections` with the
+    /// link's topic filters. The oldest releases send only the first intersection.
     #[must_use]
     pub fn reported(self, intersections: Vec<RouteKey>) -> Vec<RouteKey> {
         let count = if self == Self::P1 { 1 } else { intersections.len() };

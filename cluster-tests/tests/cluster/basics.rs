@@ -115,7 +115,7 @@ fn one_client_id_is_one_session_in_the_whole_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
-fn joining_node_learns_the_sessions_of_a_single_node() -> anyhow::Result<()> {
+fn sessions_of_a_one_node_cluster_enter_the_directory_when_a_second_node_joins() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("grows", 1)?;
     let (mut twin, mut stays) = (
         Client::simple(cluster.nodes[0].mqtt_port(), "twin")?,
@@ -171,7 +171,7 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() -> anyhow::Result<()
     let mut got = Vec::new();
     for member in &mut members {
         let before = got.len();
-        // All messages are already queued in a session, so the PINGRESP follows the last one.
+        // Read until a ping is answered. That misses no message, because all are already queued.
         got.extend(member.payloads_until_silence()?);
         assert!(got.len() > before, "each node has its share");
     }
@@ -258,7 +258,7 @@ fn join_with_a_different_cluster_name_is_refused_with_a_reason() -> anyhow::Resu
     let options = NodeOptions {
         name: "stranger@127.0.0.1".into(),
         cluster: "another".into(),
-        // Without an explicit refusal, the node would retry the join for a minute.
+        // Keep the default join timeout of a minute: the refusal must end the join sooner.
         flags: ["--dev", "--join", &seed].map(String::from).to_vec(),
         ..NodeOptions::default()
     };

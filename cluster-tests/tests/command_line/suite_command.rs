@@ -76,7 +76,7 @@ fn unavailable_network_namespace_gives_a_one_line_error() -> anyhow::Result<()> 
 }
 
 #[test]
-fn the_plan_of_a_seed_is_printed_and_always_the_same() -> anyhow::Result<()> {
+fn plan_command_prints_the_deterministic_fault_schedule_of_a_seed() -> anyhow::Result<()> {
     let output = suite(&["plan", "7"])?;
     let printed: Plan = serde_json::from_slice(&output.stdout)?;
     assert_eq!(printed, Plan::of_seed(7, Mode::Short));

@@ -17,8 +17,8 @@ fn retained_message_from_a_link_is_delivered_but_not_retained() -> anyhow::Resul
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
     assert_eq!(publisher.publish_retained("g/lamp", b"ON", 1)?, 0);
     assert_eq!(live.payload()?, b"ON");
-    // A retained copy would go stale, because updates cross the link only while there is a
-    // subscriber.
+    // Check that a later subscriber gets nothing. A retained copy in cluster b would go stale,
+    // because updates cross the link only while there is a subscriber.
     let mut late = Client::simple(b.nodes[0].mqtt_port(), "late")?;
     late.subscribe("g/#", 1)?;
     late.expect_silence()?;
@@ -49,7 +49,8 @@ fn message_that_expires_in_the_link_buffer_is_not_forwarded() -> anyhow::Result<
     std::thread::sleep(Duration::from_millis(1_100).saturating_sub(begun.elapsed()));
     a.nodes[0].rest().post("/cluster/links/link/b/resume", &json!({}))?.expect(200)?;
     assert_eq!(subscriber.payload()?, b"lasting");
-    // The remote would drop an expired message too, so check the sender's metrics.
+    // Check in the sender's metrics that it dropped the expired message itself, because the remote
+    // would have dropped it too.
     let sent = |metrics: &serde_json::Value| {
         metrics["forwarding"]["success"] == 1 && metrics["forwarding"]["dropped_expired"] == 1
     };

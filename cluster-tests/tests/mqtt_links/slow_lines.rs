@@ -91,7 +91,8 @@ impl Slow {
     }
 }
 
-/// Runs both cases on both link protocols in parallel, because they mostly wait.
+/// Runs the large-message case and the backlog case, each on a cluster link and on an MQTT link.
+/// All four run in parallel, because they mostly wait.
 #[test]
 fn slow_link_forwards_a_large_message_and_a_backlog_without_reconnecting() -> Result<()> {
     let cases = [Slow::forwards_a_large_message, Slow::warns_of_a_growing_backlog];

@@ -18,12 +18,12 @@ pub use decompressor::{Damaged, Decompressor};
 
 /// The CONNACK user property with which a server offers compression.
 pub const OFFER: (&str, &str) = ("spanmq-compression", "deflate");
-/// Maximum uncompressed size of the data in one carrier packet.
+/// Maximum uncompressed size of the data in one carrier, a PUBLISH that holds compressed packets.
 pub const CHUNK_BYTES: usize = 32 * 1024;
 
-/// First byte of a carrier packet: PUBLISH at QoS 0.
+/// First byte of a carrier, the packet that holds compressed data: PUBLISH at QoS 0.
 const FIRST: u8 = 0x30;
-/// Variable header of a carrier packet: the topic `$z` and an empty property list.
+/// Variable header of a PUBLISH that holds compressed data: the topic `$z` and no properties.
 const HEAD: [u8; 5] = [0, 2, b'$', b'z', 0];
 /// The bytes that end every deflate flush. The sender strips them and the receiver adds them back.
 const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
@@ -31,7 +31,7 @@ const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
 /// How much both sides compress. The client chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effort {
-    /// Compress only up to a byte rate that takes little CPU.
+    /// Compress only as many bytes per second as take little CPU, and send the rest uncompressed.
     Limited = 1,
     /// Compress all compressible data, without a rate limit.
     Unlimited = 2,

@@ -134,7 +134,7 @@ fn open_file(base: u64, path: PathBuf) -> Result<Segment, SegmentError> {
     }
 }
 
-/// Checks that the newest segment extends to the last record named in the close marker.
+/// Checks that the newest segment still has the last record that the log had at its clean close.
 fn check_end(newest: &Segment, found: &Contents, closed: Closed) -> Result<(), SegmentError> {
     let next = newest.base + found.offsets.len() as u64;
     if next >= closed.next {
@@ -151,7 +151,7 @@ fn check_end(newest: &Segment, found: &Contents, closed: Closed) -> Result<(), S
     })
 }
 
-/// Checks that the oldest segment named in the close marker still exists.
+/// Checks that the oldest segment that the log had at its clean close still exists.
 fn check_begin(dir: &Path, oldest: Option<&Segment>, closed: Closed) -> Result<(), SegmentError> {
     let begins = oldest.map_or(closed.next, |segment| segment.base);
     if begins <= closed.first {
@@ -229,7 +229,8 @@ pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) 
     let highest = bad.saturating_add((rest.len() / RECORD_HEAD_BYTES) as u64 + 1);
     while let Some(candidate) = rest.get(at..) {
         let Some(sequence) = record::peek_sequence(candidate) else { break };
-        // Check the sequence number first: a checksum at every offset would take minutes.
+        // Skip offsets without a plausible sequence number, because verifying a checksum at every
+        // offset would take minutes.
         if sequence <= bad || sequence > highest {
             at += 1;
             continue;

@@ -92,8 +92,8 @@ impl Spool {
         self.log.read(record)
     }
 
-    /// Marks the records before `oldest` as done, and deletes the files that hold nothing else. It also
-    /// deletes them when the disk is too full for the mark.
+    /// Marks the records before `oldest` as no longer needed, and deletes the files that hold only
+    /// such records. The files are deleted even if the disk is too full to write the mark.
     pub fn trim(&mut self, oldest: u64) {
         if oldest > self.log.first() {
             let marked = self.log.append(&[&[MARK][..], &oldest.to_be_bytes()].concat());

@@ -1,7 +1,7 @@
 //! Checks a forwarded message that arrives from a remote (W-40…W-44, K4, K5).
 //!
-//! Decides whether it is delivered or dropped, and with which reason code. The shell delivers it,
-//! and records its ID once the delivery is durable.
+//! Decides whether it is delivered or dropped, and with which reason code. The caller delivers it,
+//! and records its ID for deduplication once the delivery is durable.
 
 #[cfg(test)]
 mod tests;

@@ -29,8 +29,8 @@ pub struct Site {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginDecision {
     Admit(Site),
-    /// The site's first login: store this record, which binds the invitation to it, and decide
-    /// again.
+    /// The site's first login. The caller stores this record, which ties the invitation to the
+    /// site's key so that no other broker can use it, and then decides on the login again.
     Bind(Site),
     Refuse(Refusal),
 }
@@ -44,7 +44,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The reason string of CONNACK, which is also the reason code of the site's link.
+    /// The reason string of the refusing CONNACK. The site shows it as the reason why its link is
+    /// down.
     pub fn word(self) -> &'static str {
         match self {
             Self::Expired => "invitation_expired",
@@ -59,7 +60,8 @@ impl LoginDecision {
     /// Decides on a site's login. Without the right secret, the result does not reveal whether the
     /// site exists.
     pub fn of(hub: &Identity, site: Option<Site>, password: &Password<'_>, now_ms: u64) -> Self {
-        // The hub ID changes on a restore, so a mismatch only affects the refusal reason.
+        // Check the secret, not the hub ID, which changes when the hub is restored from a backup.
+        // The hub ID in the password only selects the reason for a refusal.
         let Some(site) = site.filter(|site| site.secret_digest == digest(password.secret)) else {
             let is_ours = password.hub_id == hub.hub_id();
             return Self::Refuse(if is_ours { Refusal::Revoked } else { Refusal::OtherCluster });

@@ -45,7 +45,7 @@ struct Socket {
     acknowledged_before: Option<u64>,
     received: Cell<u64>,
     counted: Arc<Meter>,
-    /// Written bytes that were already added to the meter.
+    /// How many of the written bytes were already added to the traffic counters in `counted`.
     metered: Cell<u64>,
     has_output: Notify,
     is_closed: Notify,
@@ -76,7 +76,7 @@ impl Layers {
         match &mut self.tls {
             None => self.unsent.extend_from_slice(&framed),
             Some(tls) => {
-                // Neither write can fail: the rustls buffer is unlimited, and ours is in memory.
+                // Ignore errors: rustls buffers without limit, and `unsent` is in memory.
                 let _ = tls.writer().write_all(&framed);
                 let mut out = bytes::BufMut::writer(&mut self.unsent);
                 while tls.wants_write() && tls.write_tls(&mut out).is_ok() {}
@@ -116,7 +116,8 @@ fn lost(error: &io::Error) -> Reason {
 
 impl Stream {
     pub(super) fn new(tcp: TcpStream, bytes: Arc<Meter>) -> Self {
-        // A kernel that supports the counter has already counted the SYN, so 0 means unsupported.
+        // Read the kernel's count of acknowledged bytes. A kernel that has this counter has already
+        // counted the SYN, so treat 0 as unsupported.
         let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
         let socket = Rc::new(Socket {
             acknowledged_before: counted.filter(|bytes| *bytes > 0),
@@ -139,8 +140,8 @@ impl Stream {
         self.0.layers.borrow_mut().tls = Some(tls);
         self.0.has_output.notify_one();
         while self.0.layers.borrow().tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
-            // Discard the input: neither an MQTT nor an HTTP server sends data before the client
-            // does.
+            // Read to advance the TLS handshake, and discard any application data: neither an MQTT
+            // nor an HTTP server sends any before the client does.
             self.read(&mut BytesMut::new()).await.map_err(|reason| match reason.word {
                 ReasonWord::ConnectionLost => Reason::with_detail(
                     ReasonWord::TlsFailed,
@@ -198,14 +199,15 @@ impl Stream {
         let layers = &mut *layers.borrow_mut();
         let before = into.len();
         layers.failure = layers.open(&bytes, into).err();
-        // TLS or WebSocket may have queued a reply, such as a pong.
+        // Wake the sending task, because TLS or WebSocket may have queued a reply, such as a pong.
         if layers.tls.is_some() || layers.frames.is_some() {
             has_output.notify_one();
         }
         layers.failure.clone().filter(|_| into.len() == before).map_or(Ok(()), Err)
     }
 
-    /// Counts bytes read from an uncompressed connection in the received-uncompressed metric.
+    /// Adds `bytes`, which arrived uncompressed, to the metric of bytes received after
+    /// decompression.
     pub(crate) fn count_as_uncompressed(&self, bytes: usize) {
         self.0.counted.received_uncompressed.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -247,7 +249,7 @@ impl Drop for Stream {
 }
 
 impl Socket {
-    /// Calls [`Layers::seal`] and adds the newly written bytes to the meter.
+    /// Calls [`Layers::seal`] and adds the newly written bytes to the link's traffic counters.
     fn seal(&self, layers: &mut Layers) -> u64 {
         let written = layers.seal();
         self.counted.written.fetch_add(written - self.metered.replace(written), Ordering::Relaxed);

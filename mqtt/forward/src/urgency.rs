@@ -1,4 +1,4 @@
-//! Decides when a receiver sends its answers to the peer.
+//! Decides when a node sends its answers: the outcomes of the messages that a peer forwarded to it.
 //!
 //! No publisher waits for the answer to a QoS 0 message; it only frees space in the peer's queue.
 //! Sending each one immediately would wake both nodes again, so these answers are batched.
@@ -9,18 +9,19 @@ use spanmq_queue::{BUSY, Outcome};
 
 use crate::frame::{Item, RangeOutcome};
 
-/// Maximum time for which answers to QoS 0 messages are delayed for batching.
+/// Maximum time for which a node delays the outcomes of a peer's QoS 0 messages, to send them in
+/// one batch.
 pub const ANSWER_DELAY: Duration = Duration::from_millis(10);
-/// Delayed answers are sent immediately once their messages occupy this many bytes of the peer's
-/// queue.
+/// A node stops delaying the outcomes of a peer's messages once these messages occupy this many
+/// bytes of the peer's outbound queue.
 const DELAYED_BYTES_MAX: usize = 64 * 1024;
 
-/// How soon an answer must be sent.
+/// How soon a node must send a peer the outcomes of the messages that the peer forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// Immediately, together with all delayed answers.
+    /// Send the outcomes immediately, together with all that were delayed so far.
     Now,
-    /// Within [`ANSWER_DELAY`].
+    /// Send the outcomes within [`ANSWER_DELAY`].
     Soon,
 }
 
@@ -33,14 +34,15 @@ impl Urgency {
     }
 }
 
-/// Counts the message bytes received from one peer since the last immediate answer.
+/// Counts the message bytes received from one peer since outcomes were last sent to it as urgent.
 #[derive(Debug, Default)]
 pub struct Delayed {
     bytes: usize,
 }
 
 impl Delayed {
-    /// Counts newly received items, and returns how soon they must be answered.
+    /// Counts the bytes of items newly received from the peer, and returns how soon their outcomes
+    /// must be sent back.
     pub fn add(&mut self, items: &[Item]) -> Urgency {
         self.bytes += items.iter().map(Item::weight).sum::<usize>();
         if self.bytes < DELAYED_BYTES_MAX && !items.iter().any(|item| item.acknowledged) {
@@ -60,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_delayed_only_for_qos_0_below_the_byte_limit() {
+    fn outcomes_for_a_peer_are_delayed_only_for_qos_0_below_the_byte_limit() {
         let mut delayed = Delayed::default();
         let half = [item(false, DELAYED_BYTES_MAX / 2)];
         let urgencies = [(); 3].map(|()| delayed.add(&half));

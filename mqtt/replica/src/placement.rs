@@ -22,7 +22,8 @@ pub fn place(
     candidates: &[Candidate],
     copies: usize,
 ) -> Vec<NodeId> {
-    // The home's own node always gets a copy, even beyond `copies`, so that the home can move back.
+    // Always choose the primary and the node whose sessions the home holds, even if that exceeds
+    // `copies`, so that the latter can become the primary again.
     let (mut chosen, mut left): (Vec<_>, Vec<_>) =
         candidates.iter().partition(|it| it.node == primary || it.node == home);
     while chosen.len() < copies {
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_home_is_elsewhere_always_gets_a_copy() {
+    fn node_gets_a_copy_of_its_own_home_even_while_another_node_is_primary() {
         assert_eq!(place(1, 3, &nodes("---"), 1), [1, 3]);
     }
 }

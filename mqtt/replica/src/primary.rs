@@ -11,7 +11,8 @@ use spanmq_state::{Home, NodeId, Replica};
 const LAG_MAX: Duration = Duration::from_secs(1);
 /// A mirror that lags by less than this starts joining the in-sync set.
 const LAG_NEAR: Duration = Duration::from_millis(300);
-/// How long a mirror that was too slow stays out of the in-sync set, unless it is needed.
+/// How long a mirror that was too slow stays out of the in-sync set, unless the set would be too
+/// small without it.
 const PROBATION: Duration = Duration::from_secs(10);
 /// Minimum number of copies that must confirm a record, however many copies fail, unless fewer
 /// copies are configured.
@@ -26,8 +27,9 @@ struct Mirror {
     /// to acknowledge this record number; then a new mark is set.
     mark: u64,
     marked_at: Instant,
-    /// Whether confirmations already wait for this mirror although it is not in sync yet. That
-    /// throttles writes; under steady load the mirror would otherwise never catch up.
+    /// Whether the primary already waits for this mirror before it confirms records, although the
+    /// mirror is not in sync yet. That throttles writes; under steady load the mirror would
+    /// otherwise never catch up.
     joining: bool,
     slow_at: Option<Instant>,
 }
@@ -37,13 +39,14 @@ struct Mirror {
 #[derive(Debug)]
 pub struct Primary {
     home: Home,
-    /// A proposed register whose outcome is unknown. Meanwhile, confirmations wait for the copies
-    /// of both the current and the proposed register.
+    /// A change of the home's register that was proposed to Raft and may or may not be committed.
+    /// Meanwhile, a record is confirmed only once the in-sync copies of both the current and the
+    /// proposed register have it.
     proposed: Option<Home>,
     deposed: bool,
     began_at: Instant,
-    /// The end of the journal when this epoch began. A former primary may have confirmed up to
-    /// here.
+    /// The end of the journal when this epoch began. A former primary may have confirmed the
+    /// records up to here as replicated.
     inherited: u64,
     end: u64,
     confirmed: u64,
@@ -96,7 +99,7 @@ impl Primary {
         self.home.in_sync.iter().any(|copy| copy.node == node && self.mirror(copy).is_some())
     }
 
-    /// Whether a mirror is on probation because it recently lagged too much.
+    /// Whether a mirror is being kept out of the in-sync set because it recently lagged too much.
     #[must_use]
     pub fn is_slow(&self, now: Instant, node: NodeId) -> bool {
         self.mirrors.get(&node).is_some_and(|mirror| mirror.is_on_probation(now))
@@ -138,8 +141,8 @@ impl Primary {
         self.confirm();
     }
 
-    /// Applies the home's register as read from Raft. Any newer version settles the pending
-    /// proposal.
+    /// Applies the home's register as read from Raft. Any newer version ends the wait for this
+    /// primary's own proposed change of the register.
     pub fn registered(&mut self, home: &Home) {
         if home.version > self.home.version {
             self.deposed |= home.epoch != self.home.epoch;

@@ -17,7 +17,7 @@ use crate::worker::mail::{Mail, SlotKey};
 use crate::worker::shared::Shared;
 use crate::worker::{WorkerCell, ask};
 
-/// Where the session comes from.
+/// Where the session for a CONNECT was found.
 pub(crate) enum Fetched {
     /// There is no existing session, or it is discarded.
     Nothing,
@@ -39,12 +39,13 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Takes the key of the buffer slot. The caller must then drain the buffer.
+    /// Takes the key of the slot that buffered the session's messages during the move between
+    /// workers. The caller must then drain that slot.
     pub(crate) fn take(&mut self) -> Option<SlotKey> {
         self.buffer.take()
     }
 
-    /// Takes the IDs of the messages that the session received while it was moving.
+    /// Takes the IDs of the messages that the session received on its old worker during the move.
     pub(crate) fn take_seen(&mut self) -> HashSet<MessageId> {
         std::mem::take(&mut self.seen)
     }
@@ -102,7 +103,8 @@ async fn fetch(
     let (reply, session) = oneshot::channel();
     let mailbox = &shared.workers[usize::from(place.worker)];
     mailbox.send(Mail::GiveUp { client_id: client_id.clone(), keep, reply });
-    // The old session is discarded, so only wait until it has ended.
+    // Wait until the old worker has ended the session, and drop its reply, because the session is
+    // not resumed.
     let _ = session.await;
     Ok(Fetched::Nothing)
 }
@@ -118,12 +120,13 @@ async fn move_here(
     let mailbox = &shared.workers[usize::from(old)];
     let client_id = client.client_id.clone();
     let subscriptions = ask(mailbox, move |worker| worker.freeze(&client_id)).await.flatten()?;
-    // Flush this worker's mailbox, so that messages which the session received before it was frozen
-    // are not buffered here and delivered twice.
+    // Wait until this worker has handled its pending mail. Otherwise a message that the session
+    // already got on its old worker could also be buffered here, and be delivered twice.
     let here = worker.borrow().id;
     Barrier::raise(&shared.workers, here).await.ok()?;
     let (buffer, _) = worker.borrow_mut().expect_session(client, subscriptions);
-    // Only this node's worker view changes, so there is no need to wait for the cluster.
+    // Add this worker's new routes to the node's view. Do not wait for the cluster, because the
+    // routes of the node as a whole stay the same.
     worker.borrow_mut().send_routes();
     let mut arrival = Arrival {
         worker: worker.clone(),
@@ -133,7 +136,8 @@ async fn move_here(
         export: None,
         seen: HashSet::new(),
     };
-    // The barrier fails only if a worker has stopped.
+    // Wait until the old worker has handled its pending mail. This fails only if a worker has
+    // stopped.
     Barrier::raise(&shared.workers, old).await.ok()?;
     let client_id = client.client_id.clone();
     let left = ask(mailbox, move |worker| worker.leave(&client_id)).await.flatten()?;

@@ -36,10 +36,12 @@ enum Act {
     Crash,
     /// A mirror reads the new records.
     ReadAhead,
-    /// The mirror's standby applies the new records to its sessions.
+    /// The mirror's standby, which keeps sessions loaded for a failover, applies the new journal
+    /// records to them.
     CatchUp,
     EndStandby,
-    /// The mirror becomes the primary, and uses the state that it has read in advance.
+    /// The mirror becomes the primary, and starts from the journal records that it read as a
+    /// mirror.
     Move,
 }
 

@@ -42,7 +42,8 @@ impl Slot {
         if rules.denies(&self.client, action, topic) {
             return Err(ReasonCode::NOT_AUTHORIZED);
         }
-        // The result is missing only if the rules were reloaded while this packet was handled.
+        // Refuse if there is no result from the authorization service. That happens only if the
+        // access rules were reloaded while this packet was handled.
         let ruling = self.ruling(action, topic).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
         match &ruling.refusal {
             None => Ok(()),
@@ -81,7 +82,8 @@ impl Worker {
         Some(())
     }
 
-    /// Whether the packet has to wait for [`look_up`].
+    /// Whether the packet has to wait until [`look_up`] has asked the external authorization
+    /// service.
     pub(super) fn needs_lookup(
         &mut self,
         key: SlotKey,
@@ -163,10 +165,12 @@ pub(crate) async fn look_up(
     }
 }
 
-/// Answers PINGREQs during a lookup. Returns only when the connection ends.
+/// Answers PINGREQs while a packet waits for the external authorization service. Returns only when
+/// the connection ends.
 async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
     loop {
-        // Keep the PINGREQ scan deadline across lookups, or many short ones would delay pings.
+        // Keep the time of the next PINGREQ scan from one authorization lookup to the next. If each
+        // lookup restarted the timer, many short lookups would leave pings unanswered.
         let now = Instant::now();
         let at = *cell
             .borrow_mut()
@@ -190,7 +194,8 @@ async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
     let client = cell.borrow().slots.get(key)?.client.clone();
     let rules = cell.borrow().shared.ports.authorize.clone();
-    // Reuse a service failure for the remaining filters, so that they do not each time out.
+    // Once the authorization service has failed, give the packet's remaining filters the same
+    // failure, so that they do not each wait for a timeout.
     let mut failed: Option<Ruling> = None;
     for question in questions {
         let ruling = match failed {

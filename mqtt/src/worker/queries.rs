@@ -37,7 +37,8 @@ impl SubscriptionSearch {
 }
 
 impl Worker {
-    /// The client IDs and epochs of the `wanted` sessions on one page. `None` past the last page.
+    /// The client IDs and epochs of the `wanted` sessions on one page of this worker's slots.
+    /// `None` past the last page.
     pub(crate) fn epochs(
         &self,
         page: usize,
@@ -52,14 +53,15 @@ impl Worker {
         self.sessions(keys).map(info).collect()
     }
 
-    /// The sessions that are slow or have a full queue, in no particular order.
+    /// The sessions whose client reads too slowly or whose inbox is full, in no particular order.
     pub(crate) fn congested(&self) -> Vec<ClientInfo> {
         let here =
             self.slots.iter().map(|(_, slot)| slot).filter(|slot| !slot.residence.is_expected());
         here.filter(|slot| congestion(slot).is_some()).map(info).collect()
     }
 
-    /// The sessions on one page whose score is above `floor`. `None` past the last page.
+    /// The sessions on one page of this worker's slots whose score under `ranking` is above
+    /// `floor`. `None` past the last page.
     pub(crate) fn ranked(
         &self,
         page: usize,
@@ -98,7 +100,8 @@ impl Worker {
         let mut slots: Vec<&Slot> =
             self.sessions(&keys).filter(|slot| &*slot.client.client_id >= after).collect();
         slots.retain(|slot| links.is_none_or(|links| links == is_link_id(&slot.client.client_id)));
-        // Take one extra client: the previous page may have listed all of the first one's.
+        // Take `limit + 1` clients, because the first may be the client `after`, whose
+        // subscriptions may all have been on the previous page.
         first(&mut slots, limit.saturating_add(1), |a, b| {
             a.client.client_id.cmp(&b.client.client_id)
         });

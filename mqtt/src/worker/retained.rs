@@ -46,7 +46,8 @@ pub(super) fn command(
         .message_expiry
         .or(rules.expiry_s)
         .map(|seconds| message.timestamp_ms.saturating_add(u64::from(seconds) * 1_000));
-    // Copy to drop the spare capacity, because this node's state keeps the allocation.
+    // Copy the encoded message into an allocation of its exact size, because the replicated state
+    // keeps that allocation for as long as the message is retained.
     let message = Opaque::new(Bytes::copy_from_slice(&bytes));
     Ok(Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }))
 }
@@ -58,9 +59,10 @@ impl Worker {
         reply: Result<&Reply, Option<&ProposeError>>,
     ) {
         let outcome = match reply {
-            // A successful write maps to `NoSubscribers`, so other destinations decide the outcome.
+            // Report a stored retained message as `NoSubscribers`, so that the publish's other
+            // destinations decide which reason code the publisher gets.
             Ok(Reply::Retained(RetainedReply::Done { .. }))
-            // The write is committed; lagging nodes will apply it later.
+            // Also a success: the write is committed, and lagging nodes will apply it later.
             | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
             Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
             | Err(Some(ProposeError::TooLarge)) => {
@@ -71,7 +73,7 @@ impl Worker {
                 self.shared.metrics.retained_refused.inc();
                 Outcome::Refused(BUSY)
             }
-            // It is unknown whether the write was committed.
+            // Refuse with a generic error, because it is unknown whether the write was committed.
             Ok(_) | Err(Some(ProposeError::Open)) => {
                 Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR)
             }
@@ -114,8 +116,8 @@ impl Worker {
         }
     }
 
-    /// Sends the stored values that must precede a live message. Returns false if the live message
-    /// must be skipped.
+    /// During a replay, sends the retained messages that the session must get before the newly
+    /// published message `live`. Returns false if `live` must not be sent to the session.
     #[cold]
     pub(super) fn precede_live(
         &mut self,
@@ -148,8 +150,9 @@ impl Worker {
         }
     }
 
-    /// Sends an UNSUBACK, after the retained messages that are being read from disk. Retained sync
-    /// takes an UNSUBACK without messages before it as proof that there are none.
+    /// Sends an UNSUBACK, after the retained messages that are being read from disk for this
+    /// client. A link that syncs retained messages takes an UNSUBACK with no messages before it as
+    /// proof that none are stored.
     pub(super) fn send_unsuback(&mut self, key: SlotKey, id: NonZeroU16, codes: Vec<ReasonCode>) {
         let is_reading = self.slots.replays(key).is_some_and(|replays| replays.is_reading());
         let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
@@ -165,13 +168,15 @@ impl Worker {
             worker.guarded(key, |worker| worker.pump(key));
             worker.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
         };
-        // The reader thread and the mailbox both keep the order, so this follows the read.
+        // Pass the UNSUBACK through the disk reader thread and this worker's mailbox. Both keep
+        // order, so it is sent after the retained messages that are being read.
         let mailbox = self.mailbox().clone();
         let job = move || mailbox.send(Mail::Task(Box::new(send)));
         self.shared.ports.retained.read_in_background(Box::new(job));
     }
 
-    /// Reads payloads on another thread, and then continues the session's replay.
+    /// Reads the payloads of retained messages from disk on another thread, and then continues the
+    /// session's replay.
     fn read_from_disk(&self, key: SlotKey, read: DiskRead) {
         let mailbox = self.mailbox().clone();
         self.shared.ports.retained.read_in_background(Box::new(move || {

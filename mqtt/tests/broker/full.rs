@@ -21,7 +21,7 @@ fn leave(broker: &TestBroker, id: &str, filter: &str) {
 }
 
 #[test]
-fn full_offline_session_does_not_block_publishers() {
+fn offline_session_with_a_full_inbox_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "away", "#");
     let mut here = client::v3(broker.address(), "here");
@@ -54,7 +54,7 @@ fn full_offline_session_does_not_block_publishers() {
 }
 
 #[test]
-fn refused_3_1_1_publisher_is_disconnected_and_can_reconnect() {
+fn v3_publisher_refused_by_a_full_inbox_is_disconnected_and_can_reconnect() {
     let broker = TestBroker::with(|config| {
         small(config);
         config.limits.overflow = Overflow::DropNewest;
@@ -87,7 +87,7 @@ fn oversized_retained_message_is_delivered_without_blocking_the_publisher() {
 }
 
 #[test]
-fn full_offline_shared_group_does_not_block_publishers() {
+fn offline_shared_group_with_full_inboxes_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "member", "$share/g/#");
     let mut publisher = client::v3(broker.address(), "publisher");

@@ -79,7 +79,7 @@ fn subscription(properties: &[Property]) -> usize {
 
 // [MQTT-4.8.2]: a session with both a plain and a shared subscription gets one copy for each.
 #[test]
-fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
+fn session_moving_between_workers_gets_messages_of_shared_and_plain_subscriptions() {
     let broker = TestBroker::with(|config| config.workers = 3);
     let address = broker.address();
     let mut client = client::dial(address, V5);
@@ -138,8 +138,8 @@ fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
     }
 }
 
-// The dead node's lease may last for seconds more, but the node will never apply the session's new
-// routes, so the resume must not wait for it.
+// The dead node's lease may last for seconds more, but that node will never apply the resumed
+// session's routes, so the client's reconnect must not wait for it to do so.
 #[test]
 fn resuming_a_session_does_not_wait_for_its_dead_node() {
     let broker = TestBroker::start();

@@ -261,8 +261,8 @@ fn unless_zero(limit: u64) -> u64 {
 /// Allowance for the topic and properties of a retained message, in addition to its payload.
 const RETAINED_OVERHEAD_BYTES: u64 = 128 << 10;
 
-/// Returns the limits that the replicated state enforces, with the configured values applied. All
-/// other limits keep their value from `now`.
+/// Returns the limits that the replicated state enforces, with the configured values applied.
+/// Limits that have no configuration key are copied from `now`, the limits currently in force.
 pub(crate) fn replicated_limits(
     config: &Config,
     now: spanmq_state::command::Limits,

@@ -35,7 +35,7 @@ pub enum Stage {
 /// The step with which a restarted node resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Write the first entries of the cluster's log. This is idempotent.
+    /// Write the first entries of the new cluster's Raft log. Repeating this is harmless.
     Initialize,
     /// Repeat the join request: its response was lost, or the node stopped before the log arrived.
     /// The cluster either knows the node already or admits it now.
@@ -69,7 +69,8 @@ impl Stage {
         }
     }
 
-    /// The stage after `cluster recover`, which exempts the node from duplicate-cluster detection.
+    /// The stage after `cluster recover`. The node counts as an ordinary member, so it no longer
+    /// stops when it finds an older cluster that lists it.
     #[must_use]
     pub fn after_recovery(self) -> Self {
         match self {

@@ -10,7 +10,7 @@ use std::{collections::HashMap, path::Path};
 
 use crate::identity::NodeId;
 
-/// Rewrites addresses on every dial.
+/// Maps peers to the addresses that this node connects to instead of their advertised ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DialMap {
     entries: HashMap<String, String>,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_found_by_id_then_name_then_address() {
+    fn dial_map_looks_up_a_peer_by_id_then_name_then_address() {
         let map = DialMap::parse(
             "# proxies\n2 = 127.0.0.1:9002\nn3=127.0.0.1:9003 # third\n\nhost:7000 = [::1]:9004\n",
         )

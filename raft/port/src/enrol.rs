@@ -204,8 +204,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// Validates and signs the request. The token's secret is checked first, so that a caller without
-/// it learns nothing else.
+/// Validates a joining node's certificate request and signs it. The token's secret is checked
+/// first, so that a caller without it learns nothing else.
 fn decide(
     ca: &ClusterCa,
     session: &[u8; 32],

@@ -35,7 +35,8 @@ const BYTES: u8 = 2;
 const CREDIT: u8 = 3;
 const END: u8 = 4;
 
-/// One data or control message for a pipe: `u8 kind | u32 pipe | u32 length | body`.
+/// One data or control message for a pipe, which is one client's byte stream within a wire: `u8
+/// kind | u32 pipe | u32 length | body`.
 struct Piece {
     kind: u8,
     pipe: u32,
@@ -112,8 +113,8 @@ impl Shared {
         Some(Pipe { pipe, end, shared: Arc::clone(self) })
     }
 
-    /// Queues a piece for the wire. If the wire has ended, the piece is dropped; the pipe is then
-    /// closed too.
+    /// Queues a data or control message of a pipe for the wire. If the wire has ended, the message
+    /// is dropped; the pipe is then closed too.
     fn send_piece(&self, kind: u8, pipe: u32, body: Bytes) {
         drop(self.out.send(Piece { kind, pipe, body }));
     }
@@ -256,7 +257,7 @@ impl Pipe {
 impl Drop for Pipe {
     fn drop(&mut self) {
         let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
-        // If the pipe is no longer registered, the other side has closed it and needs no `END`.
+        // Send `END` only if the pipe was still registered; otherwise the other side has closed it.
         if known.is_some() {
             self.shared.send_piece(END, self.pipe, Bytes::new());
         }
@@ -325,7 +326,7 @@ enum Out {
     Ack(WireAcker),
 }
 
-/// Writes the outgoing pieces of all pipes, batching many into one frame.
+/// Writes the outgoing data and control messages of all pipes, batching many into one frame.
 async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, out: Out) {
     let mut waiting = Vec::new();
     let mut frame = BytesMut::new();

@@ -1,6 +1,6 @@
-//! Orders each member's batches on the leader. A member has several batches in flight, and they
-//! must enter the log in number order, because the state treats a lower number after a higher one
-//! as a duplicate.
+//! Orders each member's batches of proposed commands on the leader. A member has several numbered
+//! batches in flight, and they must enter the log in number order, because the replicated state
+//! treats a lower number after a higher one as a duplicate.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -16,8 +16,8 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// have written the predecessor, and applying it sends no notification.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
-/// Tracks the last batch of each member that this leader has written. Only batches written in the
-/// current term are certain to be in the log.
+/// Tracks each member's last batch of proposals that this leader has written to the Raft log. Only
+/// batches written in the current term are certain to be in the log.
 #[derive(Debug, Default)]
 pub(super) struct Sequencer {
     written: Mutex<Written>,
@@ -39,8 +39,9 @@ impl Written {
         &mut self.last
     }
 
-    /// Whether batch `of` may be written: all earlier batches are in the log or abandoned.
-    /// `applied` is the incarnation and number of the member's last batch in the state.
+    /// Whether the proposal batch `of` may be written: the member's earlier batches are in the log,
+    /// or it no longer waits for them. `applied` is the incarnation and number of the member's last
+    /// batch in the replicated state.
     fn is_turn(&mut self, term: u64, of: &Numbered, applied: Option<(u64, u64)>) -> bool {
         let written = self.of(term).get(&of.node).copied();
         let last = written.max(applied).filter(|(incarnation, _)| *incarnation == of.incarnation);
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn predecessor_written_in_an_earlier_term_does_not_count() {
+    fn batch_still_waits_if_its_predecessor_was_written_in_an_earlier_term() {
         let sequencer = Sequencer::default();
         sequencer.mark_done(3, &batch(1, 5, 5));
         assert!(!sequencer.written.lock().is_turn(4, &batch(1, 6, 5), None));

@@ -75,12 +75,13 @@ impl Hint {
         unseal(rest.get(..usize::from(*length))?)
     }
 
-    /// Writes the hint without a sync. A failure is harmless, so it is ignored.
+    /// Overwrites the file with `value`, without a sync. Errors are ignored, because readers
+    /// tolerate a stale or missing value.
     pub(crate) fn write<T: Serialize>(&self, value: &T) {
         let _ = self.try_write(value);
     }
 
-    /// Writes the hint and syncs it.
+    /// Overwrites the file with `value`, and syncs it.
     pub(crate) fn write_synced<T: Serialize>(&self, value: &T) -> io::Result<()> {
         self.try_write(value)?;
         self.file.sync_data()

@@ -95,7 +95,8 @@ impl LogStore {
         let last = last_entry(dir, &segments)?.or(purged);
         let reader = segments.reader();
         let view = Arc::new(Mutex::new(View::new(last, purged, options.cache_bytes_max)));
-        // The hint is not synced, so it may be ahead of a log whose tail was torn.
+        // Ignore a stored commit position beyond the last entry. It is written without a sync, so
+        // after a crash it may be ahead of the log.
         let committed = committed.flatten().filter(|id| Some(*id) <= last);
         let committed = Arc::new(Mutex::new(Committed { last: committed, is_watched: false }));
         let (jobs, thread) = writer::start(Writer {
@@ -144,7 +145,7 @@ fn open_segments(
         return Err(LogOpenError::Shortened { dir: dir.into(), next, synced: synced.index });
     }
     if segments.next() < first {
-        // The node crashed after recording a purge but before removing the entries.
+        // Finish the purge: the node crashed after recording it but before removing the entries.
         segments.reset(first)?;
     }
     segments.purge_before(first)?;

@@ -1,7 +1,8 @@
-//! This member's record in the cluster. A moved data directory brings its node up at a new address.
-//! A copied one yields two processes with the same identity, of which only one may run.
+//! Keeps this member's record in the cluster up to date. A moved data directory brings its node up
+//! at a new address. A copied one yields two processes with the same identity, of which only one
+//! may run.
 //!
-//! This is the member's side. The leader decides, in `membership`.
+//! This is the member's side. The leader, in `membership`, decides whether to accept a new address.
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,8 +98,8 @@ impl Announcer {
                         let level = self.consensus.state().cluster().features();
                         self.lifecycle.fail(&JoinError::TooOld { level });
                     }
-                    // A removed node still has this name, and the leader is about to delete its
-                    // record.
+                    // Retry, because a removed node still has this node's name, and the leader is
+                    // about to delete that node's record.
                     Some(Reply::Cluster(ClusterReply::NameTaken { by })) => {
                         tracing::warn!(
                             by,
@@ -150,12 +151,13 @@ impl Announcer {
                 continue;
             }
             let run = self.identity.incarnation();
-            // The incarnation is not final yet: the initial announcement is still in progress.
+            // Skip this round until the first announcement has fixed this run's incarnation.
             if !self.identity.is_incarnation_final() {
                 continue;
             }
             if self.announced() > run {
-                // Another copy has a newer incarnation, so the cluster ignores our writes as stale.
+                // Fail this node: a process on a copy of its data directory has announced a newer
+                // incarnation, so the cluster ignores this one's writes.
                 return self.lifecycle.fail(&JoinError::OtherCopy);
             }
             if self.consensus.leader().is_none() {
@@ -194,10 +196,10 @@ impl Announcer {
         let info = self.port.info();
         let members = self.consensus.members();
         match members.get(&self.consensus.me()) {
-            // A leader that can reach us has our current address.
+            // Nothing to send: the recorded address is current, and a leader reaches this node.
             Some(known) if *known == info && self.has_leader().await => return true,
             Some(_) => {}
-            // The log entry that admits this node has not arrived yet.
+            // Try again later, because the log entry that admits this node has not arrived yet.
             None => return false,
         }
         let request = JoinRequest { node: self.consensus.me(), info };
@@ -218,8 +220,8 @@ impl Announcer {
         self.client.ask(LeaderRequest::Move(request), self.options.propose_timeout).await.is_ok()
     }
 
-    /// Sends the address change to one member. It uses a join connection, the only kind that a node
-    /// suspected of being a copy may open.
+    /// Sends the address change to one member. It uses a join connection, because members accept no
+    /// other kind from a node that may be running on a copied data directory.
     async fn send_address(
         &self,
         id: NodeId,
@@ -228,7 +230,7 @@ impl Announcer {
     ) -> Result<Bytes, RequestError> {
         let asked = self.port.ask_joining(addr, kinds::MOVED, body.clone(), ASK_TIMEOUT).await;
         match (asked, self.port.peer(id)) {
-            // Older versions accept this request only on query connections.
+            // Retry on a query connection, the only kind on which older versions accept `MOVED`.
             (Err(RequestError::UnknownKind { .. }), Some(peer)) => {
                 peer.query(kinds::MOVED, body.clone(), ASK_TIMEOUT).await
             }

@@ -82,7 +82,7 @@ impl RaftNode {
         self.0.core.identity.incarnation()
     }
 
-    /// Whether this run started from a data directory that is older than the node's previous run.
+    /// Whether this run started from an old copy of the data directory, such as a restored backup.
     pub fn was_restored(&self) -> bool {
         self.0.core.identity.was_restored()
     }

@@ -21,8 +21,8 @@ pub struct SharedGroup {
     pub group: Arc<str>,
     /// The topic filter, without the `$share/group/` prefix.
     pub filter: Arc<str>,
-    /// The packed [`crate::MemberCount`] of each node, sorted by node. The list is never empty and
-    /// no count is zero.
+    /// How many members the shared group has on each node, as a [`crate::MemberCount`] encoded in a
+    /// `u32`, sorted by node. The list is never empty and no count is zero.
     pub members: Box<[(NodeId, u32)]>,
 }
 
@@ -45,7 +45,8 @@ impl RouteEntry {
         self.nodes.is_empty() && self.groups.is_empty()
     }
 
-    /// The packed member count of `group` on `node`; 0 if it has no members there.
+    /// The total and online number of members of `group` on `node`, packed into one `u32`; 0 if it
+    /// has no members there.
     #[must_use]
     pub fn members(&self, group: &str, node: NodeId) -> u32 {
         let Some(group) = self.groups.iter().find(|g| &*g.group == group) else { return 0 };

@@ -59,7 +59,7 @@ async fn route_reported_as_visible_is_in_the_view_of_every_lease_holder() {
 }
 
 #[tokio::test]
-async fn non_route_change_becomes_visible_on_every_lease_holder() {
+async fn state_write_reported_as_visible_is_applied_on_every_node_with_a_lease() {
     let sites = sites();
     let nodes = three(&sites).await;
     holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
@@ -91,7 +91,7 @@ async fn leader_crash_elects_a_new_leader_without_data_loss() {
 }
 
 #[tokio::test]
-async fn only_the_routes_of_a_dead_member_are_removed() {
+async fn routes_of_a_dead_member_are_removed_and_those_of_live_members_stay() {
     let sites = sites()
         .map(|site| Site { tune: |options| options.lease = Duration::from_millis(1_500), ..site });
     let mut nodes = Vec::from(three(&sites).await);
@@ -139,7 +139,8 @@ async fn lagging_member_catches_up_by_snapshot_without_new_writes() {
     for n in 0..150 {
         put(&first, "n", &n.to_string()).await;
     }
-    // openraft sends a snapshot to a member that lags by twice `snapshot_after`.
+    // Wait until the entries that the stopped node lacks are purged, so that it needs a snapshot.
+    // openraft sends one to a member that lags by twice `snapshot_after`.
     holds("the log is purged", || first.status().purged.is_some_and(|index| index > 60)).await;
     holds("second log is purged", || second.status().purged.is_some_and(|index| index > 60)).await;
     let third = sites[2].restart(StartMode::Wait).await;

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn reconnect_under_bandwidth_limit_fails_unless_another_fault_explains_it() {
+    fn checker_reports_a_link_reconnect_if_a_bandwidth_limit_is_the_only_fault() {
         let mut history = slow_line();
         history.push(dial(500));
         assert_eq!(check(&history), []);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_0_must_reach_a_subscriber_that_stays_connected() {
+    fn checker_reports_a_lost_qos_0_message_unless_the_subscriber_disconnected() {
         let mut history = slow_line();
         history.pop();
         assert_eq!(check(&history).len(), 1);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn bandwidth_limit_does_not_excuse_a_duplicate() {
+    fn checker_reports_a_duplicate_even_under_a_bandwidth_limit() {
         let mut history = slow_line();
         history.push(delivery(9_200));
         assert_eq!(crate::chaos::check::delivery::check(&history).0.len(), 1);

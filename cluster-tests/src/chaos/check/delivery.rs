@@ -153,7 +153,7 @@ fn repeated(
         if qos == 2 && local && earlier.epoch == receipt.epoch {
             found.push(Violation::new(Promise::P2, at, what));
         } else if qos == 0 && local {
-            // QoS 0 is never resent, so a duplicate has looped over a link or taken two paths.
+            // Report a violation: QoS 0 is never resent, so it looped or took two paths.
             found.push(Violation::new(Promise::P8, at, what));
         } else if !explained(earlier.event.t_us, at, session, message, overview) {
             let promise = if local { Promise::P1 } else { Promise::P7 };
@@ -179,8 +179,8 @@ fn circumstance(
     let died = |(from, until): &(u64, u64)| {
         *from <= again && first.saturating_sub(AROUND_RESTART_US) <= *until
     };
-    // Whether the publish awaited its acknowledgement while a home moved. Allow for sampling delay:
-    // the new primary may acknowledge before the observer has recorded the move.
+    // Whether the publish was still unacknowledged while a home moved. Count the move as starting
+    // `OBSERVED_US` earlier, because the test records it with that much delay.
     let was_open = |(cluster, from, until): &(&str, u64, u64)| {
         *cluster == session.cluster
             && begun <= *until
@@ -208,19 +208,22 @@ fn explained(
     message: &Message<'_>,
     overview: &Overview<'_>,
 ) -> bool {
-    // A disconnect soon after the first delivery may have lost the subscriber's acknowledgement.
+    // Allow a duplicate if the subscriber disconnected soon after the first delivery, because its
+    // acknowledgement may have been lost.
     let unacknowledged = |at: &u64| (first..=again.min(first + AROUND_US)).contains(at);
     let repeated = |at: &u64| (message.operation.start_us()..=again).contains(at);
     let publisher = message.operation.invoke.proc.as_str();
     let lost = overview.sessions.get(publisher).map(|s| &s.disconnects[..]).unwrap_or_default();
     let crossed = message.operation.invoke.cluster() != session.cluster;
-    // A link reconnects when a fault hits either side, and resends its in-flight messages.
+    // Allow a duplicate over a link around a fault in either cluster, because the link then
+    // reconnects and resends its in-flight messages.
     let hit = |(from, until): &(u64, u64)| {
         *from <= again
             && first.saturating_add(IN_FLIGHT_US) >= *from
             && first <= until.saturating_add(AROUND_US)
     };
-    // After a disk fault, the node retries messages that it failed to store, which may repeat them.
+    // Allow a duplicate around a disk fault, because the node retries messages that it failed to
+    // store.
     let refused = |(from, until): &(u64, u64)| {
         *from <= again && first <= *until && message.operation.start_us() <= *until
     };

@@ -52,7 +52,8 @@ fn finished_without(grid: &Grid, dead: usize, members: usize) -> anyhow::Result<
     grid.node(dead).start()
 }
 
-/// Transfers leadership to node `place` from the current leader, which may be the temporary member.
+/// Transfers leadership to the node with index `place`. The current leader may be the extra node
+/// that the scenario has joined to the cluster.
 fn make_leader(grid: &Grid, place: usize) -> anyhow::Result<()> {
     let to = json!({ "node": grid.node(place).options.name });
     within(SETTLE, || {
@@ -73,7 +74,8 @@ pub(super) fn leader_dies_during_voter_change(grid: &Grid) -> anyhow::Result<()>
     make_leader(grid, dead)?;
     set_fail_point(grid, "voters::half", "pause")?;
     let dead = thread::scope(|scope| {
-        // The leader dies before it responds, and the removal request is not retried elsewhere.
+        // Ignore the result of the removal request, because the leader is killed before it
+        // responds.
         scope.spawn(|| guest.ask_to_remove(grid));
         kill_half_way(grid)
     })?;
@@ -94,7 +96,8 @@ pub(super) fn partitioned_leader_returns(grid: &Grid) -> anyhow::Result<()> {
             lines.any(|line| line.contains("guest19")).then_some(()).context("no join request yet")
         });
         grid.apply(0, Fault::partition(), cut);
-        // The partitioned leader appends the new member to its own log, but cannot replicate it.
+        // Let the partitioned leader go on with the join, and wait until it has added the new
+        // member to its own log while the other nodes have elected another leader.
         let alone = asked.and(set_fail_point(grid, "join::asked", "off")).and_then(|()| {
             within(SETTLE, || {
                 let state = grid.state(leader)?;
@@ -110,7 +113,8 @@ pub(super) fn partitioned_leader_returns(grid: &Grid) -> anyhow::Result<()> {
         purged.and(guest)
     })?;
     all_equal(grid)?;
-    // The old leader's unfinished membership change must not block a new one.
+    // Make the old leader lead again, to check that its unfinished membership change does not block
+    // a new one.
     make_leader(grid, leader)?;
     guest.leave(grid)?;
     all_equal(grid)

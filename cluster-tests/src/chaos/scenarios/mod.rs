@@ -241,7 +241,8 @@ fn plan(stage: Stage) -> Plan {
     let mut plan = Plan { remote_nodes: 0, ..Plan::default() };
     if stage == Stage::Three {
         plan.durability = "local+fsync".to_owned();
-        // A power loss step makes the nodes record how much of each file is synced.
+        // Add a power loss to the fault schedule, because only then do the nodes record how much of
+        // each file is synced.
         plan.steps.push(Step { at_ms: 0, for_ms: 0, fault: Fault::PowerLoss });
     }
     if stage == Stage::Small {

@@ -33,7 +33,8 @@ impl World {
     /// Makes each member dial the members in its Raft log. A dialed node exits if it finds that it
     /// runs a second cluster.
     pub(super) fn dial(&mut self) {
-        // With only one cluster, there is no second cluster to detect.
+        // Do nothing if there is only one cluster, or if the planted bug disables the detection of
+        // a second one.
         if self.planted == Planted::MissesOriginal || self.groups.len() < 2 {
             return;
         }

@@ -79,7 +79,8 @@ impl Device {
 
 struct Fleet {
     devices: Vec<Device>,
-    /// One subscriber per broker. They never move, so a duplicate there indicates a loop.
+    /// One subscriber per broker. They never switch brokers, so a duplicate that one of them
+    /// receives indicates a message loop between the brokers.
     observers: Vec<Device>,
     rounds: usize,
 }

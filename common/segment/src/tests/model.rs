@@ -71,7 +71,8 @@ proptest! {
                 Op::Reopen => {
                     drop(log);
                     log = open(dir.path(), &options);
-                    // The log does not persist the exact purge position, so the caller restores it.
+                    // Purge again after reopening, because the log does not persist the exact
+                    // position.
                     log.purge_before(first).unwrap();
                 }
             }

@@ -24,9 +24,11 @@ use node::Node;
 const ROOT: u32 = 0;
 /// Sentinel for a missing child or entry.
 const NONE: u32 = u32::MAX;
-/// Marks a child as a leaf; the other bits are the index of its entry or of its `DeepFilter`.
+/// The bit that marks a child reference as a leaf, which holds a single filter. The other bits are
+/// the index of that filter's entry or of its `DeepFilter`.
 const LEAF: u32 = 1 << 31;
-/// Marks a leaf that is compared through a `DeepFilter` instead of as text.
+/// The bit that marks a leaf whose filter has many levels and several `+`, and so is matched by
+/// hash sums (`DeepFilter`) instead of as text.
 const DEEP: u32 = 1 << 30;
 /// The level ID that labels a `+` edge.
 const PLUS: LevelId = LevelId::MAX;
@@ -264,9 +266,9 @@ impl<V> WildTrie<V> {
         let mut leaves = SmallVec::new();
         for open in open.chunks(AHEAD) {
             prefetch(open, |at| self.node(*at).plus);
-            // With adversarial filters, it is unpredictable whether a child is a node, a leaf or
-            // absent. To avoid a branch, write it to both lists and advance only the matching
-            // count.
+            // Write each child to both the node list and the leaf list, and advance only the count
+            // of the list that it belongs to. This avoids a branch that adversarial filters would
+            // make unpredictable.
             let (mut nodes, mut node_count) = ([0; 2 * AHEAD], 0);
             let (mut tails, mut tail_count) = ([(0, 0); 2 * AHEAD], 0);
             for at in open {
@@ -411,7 +413,8 @@ impl<V> WildTrie<V> {
         let word_at = self.node(at).text_at as usize;
         let (word, _) =
             filter.get(word_at..).map(split_word).expect("a leaf has a word for its edge");
-        // If the filter ends with this level, the offset is past its end and `get` returns `None`.
+        // The new node's text offset is past the filter's end if the filter ends with this level.
+        // That is intended: `filter.get(offset..)` then returns `None`, which means "ends here".
         let node = Node::new(at, level, number(word_at + word.len() + 1));
         let new = put(&mut self.nodes, &mut self.free_nodes, node);
         self.attach(at, level, new);

@@ -21,7 +21,8 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
         );
         fields.fail(name, ValidationError::advised("requires_other_protocol", &advice));
     }
-    // A sink needs no default replay limit, because the receiver's responses pace it.
+    // By default, let a sink send its buffered messages without a rate limit, because waiting for
+    // the receiver's responses already paces it.
     if link.buffer.replay_rate == ReplayRate::Measured {
         link.buffer.replay_rate = ReplayRate::Infinity;
     }

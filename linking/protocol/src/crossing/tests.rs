@@ -5,7 +5,7 @@ use crate::config::{ParseContext, Reveal, parse_create};
 use crate::mqtt::tests::{link, record};
 
 #[test]
-fn default_cluster_link_adds_nothing_to_messages_or_its_stored_config() {
+fn default_cluster_link_leaves_messages_unchanged_and_stores_no_optional_keys() {
     let plain = link(json!({ "protocol": "link" }));
     assert!(matches!(leave(&plain, &record(1), None, "us#1"), Ok(Cow::Borrowed(_))));
     let stored = plain.to_json(Reveal::Stored);
@@ -17,7 +17,7 @@ fn default_cluster_link_adds_nothing_to_messages_or_its_stored_config() {
 }
 
 #[test]
-fn subscriptions_are_translated_between_the_prefixes() {
+fn subscription_under_local_prefix_is_requested_under_remote_prefix() {
     let link = link(
         json!({ "topics": ["a/#", "$SYS/load"], "local_prefix": "l/", "remote_prefix": "r/1/" }),
     );
@@ -44,7 +44,7 @@ fn removing_a_prefix_never_exposes_reserved_topics() {
 }
 
 #[test]
-fn loop_is_detected_at_the_origin_despite_prefix_translation() {
+fn message_returning_to_its_origin_is_a_loop_even_if_its_topic_prefix_changed() {
     let out = link(json!({ "send": ["#"], "remote_prefix": "us/" }));
     let back = link(json!({ "topics": ["#"], "local_prefix": "far/" }));
     let mut message = leave(&out, &record(1), None, "us#1").unwrap().into_owned();
@@ -53,7 +53,7 @@ fn loop_is_detected_at_the_origin_despite_prefix_translation() {
 }
 
 #[test]
-fn message_is_dropped_after_the_maximum_number_of_clusters() {
+fn message_is_dropped_once_it_has_passed_the_maximum_number_of_clusters() {
     let (out, mut message) = (link(json!({ "send": ["#"] })), record(1));
     for number in 0..CLUSTERS_MAX {
         message = leave(&out, &message, None, &format!("c#{number}")).unwrap().into_owned();
@@ -97,6 +97,6 @@ fn reserved_filter_is_refused_with_advice_to_use_prefixes() {
         link(json!({ name: ["$aws/things/#"], "local_prefix": "cloud/" }));
         link(json!({ name: ["$SYS/#"] }));
     }
-    // A cluster link still accepts such a filter, for compatibility with 0.1.0.
+    // For compatibility with 0.1.0, a cluster link accepts a reserved `$` filter without prefixes.
     link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }

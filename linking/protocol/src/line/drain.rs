@@ -30,7 +30,8 @@ impl Drain {
         self.totals.sent += bytes as u64;
     }
 
-    /// Records the current totals. Call it about once a second.
+    /// Records how many bytes were added to the buffer and sent so far. Call it about once a
+    /// second.
     pub fn sample(&mut self, now: Instant) {
         // Discard samples from an outage, when nothing was sent: they would distort the rate.
         if self.samples.front().is_some_and(|(_, then)| then.sent == self.totals.sent) {

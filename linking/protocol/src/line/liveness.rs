@@ -28,7 +28,8 @@ pub struct Traffic {
     pub received: u64,
 }
 
-/// Reports that a connection has sent or received data, which extends pending timeouts.
+/// Says that a connection has sent or received data, so that requests that may be queued behind
+/// this data get more time before they time out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The remote has read all requests sent up to this time, as it has answered a later ping.
@@ -48,7 +49,7 @@ pub struct Verdict {
     pub is_dead: bool,
     pub wants_ping: bool,
     pub progress: Option<Progress>,
-    /// The connection is working through queued data, which delays any request sent after it.
+    /// The connection is busy transferring a queue of earlier data, so a new request must wait.
     pub is_queueing: bool,
 }
 
@@ -158,8 +159,8 @@ impl Liveness {
         is_late && self.drained_at().is_some()
     }
 
-    /// When a large write that TCP has acknowledged would reach the remote at the slowest assumed
-    /// rate.
+    /// The time by which a large write would reach the remote at the slowest assumed rate, if a
+    /// buffering proxy, and not the remote, sent its TCP acknowledgements.
     fn drained_at(&self) -> Option<Instant> {
         let bytes = |ping: &Mark| ping.written - self.answered.map_or(0, |read| read.written);
         let ping = self.unanswered.iter().find(|ping| bytes(ping) >= PING_AFTER_BYTES)?;
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_extends_timeouts_only_for_unread_requests() {
+    fn traffic_extends_the_timeout_only_of_requests_the_remote_may_not_have_read() {
         let start = Instant::now();
         let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, false);
         liveness.pinged(start + 15 * SECOND, 2);

@@ -39,7 +39,8 @@ impl KafkaRecord {
             has_gap |= value.is_empty();
             out.extend(value.chars().map(allowed));
         });
-        // A placeholder must not select one of Kafka's internal topics, which begin with `__`.
+        // Refuse the message if its Kafka topic is invalid or has an empty placeholder, or if a
+        // placeholder selects one of Kafka's internal topics, which begin with `__`.
         if has_gap
             || !KafkaOptions::is_topic(&topic)
             || (topic.starts_with("__") && !kafka.topic.is_fixed())

@@ -18,7 +18,7 @@ fn check(claims: Value, leeway_ms: u64) -> Result<Accepted, BadToken> {
 
 /// `signed.json` holds throwaway keys in each format, and tokens that PyJWT signed with them.
 #[test]
-fn only_the_signing_key_verifies_in_every_algorithm_and_format() {
+fn token_verifies_only_with_its_own_key_for_every_algorithm_and_key_format() {
     let signers: Vec<Value> = serde_json::from_str(include_str!("signed.json")).unwrap();
     let texts = |list: &Value| list.as_array().unwrap().iter().map(plain).collect::<Vec<_>>();
     for owner in &signers {

@@ -28,7 +28,7 @@ fn serving(now: Instant, in_sync: &[NodeId]) -> Primary {
 }
 
 #[test]
-fn dead_mirror_blocks_confirmations_until_its_removal_commits() {
+fn no_record_is_confirmed_until_a_dead_mirror_is_removed_from_the_register() {
     let now = Instant::now();
     let mut primary = serving(now, &ALL);
     primary.appended(12);
@@ -66,7 +66,7 @@ fn slightly_lagging_mirror_joins_the_in_sync_set() {
 }
 
 #[test]
-fn slow_mirror_leaves_the_in_sync_set_and_rejoins_only_after_probation() {
+fn slow_mirror_leaves_the_in_sync_set_and_rejoins_only_after_a_waiting_period() {
     let now = Instant::now();
     let mut primary = serving(now, &ALL);
     primary.appended(11);

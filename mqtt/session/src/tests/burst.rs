@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn decoding_a_garbage_burst_yields_a_message_or_error_per_declared_message(
+    fn burst_of_garbage_bytes_decodes_to_as_many_results_as_its_message_count(
         bytes in prop::collection::vec(0..4_u8, 0..60),
         count in 0..20_u32,
     ) {
@@ -85,7 +85,7 @@ proptest! {
 }
 
 #[test]
-fn burst_topic_check_fails_if_any_message_cannot_be_decoded() {
+fn all_topics_of_a_burst_is_false_for_a_rejected_topic_or_undecodable_message() {
     let first = rich(NOW);
     let topics = ["a", "a", first.topic.as_str(), "b/c"];
     let rest = rest(&first, &topics.map(|topic| like(&first, 1, topic, vec![7])));

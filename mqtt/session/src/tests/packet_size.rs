@@ -8,7 +8,8 @@ fn the_size_of_a_publish_counts_every_property() {
         [ProtocolVersion::V311, ProtocolVersion::V5]
             .map(|version| publish_len(version, message, true, false, 0))
     };
-    // Fixed header 2, topic 2 + 1, packet ID 2, payload 1; MQTT 5 adds 1 for the property length.
+    // Bytes of the PUBLISH: fixed header 2, topic 2 + 1, packet ID 2, payload 1. MQTT 5 adds 1 for
+    // the property length.
     assert_eq!(plain(&message), [8, 9]);
     let properties = &mut message.properties;
     properties.payload_is_utf8 = Some(true);

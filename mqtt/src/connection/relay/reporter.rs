@@ -45,8 +45,9 @@ impl Reporter {
         let mut has_moved = false;
         while self.timer.as_mut().poll(cx).is_ready() {
             let progress = self.sampler.sample(self.socket.traffic(), is_stalled);
-            // Report input only if none was forwarded, as the session's node sees that itself.
-            // Ignore input while output is stalled: a local client would not be read then.
+            // Count bytes from the client as progress only if none were relayed, since the
+            // session's node sees relayed bytes itself. Also ignore them while output to the client
+            // is stalled, because a client that is not relayed would not be read from then.
             let is_hidden = !std::mem::take(&mut self.has_passed_input) && !is_stalled;
             has_moved |= progress.is_reading || (progress.is_sending && is_hidden);
             let pause = if self.sampler.is_busy() { BUSY_PAUSE } else { self.idle_pause };

@@ -30,7 +30,7 @@ impl HandoverPeers for HandoverPort {
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>> {
         // Spawn on the `node` runtime, so that the requests start even before the future is polled.
         let asked = self.runtime.spawn(requests::fence(self.raft.clone(), to));
-        // The task is cancelled only if the whole runtime shuts down.
+        // Treat a failed task as an empty list: it is cancelled only if the runtime shuts down.
         Box::pin(async move { asked.await.unwrap_or_default() })
     }
 

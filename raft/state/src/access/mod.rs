@@ -15,7 +15,7 @@ use command::{AccessCommand, AccessReply};
 /// A stored user, API key or ACL override.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRecord {
-    /// JSON text for `spanmq-access`.
+    /// The user, API key or ACL override as JSON text, which only `spanmq-access` interprets.
     pub record: SecretText,
     /// Raft index of the last change.
     pub revision: Revision,
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn put_requires_the_expected_revision() {
+    fn access_record_is_written_only_if_it_has_the_expected_revision() {
         let mut access = Access::default();
         let mut apply = |index, command| access.apply(index, &command);
         assert_eq!(apply(1, put("u", "a", true, None)), AccessReply::Done { revision: 1 });

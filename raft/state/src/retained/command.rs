@@ -11,8 +11,8 @@ use crate::types::{Millis, Opaque, Revision};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedRef {
     pub topic: Arc<str>,
-    /// The revision that the leader saw. A later write has a different revision and is not
-    /// affected.
+    /// The revision of the retained message that the leader saw. If the topic has been written
+    /// since, its revision differs and the newer message is left alone.
     pub revision: Revision,
 }
 

@@ -61,8 +61,8 @@ impl Stamp {
             || (self.at_ms, self.payload) >= (old.at_ms, old.payload)
     }
 
-    /// The stamp's part of the digest. It is 0 for an unknown stamp, so that older snapshots keep
-    /// their digests.
+    /// This stamp's contribution to the digest of the replicated state. It is 0 if time and origin
+    /// are unknown, so that older snapshots keep their digests.
     pub(super) fn hash(&self, topic: &str) -> u64 {
         if *self == Self::default() {
             0

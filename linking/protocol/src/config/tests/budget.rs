@@ -19,7 +19,7 @@ fn classes_and_cap_round_trip_through_json() {
 }
 
 #[test]
-fn first_class_matching_the_unprefixed_topic_wins() {
+fn message_gets_the_first_class_that_matches_its_topic_without_local_prefix() {
     let link = created(json!({ "classes": classes(), "local_prefix": "eu/" }));
     let class = |topic| link.class_of(topic).map(|class| &*class.name);
     assert_eq!(["eu/a/1/alarm", "eu/a/1", "a/1"].map(class), [Some("alarms"), Some("rest"), None]);

@@ -15,8 +15,9 @@ use crate::{Message, MessageId};
 
 /// Maximum number of messages in a burst, not counting the first.
 pub const BURST_REST_MAX: u32 = 255;
-/// Size limit (topic, payload and properties) for messages in a burst. Larger ones gain little, and
-/// splitting a burst copies the first record for each message.
+/// Size limit (topic, payload and properties) for messages in a burst. Larger ones gain little from
+/// a burst, and make it costly to split, since each message then gets a copy of the first one's
+/// encoded record.
 pub const BURST_MESSAGE_BYTES_MAX: usize = 2_048;
 /// Initial buffer capacity, enough for the remaining messages of a typical burst.
 const INITIAL_CAPACITY: usize = 2_048;
@@ -32,8 +33,8 @@ pub struct BurstRest {
 
 #[derive(Encode, BorrowDecode)]
 struct Difference<'a> {
-    /// Offset from the first message's ID. A worker assigns IDs sequentially, so this encodes in
-    /// one or three bytes.
+    /// This message's ID minus that of the burst's first message. A worker assigns IDs
+    /// sequentially, so this encodes in one or three bytes.
     id: u128,
     /// Empty if the topic equals that of the first message.
     topic: &'a [u8],
@@ -68,7 +69,7 @@ impl BurstWriter {
     }
 
     /// Appends a message that differs from `like` only in ID and payload, and returns whether it
-    /// fit. `like` must be in this burst or be eligible for it.
+    /// fit. `like` must be a message that can share a burst with `first`.
     #[inline]
     pub fn push_like(
         &mut self,
@@ -99,7 +100,8 @@ impl BurstWriter {
         self.count
     }
 
-    /// The encoded differences, as in [`BurstRest::bytes`].
+    /// How each appended message differs from the burst's first, encoded as in
+    /// [`BurstRest::bytes`].
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
