@@ -1,5 +1,5 @@
-//! xrest: the latency of `GET /cluster/links` with many links. The request gathers status from
-//! every node.
+//! The `xrest` benchmark: the latency of `GET /cluster/links` with many links. The request gathers
+//! status from every node.
 
 use std::time::{Duration, Instant};
 

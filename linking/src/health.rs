@@ -16,10 +16,11 @@ use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkEntry, LinkState, Registry};
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Maximum links that repeat their handshake in one period. The others follow in later periods.
+/// Maximum number of links that one round of health checks tells to repeat their handshake. The
+/// others follow in later rounds.
 const HANDSHAKES_MAX: usize = 20;
 
-/// Runs until the node stops.
+/// Periodically updates the warnings and runs the health check of every link, until the node stops.
 pub(crate) async fn run(
     registry: Arc<Registry>,
     leader: Arc<dyn Leader>,
@@ -44,7 +45,8 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let nodes = *state.status.server().nodes.lock();
     let is_single =
         config.enable && config.server.addresses().len() == 1 && !nodes.has_alternatives;
-    // EMQX does not report its cluster size, but each of its nodes has a replication actor here.
+    // If the remote did not report its node count, as EMQX does not, count its remote actors
+    // instead: there is one per node.
     let count = || nodes.last.map_or_else(|| leader.remote_nodes(&config.name), |(_, count)| count);
     let single = is_single.then(count).filter(|count| *count > 1).map(|count| {
         Reason::of_this_node(ReasonWord::SingleAddress, &format!("the remote has {count} nodes"))
@@ -53,7 +55,7 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let known = std::mem::replace(&mut state.warnings.lock().of_checkup, found);
     let is_new = |reason: &&Reason| known.iter().all(|known| known.word != reason.word);
     backlog.not_shrinking.iter().filter(is_new).for_each(|it| log_limit.warn(&config.name, it));
-    // A paused link builds a backlog on purpose, so it raises no alarm.
+    // Report no backlog for a paused link, because it queues messages on purpose.
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
 }
 

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn view_shows_only_latencies_of_the_last_finished_period() {
+    fn recent_latency_summary_covers_only_the_last_finished_sampling_period() {
         let mut recent = RecentLatency::default();
         (0..99).for_each(|_| recent.record(1_000));
         recent.record(u64::MAX);

@@ -42,7 +42,8 @@ pub(crate) fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
     let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
     loop {
-        // Missed events are harmless: a link retries after its backoff anyway.
+        // Ignore missed events: they only make a link reconnect early, and it retries after its
+        // backoff anyway.
         let StateNotification::Events(events) = events.next().await else { continue };
         for event in events {
             if let Event::Remote { peer } = event {
@@ -67,8 +68,8 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
         };
         if let Some((entries, version)) = found {
             if entries.iter().any(|entry| entry.config.mqtt.is_some()) {
-                // Only MQTT links need this cluster's routes in the replicated state; cluster links
-                // get them from the broker.
+                // Require all of this cluster's routes to be in the replicated state, because MQTT
+                // links read them there. Cluster links get them from the broker.
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);
@@ -97,7 +98,8 @@ pub(crate) fn report_heartbeats(
     actor_ttl: Duration,
     supervisor: &Supervisor,
 ) {
-    // At least two reports must fit between a heartbeat and the expiry of the actor's TTL.
+    // Shorten the period for a short TTL, so that at least two reports reach the leader before a
+    // remote actor would expire.
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
     raft.peers().on_query(QueryKind::Heartbeats, move |_, body| {

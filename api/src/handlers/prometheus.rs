@@ -32,8 +32,8 @@ const FAMILIES: [(&str, &str, &str, &str); 4] = [
     ("connects_", "connects_total", "result", "CONNECT packets by result."),
 ];
 
-/// Help texts for the sizes of the replicated state. These are the same on all nodes, so aggregate
-/// them with max, not sum.
+/// Names and help texts of the gauges that count items in the replicated state. Their values are
+/// the same on all nodes, so aggregate them with max, not sum.
 const SIZES: [(&str, &str); 7] = [
     ("routes", "Topic filters with subscribers somewhere in the cluster; the same on all nodes."),
     (

@@ -162,7 +162,7 @@ fn link_connections_are_listed_and_counted_separately() {
 }
 
 #[test]
-fn congested_client_is_listed_first_and_only_once() {
+fn congested_first_query_lists_a_slow_client_first_and_not_again_on_later_pages() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
     assert_eq!(clients[2].try_subscribe("flood", 1).unwrap(), 1);

@@ -1,4 +1,5 @@
-//! xret: retained writes compete with subscriptions, because both go through the Raft log.
+//! The `xret` benchmark: how retained publishes and new subscriptions slow each other down, since
+//! both go through the Raft log.
 
 use std::time::{Duration, Instant};
 

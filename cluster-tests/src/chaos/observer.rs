@@ -68,8 +68,8 @@ fn recovered(arena: &Arena, what: &str, done: bool) {
     arena.recorder.add(Kind::State, "observer", Op::Recovered, what, json!({"done": done}), "");
 }
 
-/// Waits concurrently for leader, clients, routes and link to recover (P12), and records when each
-/// does.
+/// Waits in parallel until there is one leader, clients are served, route tables match the
+/// subscriptions, and links run again (P12). Records when each condition is met.
 pub(crate) fn recovery(arena: &Arena, limit: Duration) {
     let wait = |what: &'static str, is_recovered: &dyn Fn() -> bool| {
         let begun = Instant::now();

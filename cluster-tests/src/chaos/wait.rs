@@ -12,7 +12,7 @@ const SUBSCRIBED_LIMIT: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_millis(2_500);
 const DRAIN_LIMIT: Duration = Duration::from_secs(25);
 
-/// Waits until all subscribers of the plan have received a SUBACK.
+/// Waits until all subscribers of the chaos run have received a SUBACK.
 pub(super) fn subscribed(arena: &Arena, subscribers: usize) -> anyhow::Result<()> {
     let begun = Instant::now();
     loop {
@@ -37,8 +37,8 @@ pub(super) fn subscribed(arena: &Arena, subscribers: usize) -> anyhow::Result<()
     }
 }
 
-/// Waits until messages have crossed the link in both directions, ignoring the first `skip` events.
-/// From then on, delivery over the link is checked.
+/// Waits until messages have crossed the link in both directions, ignoring the first `skip` events
+/// of the run's history. Only from then on is delivery over the link checked.
 pub(super) fn crossed(
     arena: &Arena,
     skip: usize,

@@ -16,8 +16,8 @@ fn create_offline_session(node: &Node, id: &str, filter: &str) -> anyhow::Result
     let (mut client, _) = Client::connect(node.mqtt_port(), &Connect::new(id).persistent())?;
     client.subscribe(filter, 1)?;
     client.send_packet(0xe0, &[])?;
-    // Until the node has processed the DISCONNECT, messages go to the connection instead of the
-    // queue.
+    // Wait for the node to close the connection. Until then, messages would go to the connection
+    // instead of the offline session's queue.
     client.expect_close(SETTLE)?;
     Ok(())
 }

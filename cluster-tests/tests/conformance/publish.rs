@@ -305,7 +305,7 @@ fn messages_and_acks_keep_the_publish_order() -> anyhow::Result<()> {
             let total: u16 = if qos == 0 { 200 } else { 30 };
             let mut burst = Vec::new();
             for id in 1..=total {
-                // Every fourth message is retained, so it waits for Raft while the others do not.
+                // Retain every fourth message, to check that its wait for Raft does not reorder it.
                 let first = 0x30 | qos << 1 | u8::from(id % 4 == 0);
                 let id_field = (qos > 0).then_some(id);
                 let payload = id.to_be_bytes();

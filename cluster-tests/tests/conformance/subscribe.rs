@@ -182,7 +182,7 @@ fn resubscribe_resends_retained_messages_and_loses_no_live_ones() -> anyhow::Res
                 other => anyhow::bail!("{other:?}"),
             }
         }
-        // Some retained messages may arrive after the last live message.
+        // Read the remaining retained messages, which may arrive after the last live message.
         while kept < 20 {
             let got = subscriber.received()?;
             subscriber.ack(4, got.id)?;
@@ -296,7 +296,8 @@ fn latest_retained_message_is_kept_until_an_empty_one_clears_it() -> anyhow::Res
         for qos in [2, 1, 0] {
             publisher.publish_retained(&topic, &[qos], qos)?;
             assert_eq!(live.received()?.payload, [qos]);
-            // QoS 0 has no ack. The PUBACK of a later retained message shows that both are stored.
+            // QoS 0 has no ack, so publish another retained message at QoS 1. Its PUBACK shows that
+            // both are stored.
             publisher.publish_retained(&format!("{topic}/behind"), b"x", 1)?;
             let kept = retained(&node, version, &topic)?.expect("it is retained");
             assert_eq!((kept.retain, kept.qos, kept.payload), (true, qos, vec![qos]));
@@ -326,7 +327,8 @@ fn retained_messages_outlive_the_session_of_their_publisher() -> anyhow::Result<
         let mut publisher = client(&node, version, "outlive")?;
         publisher.publish_retained(&topic, b"x", 1)?;
         publisher.disconnect()?;
-        // The CONNACK of a clean start with the same ID shows that the old session has ended.
+        // Reconnect with the same client ID and a clean start, to be sure that the old session has
+        // ended.
         let mut publisher = client(&node, version, "outlive")?;
         assert_eq!(retained(&node, version, &topic)?.expect("kept").payload, b"x");
         publisher.publish_retained(&topic, b"", 1)?;

@@ -75,8 +75,8 @@ fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Resul
     cluster.nodes[away].spawn()?;
     refused(&mut cluster.nodes[away], "damaged at offset")?;
 
-    // The member joins again, while the others take snapshots and purge the entries being sent to
-    // it.
+    // Remove the member and let it join again, while the other nodes take snapshots and purge the
+    // log entries that are being sent to it.
     let gone = name(away + 1);
     eventually(SETTLE, || {
         on_node(&cluster.nodes[leader], &["cluster", "remove", &gone, "--yes"], 0)

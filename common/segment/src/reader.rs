@@ -66,7 +66,8 @@ impl SegmentReader {
             let Some(run) = self.locate(from, to, bytes_max)? else { return Ok(Vec::new()) };
             match self.read_run(&run) {
                 Ok(records) => return Ok(records),
-                // Records were removed during the read. That is not damage, so retry.
+                // Retry if records were removed from the log during the read, because the error
+                // then does not indicate damage.
                 Err(_) if self.index.lock().removals != run.removals => {}
                 Err(error) => return Err(error),
             }

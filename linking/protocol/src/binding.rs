@@ -78,8 +78,9 @@ impl InboundRule {
     }
 }
 
-/// Whether `client` may act as a link's remote. A non-empty `rule` decides alone. Otherwise the
-/// client must be `holder`, the principal of the remote's live actors, if there is one.
+/// Whether `client` may act as a link's remote. If `rule` is not empty, only the rule decides.
+/// Otherwise the client must have the identity `holder`, under which the remote's active actors
+/// connected; if there is none, any client may.
 pub fn may_act_as(client: &ClientIdentity, rule: &InboundRule, holder: Option<&Principal>) -> bool {
     if !rule.is_empty() {
         return rule.admits(client);

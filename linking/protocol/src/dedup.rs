@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn full_window_evicts_the_oldest_id_and_duplicates_take_no_space() {
+    fn full_dedup_window_evicts_the_oldest_message_id_and_stores_no_id_twice() {
         let mut window = DedupWindow::default();
         for number in 0..WINDOW_IDS {
             window.record(id(number));

@@ -31,7 +31,7 @@ use strum::IntoStaticStr;
 
 /// Interval between connection attempts, before jitter; with +10 % it is still below 1 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
-/// Minimum time that the watchdog waits for an acknowledgement before it reconnects (C-13).
+/// Minimum time to wait for the acknowledgement of a message before reconnecting (C-13).
 pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);
 /// A message is dropped after it has stayed unacknowledged on this many connections although a
 /// later message was acknowledged.
@@ -45,13 +45,13 @@ pub struct ForwardSettings {
     /// The link's `max_inflight`, where 0 counts as 1. `None`: the window adapts to the network
     /// path.
     pub max_inflight: Option<u16>,
-    /// The link's `retry_interval`, which is the acknowledgement timeout if above the minimum.
+    /// The link's `retry_interval`. It is the acknowledgement timeout if it exceeds `WATCHDOG_MIN`.
     pub retry_interval: Duration,
     /// Topic of the PUBLISH packets that wrap forwarded messages; needed to compute their size.
     pub topic: String,
-    /// The link has traffic classes, so more urgent messages may be queued at any time. The
-    /// forwarder then fetches only what it can send at once, and returns unsettled items to the
-    /// buffer when the connection breaks.
+    /// Whether the link has classes, so that more urgent messages may be queued at any time. If so,
+    /// the forwarder reads from the buffer only what it can send at once, and returns messages
+    /// without a final outcome to the buffer when the connection breaks.
     pub has_classes: bool,
 }
 
@@ -83,7 +83,7 @@ pub struct Item {
     pub expires_at: Option<Instant>,
     #[debug(skip)]
     pub class: ClassTag,
-    /// A newer message with the same topic may already have been sent.
+    /// Whether a newer message with the same topic may have been sent before this one.
     #[debug(skip)]
     pub may_be_overtaken: bool,
 }
@@ -153,9 +153,11 @@ pub enum Command {
         seq: u64,
         outcome: Outcome,
     },
-    /// Return these items, listed in fetch order, to the buffer so that they are fetched again.
+    /// Return the messages with these sequence numbers, listed in the order in which they were
+    /// read, to the buffer so that they are read again.
     GiveBack(Vec<u64>),
-    /// All items below this sequence number are settled and can be removed from the buffer.
+    /// All messages below this sequence number have their final outcome and can be removed from the
+    /// buffer.
     Trim {
         below: u64,
     },
@@ -167,7 +169,7 @@ pub enum Command {
     },
 }
 
-/// State of one connection of the pool.
+/// The state of one of the parallel connections over which a link forwards messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]

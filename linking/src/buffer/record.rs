@@ -99,8 +99,8 @@ pub(crate) struct Append {
     pub(super) class: Option<Arc<TrafficClass>>,
 }
 
-/// Builds a batch of messages to append. Adjacent messages share an allocation, so they should be
-/// ones that also leave the buffer together.
+/// Builds a batch of messages to append to a link's buffer. Adjacent messages share one memory
+/// allocation, so add messages next to each other that will be removed at about the same time.
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
     done: Vec<Append>,
@@ -155,7 +155,8 @@ impl Appends {
 pub(super) struct Buffered {
     pub(super) head: Head,
     pub(super) size: usize,
-    /// The encoded record, if it is in memory. `None` means that a fetch reads it from disk.
+    /// The encoded record, if it is in memory. If `None`, it is read from disk when it is to be
+    /// sent.
     pub(super) bytes: Option<Bytes>,
     /// The record number in the log, if the message is on disk.
     pub(super) record: Option<u64>,

@@ -20,15 +20,17 @@ use super::stages::{Failed, Stage, Steps};
 use super::stream::Stream;
 use super::{encode, secret, socket, tls, upgrade};
 
-/// Idle timeout of each connection step. All timeouts here are extended by a few round trips.
+/// How long each step of connecting (such as TLS or CONNECT) may go without receiving data. Every
+/// timeout in this file is extended by a few round-trip times.
 const STEP_LIMIT: Duration = Duration::from_secs(10);
-/// Step timeout for a link protocol connection with several addresses, so that one unresponsive
-/// node does not delay it for long (C-14).
+/// Timeout of each step of connecting, for a link protocol connection with several server
+/// addresses, so that one unresponsive node does not delay trying the next for long (C-14).
 const ADDRESS_LIMIT: Duration = Duration::from_secs(4);
 /// TCP connect timeout of an MQTT link. It is short because the kernel's SYN retries back off, and
 /// the network may recover at any moment.
 const TCP_LIMIT: Duration = Duration::from_secs(5);
-/// Maximum number of consecutive timeout periods that a step may last while bytes keep arriving.
+/// Maximum number of consecutive timeout periods that one step of connecting may last while bytes
+/// keep arriving.
 const TRICKLES_MAX: u32 = 12;
 
 pub(crate) struct Opened {
@@ -39,7 +41,7 @@ pub(crate) struct Opened {
     pub(crate) address: usize,
     /// The time from CONNECT to CONNACK.
     pub(crate) round_trip: Duration,
-    /// Milliseconds that each step took.
+    /// The milliseconds that each step of connecting took.
     pub(crate) stages: Vec<(Stage, u64)>,
 }
 
@@ -114,8 +116,9 @@ impl Attempt<'_> {
             last = match self.once(variant, permit).await {
                 Err(failed) => failed,
                 Ok(opened) => {
-                    // Retry the better variants that got no CONNACK: an old broker closes on an
-                    // unknown version, but so does a broker that is still starting.
+                    // Retry the more capable MQTT variants that got no CONNACK. The broker may have
+                    // closed those attempts because it was still starting, not because it lacks
+                    // their version.
                     for better in unanswered {
                         if let Ok(mut better) = self.once(better, permit).await {
                             better.remote.session_present &= opened.remote.session_present;
@@ -206,7 +209,8 @@ impl Attempt<'_> {
         let link = self.login.link.clone();
         let name = tls::server_name(&link.ssl, &self.address.host)?;
         let failed = |error: String| Reason::with_detail(ReasonWord::TlsFailed, &error);
-        // Loading system roots and decrypting keys is slow, and must not block the other links.
+        // Build the TLS configuration on a blocking thread: loading system roots and decrypting
+        // keys is slow, and must not block the other links.
         let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
         let prepared = preparing.map_err(|error| failed(error.to_string()))??;
         let tls = ClientConnection::new(prepared.config, name);
@@ -218,9 +222,10 @@ impl Attempt<'_> {
     /// Refines the reason for a connection that ended before CONNACK.
     fn explain(&self, reason: Reason, variant: Variant, asked: &AtomicBool) -> Reason {
         let Login { link, variants, is_link_protocol, .. } = self.login;
-        // A TLS 1.3 server checks the client certificate after the client has finished the
-        // handshake, and many close without an alert. A non-SpanMQ broker may instead be closing
-        // because of the MQTT version.
+        // Blame the client certificate if the server asked for one: a TLS 1.3 server checks it
+        // after the client has finished the handshake, and many close without an alert. On an MQTT
+        // link the MQTT version may be the cause instead, so do this only if no certificate is
+        // configured and no other version is left to try.
         let is_certificate = asked.load(Ordering::Acquire)
             && (*is_link_protocol
                 || (link.ssl.certfile.is_none() && variants.last() == Some(&variant)));
@@ -256,7 +261,8 @@ impl Attempt<'_> {
         })
     }
 
-    /// Runs a step, and times out only when a whole timeout period passes without a received byte.
+    /// Runs one step of connecting, and extends its timeout by another period as long as bytes keep
+    /// arriving, up to `TRICKLES_MAX` periods.
     async fn while_moving<T>(
         &self,
         stream: &Stream,

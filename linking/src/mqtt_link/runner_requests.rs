@@ -23,17 +23,21 @@ use crate::ports::LocalPublish;
 use crate::registry::LinkState;
 
 const PHASE_PERIOD: Duration = Duration::from_millis(250);
-/// Timeout for requests that are answered immediately. A broken peer connection fails them sooner.
+/// Timeout for the requests between nodes that need no waiting to answer. A request fails sooner if
+/// the connection to the peer breaks.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for requests that carry messages, which may be large.
 const OFFER_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum message size, so that the batch that contains it fits in one frame between nodes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
-/// The link state that the runner reports: its phase, and the word and detail of the reason.
+/// The link state as reported by the node that holds the connection: the phase, and the reason as
+/// its short code and optional detail text.
 type ReportedPhase = (Phase, Option<(String, Option<String>)>);
-/// The header of an offer: node ID, stream ID, number of the first message, each message's
-/// milliseconds until expiry, and each message's class (empty if the link has no classes).
+/// The header of a batch of buffered messages that a node sends to the node that holds the link's
+/// connection: sender's node ID, ID of its message stream, number of the first message, each
+/// message's milliseconds until expiry, and each message's class (empty if the link has no
+/// classes).
 type OfferHead = (u64, u64, u64, Vec<Option<u64>>, Vec<ClassTag>);
 
 /// Handles another node's request about an MQTT link, and returns the encoded response.
@@ -60,7 +64,8 @@ pub(crate) async fn answer(
     })
 }
 
-/// Returns a result that marks messages as unsent, for when the connection's node is unreachable.
+/// Builds a response that marks `count` messages from number `first` on as unsent. Used when the
+/// node that holds the link's connection is unreachable.
 fn unsent(first: u64, count: usize) -> Receipt {
     let results = (first..).take(count).map(|number| (number, SendResult::Unsent)).collect();
     Receipt { results, ..Receipt::default() }
@@ -89,7 +94,8 @@ async fn take(
     actor.exchange(offer).await.unwrap_or_else(|| unsent(first, count))
 }
 
-/// Handles a batch from a version 0.2.0 node, by treating each batch as a separate stream.
+/// Sends on a batch of messages from a node of version 0.2.0, and waits for all results. That
+/// version does not number its messages, so each batch gets a new stream ID.
 async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResult> {
     let (stream, count) = (rand::random(), payloads.len());
     let (mut results, mut open, mut first) = (vec![SendResult::Unconfirmed; count], count, 0);
@@ -112,7 +118,8 @@ async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResu
     results
 }
 
-/// Sends this node's next messages to the node with the connection, and returns its response.
+/// Sends this node's next buffered messages to the node that holds the link's connection, and
+/// returns that node's response.
 pub(super) async fn offer(
     context: &LinkContext,
     stream: u64,
@@ -141,7 +148,8 @@ pub(super) async fn offer(
     }
 }
 
-/// Sends messages to a connection's node that runs version 0.2.0, in that version's batch format.
+/// Sends messages in the batch format of version 0.2.0, for when the node that holds the link's
+/// connection runs that version.
 async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
     let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
     let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));
@@ -161,8 +169,8 @@ async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<boo
     actor.confirm(filters).await
 }
 
-/// Asks the runner whether the remote has the subscription for each local filter. Returns `None` if
-/// no runner answers.
+/// Asks the node that holds the link's connection whether, for each local filter, the link has
+/// subscribed at the remote. Returns `None` if there is no such node or it does not answer.
 pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Option<Vec<bool>> {
     let runner = context.common.ports.cluster.runner()?;
     if runner == context.common.node_id {
@@ -179,8 +187,8 @@ pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Opti
     )
 }
 
-/// Whether a subscriber on any node lags behind the link's messages. A node that does not answer in
-/// time counts as not lagging.
+/// Whether a subscriber on any node cannot keep up with the messages received over the link. A node
+/// that does not answer in time counts as keeping up.
 pub(super) async fn is_behind(context: &LinkContext) -> bool {
     let ports = &context.common.ports;
     if ports.publish.is_behind(context.link.name.as_str().into()).await {
@@ -206,7 +214,8 @@ async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration
     }
 }
 
-/// Polls the runner for the link's state. Yields nothing while this node is the runner itself.
+/// Polls the node that holds the link's connection for the link's state. Yields nothing while this
+/// node holds the connection itself.
 pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Option<Reason>)> {
     stream::unfold(context, |context| async {
         loop {

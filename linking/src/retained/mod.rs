@@ -26,8 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// A message that has been queued or in transit for this long counts as part of a backlog.
 const LATE_MS: u64 = 1_000;
 
-/// Asks an MQTT link's actor to ping the remote. The sender fires on PINGRESP, and is dropped if
-/// the connection ends first.
+/// Asks an MQTT link's actor to send PINGREQ to the remote. The actor signals on the enclosed
+/// channel when PINGRESP arrives, and drops the channel if the connection ends first.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Ping(pub(crate) oneshot::Sender<()>);
@@ -35,13 +35,16 @@ pub(crate) struct Ping(pub(crate) oneshot::Sender<()>);
 /// The retained sync state of one link on this node.
 struct Sync {
     context: Arc<LinkContext>,
-    /// The comparison that was interrupted or is about to start.
+    /// The comparison of local and remote retained messages that was interrupted or is about to
+    /// start.
     comparison: Option<Comparison>,
-    /// Whether the comparison is a second pass over the topics that the previous one repaired.
+    /// Whether `comparison` is a second pass over the topics whose retained messages the previous
+    /// comparison corrected.
     is_check: bool,
     /// The number of simultaneous subscriptions that the remote allows.
     at_once: usize,
-    /// Why the last full comparison may have missed values.
+    /// Why the last comparison of all retained messages with the remote may have missed some of
+    /// them.
     shortcoming: Option<Reason>,
 }
 
@@ -77,7 +80,8 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
             context.state.doubts.lock().suspect_all();
         }
-        // A comparison downloads every value, so it also waits while the volume cap is reached.
+        // Postpone the comparison during a backlog, and while the link's volume cap is reached,
+        // because it downloads every retained message.
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
@@ -124,7 +128,8 @@ impl Sync {
         let shortcoming = match result {
             Ok(shortcoming) => shortcoming,
             Err(interrupted) => {
-                // Do not resume if the remote's retained messages exceed the local storage limit.
+                // Abandon the comparison if the remote's retained messages exceed the local storage
+                // limit. After any other error, keep it so that it resumes.
                 let is_final = interrupted.reason.word == ReasonWord::BufferFull;
                 self.comparison = Some(comparison).filter(|_| !is_final);
                 self.show(
@@ -145,7 +150,8 @@ impl Sync {
             self.show(shortcoming);
         }
         let repaired = comparison.into_repaired();
-        // A repair can overtake a newer live message, so compare the repaired topics once more.
+        // Compare the corrected topics once more, because a correction may have overwritten a newer
+        // retained message that was published meanwhile.
         if !repaired.is_empty() && !std::mem::replace(&mut self.is_check, true) {
             let (link, topics) = (&self.context.link.name, repaired.len());
             tracing::info!(link, topics, "cluster_link_retained_synced");
@@ -209,8 +215,8 @@ fn up_since(context: &LinkContext) -> Option<SystemTime> {
     (timed.state == Phase::Online && context.is_runner() && has_stamps()).then_some(timed.since)
 }
 
-/// Whether the link has a backlog, in which case the remote's retained values may be about to
-/// change.
+/// Whether the link's buffer has messages that have waited for a while. They may still change the
+/// remote's retained messages once they are sent.
 fn has_backlog(context: &LinkContext) -> bool {
     context.state.buffer_stats().and_then(|stats| stats.oldest_at_ms).is_some_and(is_late)
 }
@@ -225,7 +231,8 @@ fn crossed(context: &LinkContext, topic: &str, direction: Direction) {
     }
 }
 
-/// Records that an MQTT link has sent `record`, whose topic is in the remote's namespace.
+/// Notes for retained sync that an MQTT link has sent `record`, if it is retained. Its topic is as
+/// the remote sees it, with the link's prefixes applied.
 pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
     if record.retain
         && let Some(topic) = context.link.prefixes.inward(&record.topic, None)
@@ -234,12 +241,13 @@ pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
     }
 }
 
-/// Records that an MQTT link has received `record`, whose topic is in the local namespace.
+/// Notes for retained sync that an MQTT link has received `record`, if it is retained. Its topic
+/// has already been mapped to the local one.
 pub(crate) fn received(context: &LinkContext, record: &MessageRecord) {
     if record.retain && context.link.syncs_retained {
         crossed(context, &record.topic, Direction::In);
-        // A delayed write may be stale, since a hub forwards it even if it has a newer value.
-        // Schedule the topic for comparison.
+        // If the retained message arrived late, schedule its topic for comparison with the remote.
+        // It may be stale, because a hub forwards it even if the hub has a newer one.
         if Trail::of(record).and_then(|trail| trail.written_ms).is_some_and(is_late) {
             context.state.doubts.lock().suspect_topic(record.topic.clone());
         }

@@ -19,8 +19,8 @@ pub struct History {
 /// confirmed record of the other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The latest epoch whose start the copy has reached; 0 if the origin of its records is
-    /// unknown.
+    /// The latest epoch that began at or before the end of this copy; 0 if it is unknown which
+    /// epoch wrote the copy's records.
     pub epoch: u64,
     /// The number of the copy's last record, plus one.
     pub next: u64,
@@ -67,7 +67,8 @@ impl History {
     /// `served`.
     #[must_use]
     pub fn resume(&self, own: Range<u64>, primary: &Self, served: Range<u64>) -> Resume {
-        // Within an epoch a journal only grows, so a shorter journal indicates a stale handshake.
+        // Refuse a handshake with an older epoch, or with the same epoch and a shorter journal. It
+        // is stale, because a journal only grows within an epoch.
         if (primary.epoch(), served.end) < (self.epoch(), own.end) {
             return Resume::Refuse;
         }
@@ -115,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn copy_without_history_or_too_far_behind_is_reset() {
+    fn mirror_without_epoch_history_or_too_far_behind_discards_its_journal() {
         let primary = history(&[(1, 0)]);
         assert_eq!(primary.resume(0..10, &primary, 11..20), Resume::Reset(11));
         assert_eq!(History::default().resume(0..15, &primary, 11..20), Resume::Reset(11));
     }
 
     #[test]
-    fn epoch_counts_only_once_its_first_record_is_reached_and_cannot_restart() {
+    fn copy_is_in_an_epoch_only_after_reaching_its_start_and_no_epoch_begins_twice() {
         let known = history(&[(1, 0), (2, 8)]);
         assert_eq!([7, 8].map(|next| known.position(next).epoch), [1, 2]);
         assert_eq!(known.begin(3, 7), Some(history(&[(1, 0), (3, 7)])));

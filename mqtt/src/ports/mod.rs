@@ -46,7 +46,8 @@ pub enum ProposeError {
     /// No leader or no majority within the time allowed (CONNACK 0x88, SUBACK 0x80).
     #[error("the cluster has no quorum")]
     NoQuorum,
-    /// The leader was lost before it replied, so the change may or may not be committed (0x80).
+    /// The leader was lost before it replied, so the change may or may not be committed. The client
+    /// gets reason code 0x80.
     #[error("the leader was lost before it answered; it is unknown whether the change was made")]
     Open,
     /// Committed, but not applied in time by all nodes that must see it.
@@ -66,7 +67,8 @@ pub enum ProposeError {
     Stopping,
 }
 
-/// A guard that unblocks a waiting task when it is dropped.
+/// A guard that keeps another task waiting for as long as it exists. Dropping it lets that task
+/// continue.
 pub type Waiter = Box<dyn Send>;
 
 /// Proposes changes to the replicated state.
@@ -85,8 +87,9 @@ pub trait Propose: Directory + Send + Sync + 'static {
     /// Whether this node is certainly the only member, and has applied all committed entries.
     fn is_alone(&self) -> bool;
 
-    /// `None` if the cluster needs all routes of this node. Otherwise the routes of non-persistent
-    /// sessions may be withheld until the returned future completes.
+    /// Returns `None` if all routes of this node must be in the replicated state. Otherwise the
+    /// broker need not propose the routes of non-persistent sessions until the returned future
+    /// completes.
     fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
         None
     }
@@ -101,10 +104,12 @@ pub trait Routes: Send + Sync + 'static {
     fn reader(&self) -> Box<dyn RoutesReader>;
 }
 
-/// Looks up routes without locks. [`ViewReader`] implements it; the wiring adds the lease check.
+/// Looks up routes without locks. [`ViewReader`] implements it; the node's implementation also
+/// checks the lease.
 pub trait RoutesReader: Send {
     /// Fills `into` with all destinations of `topic`; the caller skips this node if it is listed.
-    /// Returns false if the view is no longer available, so nothing may be acknowledged.
+    /// Returns false if the view of routes is no longer available, in which case the caller must
+    /// not acknowledge the publish.
     fn targets(&mut self, topic: &TopicName, into: &mut Targets) -> bool;
 
     /// Whether this node holds a lease, so that its view of routes is known to be complete
@@ -128,7 +133,6 @@ impl RoutesReader for ViewReader {
 /// A message for another node.
 #[derive(Debug, Clone)]
 pub struct Forward {
-    /// The message.
     pub message: Arc<Message>,
     /// The other messages of the burst that `message` starts, if any. Each has its own outcome.
     pub rest: BurstWriter,
@@ -138,13 +142,14 @@ pub struct Forward {
     pub groups: Vec<(Arc<str>, Arc<str>)>,
     /// The hash of the publisher's client ID. Order is kept within a lane.
     pub lane: u64,
-    /// Whether other nodes have group members too. If so, and the target node is unreachable before
-    /// the message is sent, the message is refused with [`UNREACHABLE`] instead of being queued.
+    /// Whether nodes other than the target also have members of the shared groups. If so, and the
+    /// target node is unreachable before the message is sent, the message is refused with
+    /// [`UNREACHABLE`] instead of being queued.
     pub elsewhere: bool,
 }
 
 impl Forward {
-    /// A message for members of these groups only.
+    /// Creates a message that is delivered only to members of the given shared groups.
     #[must_use]
     pub fn to_groups(
         message: Arc<Message>,
@@ -155,7 +160,7 @@ impl Forward {
         Self { message, rest: BurstWriter::default(), plain: false, groups, lane, elsewhere }
     }
 
-    /// A message for plain subscribers only.
+    /// Creates a message that is delivered only to non-shared subscriptions.
     pub(crate) fn plain(message: Arc<Message>, lane: u64) -> Self {
         Self { plain: true, ..Self::to_groups(message, Vec::new(), lane, false) }
     }
@@ -169,8 +174,8 @@ pub struct PeerMessage {
     pub record: Bytes,
     /// The other messages of the burst that `record` starts, if any. Each has its own outcome.
     pub rest: Option<Box<BurstRest>>,
-    /// Whether the peer resends the message after a refusal, so that some sessions may already have
-    /// it: see [`Message::repeated`].
+    /// Whether the peer is sending the message again after this node refused it, so that some
+    /// sessions may already have it: see [`Message::repeated`].
     pub is_repeated: bool,
     /// Whether to deliver to plain subscribers, as in [`Forward`].
     pub plain: bool,
@@ -191,7 +196,7 @@ impl PeerMessage {
         1 + self.rest.as_ref().map_or(0, |rest| rest.count as usize)
     }
 
-    /// Encodes a message for plain subscribers. `None` if it is too large for a record.
+    /// Encodes a message for non-shared subscriptions. `None` if it is too large to be encoded.
     #[must_use]
     pub fn plain(message: &Message, lane: u64) -> Option<Self> {
         let mut record = Vec::new();
@@ -219,10 +224,12 @@ pub trait Pipe: Send {
     /// Writes as many bytes as fit, and returns their number.
     fn try_write(&mut self, bytes: &[u8]) -> std::io::Result<usize>;
 
-    /// Reports progress on the client's TCP connection, which the other end cannot observe itself.
+    /// Tells the node at the other end of the pipe that data is still moving on the client's TCP
+    /// connection, which that node cannot observe itself.
     fn report_progress(&self) {}
 
-    /// The total bytes received, whether read or not, and the number of progress reports received.
+    /// Returns the total bytes that have arrived on the pipe, read or not, and how often the other
+    /// end has called `report_progress`.
     fn arrivals(&self) -> (u64, u64) {
         (0, 0)
     }
@@ -230,34 +237,37 @@ pub trait Pipe: Send {
 
 /// The connections to the other nodes of the cluster.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a batch to one node. `done` is called once its sessions or a spool hold the messages.
+    /// Sends a batch of messages to one node. `done` is called once the messages are held by that
+    /// node's sessions or by a spool.
     fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
 
-    /// The home of a client's session, if it is another home that accepts relayed connections.
+    /// Returns the home of the client's session if it is not this node's home, and the client's
+    /// connection can be relayed to it.
     fn node_of(&self, _client_id: &str) -> Option<NodeId> {
         None
     }
 
-    /// Whether a home has copies. If so, its sessions never leave it; clients wait for its primary.
+    /// Whether a home is replicated to mirrors. If so, its sessions are never handed over to
+    /// another home, and their clients must wait until its primary is available.
     fn is_replicated(&self, _home: NodeId) -> bool {
         false
     }
 
-    /// Relays a client to a node, which passes the handshake to `BrokerHandle::accept_relayed`.
+    /// Opens a pipe that relays a client to a node. That node passes the greeting bytes to
+    /// `BrokerHandle::accept_relayed`.
     fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
     }
 
-    /// Waits until the wills of the client's connections before `epoch` are published. Returns
-    /// those that their nodes cannot publish, oldest first. The caller must publish them before any
-    /// message of the new connection.
+    /// Waits until the wills of the client's connections before `epoch` are published. Returns the
+    /// wills that the nodes of those connections cannot publish, oldest first. The caller must
+    /// publish them before any message of the new connection.
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>>;
 }
 
 /// A message to send over links.
 #[derive(Debug, Clone)]
 pub struct LinkForward {
-    /// The message.
     pub message: Arc<Message>,
     /// Names of the links that each get a copy; rarely more than one.
     pub links: SmallVec<[Arc<str>; 1]>,
@@ -265,7 +275,8 @@ pub struct LinkForward {
     pub lane: u64,
 }
 
-/// The outbound link buffers. They take only local messages (W-30) and those from transit links.
+/// The outbound link buffers. They take only messages published in this cluster (W-30), and
+/// messages received over a transit link, which is one whose messages may be forwarded again.
 pub trait LinkOut: Send + Sync + 'static {
     /// Appends a batch. `done` is called once it is buffered, without waiting for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
@@ -280,8 +291,9 @@ pub trait LinkOut: Send + Sync + 'static {
     ) {
     }
 
-    /// Waits until the remotes know these subscriptions (true) or a timeout passes (false). `None`
-    /// if no link covers any of them. `session` is the client ID, for a persistent session.
+    /// Returns a future that yields true once the remotes know these subscriptions, or false after
+    /// a timeout. Returns `None` if no link carries any of their topics. `session` is the client ID
+    /// if the session is persistent.
     fn announced(
         &self,
         _session: Option<&str>,
@@ -329,7 +341,8 @@ pub struct LinkClient {
     pub cert_cn: Option<Arc<str>>,
     /// The client's network address.
     pub peer: Option<SocketAddr>,
-    /// The lane for [`BrokerHandle::publish_in`] that keeps its messages on its own worker thread.
+    /// The lane to pass to [`BrokerHandle::publish_in`] so that the messages received from this
+    /// client are published on the worker that owns its connection.
     ///
     /// [`BrokerHandle::publish_in`]: crate::BrokerHandle::publish_in
     pub lane: u64,
@@ -346,7 +359,8 @@ pub enum ControlKind {
     Site,
 }
 
-/// A PUBLISH under `$LINK/cluster/route|msg|site/…`, which is authorised but not routed (W-1).
+/// A PUBLISH under `$LINK/cluster/route|msg|site/…`. The broker authorizes it and passes it to the
+/// link code instead of routing it to subscribers (W-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPublish {
     /// The kind of control topic.
@@ -366,12 +380,13 @@ pub struct ControlPublish {
 /// An MQTT 5.0 user property: name and value.
 pub type UserProperty = (&'static str, String);
 
-/// The extensions that CONNACK offers to a link's connection.
+/// The link protocol extensions that the broker announces in the CONNACK of a link's connection.
 #[derive(Debug, Clone)]
 pub struct LinkOffer {
     /// The user properties to add to the CONNACK.
     pub properties: Vec<UserProperty>,
-    /// Receive Maximum. A long-distance link needs more messages in flight than an application.
+    /// The Receive Maximum for the CONNACK. A long-distance link needs more messages in flight than
+    /// an ordinary client.
     pub receive_max: u16,
 }
 
@@ -386,10 +401,11 @@ pub enum Verdict {
     Disconnect(ReasonCode),
 }
 
-/// The receiver of intercepted link control publishes.
+/// Handles the publishes that remotes send to the link control topics under `$LINK/cluster/`.
 pub trait LinkIn: Send + Sync + 'static {
-    /// Handles one connection's control publishes from one tick, in order, with one verdict each.
-    /// Called on the worker's thread, and may call `done` immediately.
+    /// Handles the link control publishes that one connection sent in one tick, in order, and
+    /// passes one verdict per publish to `done`. Called on the worker's thread, and may call `done`
+    /// immediately.
     fn receive(
         &self,
         client: Arc<LinkClient>,
@@ -397,7 +413,7 @@ pub trait LinkIn: Send + Sync + 'static {
         done: Done<Vec<Verdict>>,
     );
 
-    /// Reports that a connection has ended, which invalidates its link handshake.
+    /// Reports that a connection has ended, so any link handshake made on it is no longer valid.
     fn closed(&self, connection: u64);
 
     /// The protocol extensions to offer in CONNACK, if the client is a link.
@@ -449,7 +465,7 @@ pub struct Ports {
     pub authenticate: Arc<dyn Authenticate>,
     /// Authorizes publishes and subscriptions.
     pub authorize: Arc<dyn Authorize>,
-    /// Retained messages.
+    /// Looks up the stored retained messages.
     pub retained: Arc<dyn RetainedSource>,
 }
 

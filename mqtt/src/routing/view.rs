@@ -81,10 +81,10 @@ impl Absorb<ViewOp> for View {
     }
 }
 
-/// The write handle of the worker view.
+/// The write handle of the table that maps topics to subscribing workers.
 pub(crate) struct ViewWriter(WriteHandle<View, ViewOp>);
 
-/// One thread's read handle of the worker view.
+/// One thread's read handle of the table that maps topics to subscribing workers.
 pub(crate) struct ViewReader(ReadHandle<View>);
 
 /// Creates an empty view, and returns its writer and a factory for readers.
@@ -99,21 +99,23 @@ impl ViewWriter {
         self.0.append(op);
     }
 
-    /// The workers with plain subscribers of exactly this filter, ignoring unpublished changes.
+    /// The workers with non-shared subscribers of exactly this filter. Ignores changes that
+    /// `publish` has not yet made visible.
     pub(crate) fn workers_of(&self, filter: &TopicFilter) -> Workers {
         let view = self.0.enter();
         view.and_then(|view| view.plain.get(filter).copied()).unwrap_or_default()
     }
 
-    /// Calls `each` for every filter with plain subscribers, ignoring unpublished changes.
+    /// Calls `each` for every filter with non-shared subscribers. Ignores changes that `publish`
+    /// has not yet made visible.
     pub(crate) fn for_each_plain(&self, mut each: impl FnMut(&TopicFilter, Workers)) {
         if let Some(view) = self.0.enter() {
             view.plain.iter().for_each(|(filter, workers)| each(filter, *workers));
         }
     }
 
-    /// Makes all appended changes visible. Waits until readers have left the old copy, which takes
-    /// at most one topic match.
+    /// Makes all pending changes visible to readers. Waits until no reader uses the outdated one of
+    /// the table's two copies, which takes at most one topic lookup.
     pub(crate) fn publish(&mut self) {
         if self.0.has_pending_operations() {
             self.0.publish();

@@ -26,9 +26,10 @@ pub(super) enum Change {
     Replace { client_id: Arc<str>, ops: Vec<JournalOp> },
     /// The session has ended.
     Forget { client_id: Arc<str> },
-    /// A batch was appended to a link buffer.
+    /// A batch of messages was appended to a link buffer.
     LinkBatch(Box<LinkBatch>),
-    /// The link batches with end positions in this range are no longer needed.
+    /// The journaled batches of link messages whose end positions are in `ends` are no longer
+    /// needed for recovery.
     LinkDone { run: u64, ends: RangeInclusive<u64> },
 }
 
@@ -112,7 +113,8 @@ impl Records {
     }
 }
 
-/// The store's acknowledgement of all batches of a worker up to `batch`.
+/// The session store's report to a worker that all its batches of journal changes up to number
+/// `batch` have been processed.
 pub(crate) struct Stored {
     pub(crate) batch: u64,
     /// If the write failed, the sessions whose changes are missing from the journal.

@@ -47,12 +47,12 @@ impl FoundSession {
 /// A session snapshot of several records whose last part has not been read yet.
 struct Unfinished {
     client_id: Arc<str>,
-    /// The record number that the next part must have.
+    /// The journal record number that the snapshot's next part must have.
     next: u64,
     parts: Vec<(u64, Vec<JournalOp>)>,
 }
 
-/// How a session has changed since it was last rebuilt.
+/// How a session's journal state has changed since the session was last rebuilt in memory from it.
 pub(super) enum Changed {
     /// Only the session's queue has changed, by these ops.
     Queue(Vec<JournalOp>),
@@ -71,9 +71,11 @@ pub(super) struct SharedIndex {
 pub(super) struct Recovery {
     pub(super) index: Index,
     pub(super) sessions: HashMap<Arc<str>, FoundSession>,
-    /// Sessions changed since the last rebuild; `None` until the first rebuild.
+    /// The sessions whose journal state changed since the sessions were last rebuilt in memory from
+    /// it; `None` until the first rebuild.
     pub(super) changed: Option<HashMap<Arc<str>, Changed>>,
-    /// A store has taken over the journal for writing, so there is nothing left to read.
+    /// Whether a session store has taken over the journal for writing, so there is nothing left to
+    /// read.
     pub(super) is_finished: bool,
     /// The records in `first..next` have been read.
     first: u64,
@@ -98,7 +100,7 @@ impl Recovery {
         for item in log.iter_from(self.next).take(limit) {
             let (sequence, bytes) = item?;
             self.skip_to(sequence, shared);
-            // An empty record is a placeholder that `spanmq repair` left for a damaged one.
+            // Skip empty records: `spanmq repair` leaves them as placeholders for damaged ones.
             if !bytes.is_empty() {
                 let read = record::decode(&bytes, now, now_ms)
                     .map_err(|source| StoreError::Record { sequence, source })?;
@@ -113,8 +115,8 @@ impl Recovery {
         Ok(self.next >= end)
     }
 
-    /// Starts over if records were purged before they were read, as they may have undone any
-    /// earlier state.
+    /// Discards the recovered state and restarts at record `first` if unread records before it were
+    /// purged, because they may have changed any of that state.
     fn skip_to(&mut self, first: u64, shared: &SharedIndex) {
         if first <= self.next {
             return;
@@ -183,8 +185,8 @@ impl Recovery {
         let mut parts = match (part.is_first, begun) {
             (true, _) => Vec::new(),
             (false, Some(begun)) => begun.parts,
-            // A mirror's copy may start in the middle of a snapshot; the earlier parts are not
-            // needed.
+            // Accept a snapshot without its first parts at the very start of the journal: a
+            // mirror's copy may begin there, and does not need the earlier parts.
             (false, None) if sequence == self.first => Vec::new(),
             // The first part of this snapshot was lost to damage, so ignore the rest.
             (false, None) => return,

@@ -18,7 +18,8 @@ use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::{Client, LinkForward, LinkOut, Ports};
 
-/// The topics that a link lists in order to receive client events.
+/// The pseudo-topics that a link's configuration lists in order to forward client connect and
+/// disconnect events.
 const CONNECTED: &str = "$events/client_connected";
 pub(crate) const DISCONNECTED: &str = "$events/client_disconnected";
 
@@ -81,7 +82,8 @@ impl Worker {
         }
     }
 
-    /// The topic of an event, if it has a subscriber anywhere. This avoids building unused JSON.
+    /// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so
+    /// that the caller can skip building the JSON.
     fn subscribed_topic(&mut self, client: &Client, event: &str) -> Option<TopicName> {
         let topic = topic(&self.shared.ports.identity.name, &client.client_id, event)?;
         let targets = &mut self.scratch.targets;

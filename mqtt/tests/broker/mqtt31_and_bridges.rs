@@ -155,12 +155,12 @@ fn mqtt_5_bridge_gets_no_implicit_no_local() {
 }
 
 #[test]
-fn bridge_is_admitted_even_if_it_may_not_publish_its_state() {
+fn bridge_is_admitted_even_if_it_may_not_publish_its_connection_state() {
     for (user, is_allowed) in [("somebody", false), ("bridge", true)] {
         let broker = TestBroker::with(|config| {
             config.deny_action = DenyAction::Disconnect;
-            // The bridge's state messages are retained, and it must be admitted even if retain is
-            // disabled.
+            // In the denied case, also disable retain. The bridge must still be admitted, although
+            // its connection state messages are retained.
             config.rules.retain = is_allowed;
         });
         let mut watcher = client::v3(broker.address(), "watcher");

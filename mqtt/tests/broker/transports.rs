@@ -412,7 +412,8 @@ fn tls_handshake_has_its_own_timeout() {
         TlsConfig { handshake_timeout: Duration::from_millis(200), ..authority.write(dir.path()) };
     let broker = TestBroker::with(|config| {
         config.listeners = vec![listener("tls", Transport::Tls(tls))];
-        // Long enough that only the handshake timeout can close the connection during the test.
+        // Make the CONNECT timeout so long that only the TLS handshake timeout can close the
+        // connection.
         config.listeners[0].connect_timeout = Duration::from_secs(60);
     });
     let mut stalled = client::dial(broker.address(), V5);

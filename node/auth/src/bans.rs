@@ -29,7 +29,8 @@ pub(crate) struct Bans {
     /// Bans that have not yet been checked against the open connections.
     new: Mutex<BanList>,
     has_changed: Notify,
-    /// Keeps two updates from applying an older state after a newer one.
+    /// Held during an update of the bans, so that concurrent updates cannot apply an older state
+    /// after a newer one.
     updating: Mutex<()>,
     flapping: Option<(Mutex<Flapping>, FlappingDetect)>,
     flapping_detected: AtomicU64,
@@ -173,7 +174,8 @@ impl Bans {
             until_s: Some(now_s().saturating_add(settings.ban_time.as_secs() + 1)),
         };
         let command = stored::add(&raft.state(), &ban, now_s());
-        // Without a quorum, only this node refuses the client, until its flapping window ends.
+        // Propose the ban for the whole cluster. If that fails, only this node refuses the client,
+        // until the time window in which its connects are counted ends.
         if raft.propose(Vec::from_iter(command)).await.is_ok() {
             tracing::warn!(?client_id, reason = ban.reason, "a flapping client is banned");
             self.flapping_detected.fetch_add(1, Ordering::Relaxed);

@@ -15,7 +15,8 @@ pub fn from_environment() -> anyhow::Result<Option<Invitation>> {
     let token = match value.trim().strip_prefix("file://") {
         Some(path) => spanmq_text::read(std::path::Path::new(path))
             .with_context(|| format!("{VARIABLE}: {path} cannot be read"))?,
-        // Compose files pass on unset variables as empty ones.
+        // Treat an empty variable as unset, because Docker Compose passes unset variables on as
+        // empty.
         None if value.trim().is_empty() => return Ok(None),
         None => value.into_owned(),
     };

@@ -64,7 +64,7 @@ pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<boo
     let mut ui = Ui::open(args.plain, &sender)?;
     end_on_signal(sender.clone())?;
     let ledger = Arc::new(Mutex::new(Ledger::default()));
-    // Dropped before the UI, so that the nodes are stopped before the terminal is restored.
+    // Drop the controller before the UI, so that the nodes stop before the terminal is restored.
     let controller = Controller::start(args.rate, ledger.clone(), sender.clone())?;
     let seconds = args.seconds.or(args.chaos.then_some(CHAOS_SECONDS));
     let mut show = EventLoop {
@@ -156,7 +156,8 @@ impl EventLoop {
         self.model.handle(now, Event::Counted(numbers, latencies));
     }
 
-    /// The command that is due at this time: the end of the demo, or the next chaos step.
+    /// Returns the command that is due now, if any: ending the demo, or the next fault of
+    /// `--chaos`.
     fn due(&mut self) -> Option<Command> {
         if self.model.phase != Phase::Running {
             return None;

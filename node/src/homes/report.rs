@@ -182,7 +182,8 @@ impl Homes {
         }
     }
 
-    /// Whether a home is about to go back to its own node.
+    /// Whether a home is about to move back to the node that it belongs to, from the node that is
+    /// its primary now.
     async fn is_returning(&self, home: &Home) -> bool {
         home.server != home.id
             && home.is_on(home.id)

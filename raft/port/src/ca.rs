@@ -149,8 +149,8 @@ impl ClusterCa {
         self.token_with(expires_unix_s, rand::random())
     }
 
-    /// Derives the token with this expiry and serial number. Its secret depends on the CA key, so
-    /// only a member can have issued it.
+    /// Derives the join token with this expiry and serial number. The token's secret depends on the
+    /// CA key, so only a member can have issued it.
     pub(crate) fn token_with(&self, expires_unix_s: u64, serial: u32) -> JoinToken {
         let mut message = expires_unix_s.to_be_bytes().to_vec();
         message.extend(serial.to_be_bytes());
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn token_verifies_only_with_the_issuing_ca() {
+    fn join_token_verifies_only_with_the_issuing_ca() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let copy =
             ClusterCa::from_pem(ca.certificate_pem().to_owned(), ca.key_pem().to_owned()).unwrap();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_or_overlong_names_and_names_with_unsafe_characters_are_refused() {
+    fn ca_refuses_cluster_names_that_are_empty_too_long_or_have_unsafe_characters() {
         for name in ["", "a b", "x\n", "n1,O=evil", &"n".repeat(65)] {
             assert!(matches!(ClusterCa::create(name, now()), Err(CaError::BadName { .. })));
         }

@@ -99,7 +99,7 @@ struct Responder {
 impl Responder {
     async fn send(&self, id: u64, answer: Result<Bytes, RequestError>) {
         let (queue, frame, cost) = self.route(id, answer);
-        // If the connection has closed, nobody is waiting for the response.
+        // Ignore a failure: the connection has closed, so nobody is waiting for the response.
         drop(queue.push(frame, cost).await);
     }
 

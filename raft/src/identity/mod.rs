@@ -97,9 +97,9 @@ impl Identity {
         self.current.lock().incarnation
     }
 
-    /// Raises this run's incarnation above `announced`, the highest that the cluster knows, because
-    /// another copy of the data directory may have run. Passes the final incarnation to `publish`.
-    /// Only the first call has an effect.
+    /// Raises this run's incarnation above `announced`, the highest incarnation of this node that
+    /// the cluster knows, because a node may have run from another copy of the data directory.
+    /// Passes the final incarnation to `publish`. Only the first call has an effect.
     pub(crate) async fn finalize_incarnation(
         &self,
         announced: impl FnOnce() -> u64,
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_bootstrap_is_stored() {
+    fn identity_keeps_the_first_cluster_id_and_ignores_a_second_bootstrap() {
         let temp = tempfile::tempdir().unwrap();
         let identity = Identity::open(temp.path(), "n1@a", "east").unwrap();
         assert!(identity.bootstrap([1; 16], "east").unwrap());
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn restored_directory_raises_its_incarnation_once() {
+    async fn node_restored_from_backup_raises_its_incarnation_above_the_known_one_once() {
         let temp = tempfile::tempdir().unwrap();
         let identity = Identity::open(temp.path(), "n1@a", "east").unwrap();
         assert!(!identity.is_incarnation_final());

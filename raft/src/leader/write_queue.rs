@@ -1,4 +1,5 @@
-//! The queue of batches waiting for the leader's log. `group_commit` writes them.
+//! The queue of command batches that wait to be appended to the leader's Raft log. `group_commit`
+//! appends them.
 
 use spanmq_state::{Applied, Batch};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -29,8 +30,9 @@ impl WriteQueue {
         Self { sender, receiver: Mutex::new(receiver) }
     }
 
-    /// Queues a batch; batches enter the log in queue order. `shares` means that the batch is
-    /// numbered and that all members can apply several numbered batches from one entry.
+    /// Queues a batch of commands; batches enter the log in queue order. `shares` allows the batch
+    /// to share a log entry with others. Set it only if the batch starts with `Command::Numbered`
+    /// and all members can apply several such batches from one entry.
     pub(super) fn write(&self, batch: Batch, shares: bool) -> Written {
         let (reply, written) = oneshot::channel();
         // The send cannot fail, because `self` owns the receiver.

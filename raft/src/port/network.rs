@@ -64,7 +64,8 @@ impl Network {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        // Look up the peer each time, because an address change replaces it in the pool.
+        // Look up the peer for each request, because its entry in the connection pool is replaced
+        // when its address changes.
         let Some(peer) = self.pool.get(PortNodeId(self.target)) else {
             let error = AnyError::error("the node is not among the peers");
             return Err(Unreachable::new(&error).into());
@@ -74,9 +75,9 @@ impl Network {
         codec::decode(&answer).map_err(|error| NetworkError::new(&error).into())
     }
 
-    /// Sends a heartbeat on the query connection, bypassing an unanswered append. Skipped while the
-    /// Raft connection is down: a leader that cannot replicate must not stop the member from
-    /// electing another.
+    /// Sends a heartbeat on the connection for queries, so that it does not wait behind an
+    /// unanswered append on the Raft connection. Skipped while the Raft connection is down: a
+    /// leader that cannot replicate must not stop the member from electing another.
     fn heartbeat_past_append(&self, vote: Vote) {
         let peer = self.pool.get(PortNodeId(self.target));
         if let Some(peer) = peer.filter(|peer| peer.state().borrow().is_up()) {
@@ -103,7 +104,7 @@ fn heartbeat(vote: Vote) -> Bytes {
 async fn heartbeats_past_snapshot(peer: &Peer, vote: Vote, pause: Duration) -> Infallible {
     loop {
         tokio::time::sleep(pause).await;
-        // Ignore the result: the transfer itself reports a dead member or a higher term.
+        // Ignore the result: the snapshot transfer itself reports a dead member or a higher term.
         drop(peer.raft(kinds::APPEND, heartbeat(vote), pause).await);
     }
 }

@@ -124,7 +124,8 @@ impl SnapshotReceiver {
         if part.offset != receiving.received || end > receiving.total {
             return Err(out_of_place());
         }
-        // Writing half a megabyte to the page cache is too quick to need `spawn_blocking`.
+        // Write on this thread instead of using `spawn_blocking`, because half a megabyte goes into
+        // the page cache quickly.
         let written = block_in_place(|| receiving.file.write_all(&part.data));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;

@@ -35,7 +35,8 @@ pub(crate) enum LeaderRequest {
         index: u64,
         without: NodeId,
     },
-    /// A member reports its address. The member may have been removed by the time this arrives.
+    /// A member reports its current address to the leader. The sender may have been removed from
+    /// the cluster by the time this arrives.
     Move(JoinRequest),
 }
 
@@ -56,8 +57,8 @@ impl LeaderRequest {
     fn is_retryable(&self) -> bool {
         match self {
             Self::Propose(batch) => matches!(batch.commands.first(), Some(Command::Numbered(_))),
-            // On a retry the new leader would transfer leadership again, possibly back to this
-            // node.
+            // Never retry a leadership transfer without a target: the new leader would transfer
+            // leadership again, possibly back to this node.
             Self::Transfer { to: None } => false,
             _ => true,
         }

@@ -65,8 +65,8 @@ pub(crate) fn endpoints(table: &mut Table) {
     document(table);
 }
 
-/// Registers the endpoints that EMQX does not have. They shadow links named `test` or `explain`,
-/// which remain reachable through the EMQX path.
+/// Registers the endpoints that EMQX does not have. Their paths hide links named `test` or
+/// `explain`, which remain reachable at `/cluster/links/link/{name}`.
 fn extensions(table: &mut Table) {
     table.get(
         "/cluster/links/explain",

@@ -42,8 +42,8 @@ pub(super) fn one_client_id_on_both_sides(grid: &Grid) -> anyhow::Result<()> {
     old.subscribe("twin", 1)?;
     let cut = |hop| matches!(hop, Hop::Peer { from, to } if from == alone || to == alone);
     grid.apply(0, Fault::partition(), cut);
-    // The majority side lets the client take over the session once it detects that the node is
-    // gone.
+    // Retry connecting on the majority side, which allows the takeover only once it detects that
+    // the isolated node is gone.
     let moved = within(SETTLE, || Client::connect(grid.mqtt_port(other), &twin));
     grid.lift(0);
     let _during_the_cut = moved?;

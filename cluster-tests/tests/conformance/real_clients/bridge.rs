@@ -108,8 +108,8 @@ fn messages_cross_a_mosquitto_bridge_once_at_every_qos() -> anyhow::Result<()> {
                     client.publish(&format!("{topic}/{version}"), one_way.as_bytes(), qos)?;
                 }
             }
-            // The end marker arrives after all earlier messages, including any echoed by the
-            // bridge.
+            // Publish an end marker for the subscribers to read up to. It arrives after all earlier
+            // messages, including any echoed by the bridge.
             client.publish(&end, b"end", 2)?;
         }
         for client in [&mut here, &mut there] {

@@ -38,7 +38,7 @@ impl Rig {
 }
 
 #[test]
-fn silent_remote_triggers_a_handshake_and_later_a_fault() {
+fn health_check_repeats_the_handshake_with_a_silent_remote_then_reports_a_fault() {
     let mut rig = Rig::new();
     rig.signs.heard = false;
     assert_eq!(rig.look(), Finding { ask: true, fault: None });
@@ -53,14 +53,15 @@ fn offline_link_reports_no_health_fault() {
     let mut rig = Rig::new();
     (rig.signs.heard, rig.signs.online) = (false, false);
     assert_eq!(rig.during(100, |answers| answers.forbidden += 1), (0, None));
-    // After our handshake is accepted, the remote gets the full grace period to connect back.
+    // After the remote accepts this cluster's handshake, it gets the full grace period to connect
+    // back.
     rig.signs.online = true;
     assert_eq!(rig.during(15, |_| {}), (0, None));
     assert_eq!(rig.during(1, |_| {}), (0, Some(Fault::Silent)));
 }
 
 #[test]
-fn messages_without_subscribers_trigger_a_handshake_but_no_fault() {
+fn steady_no_subscriber_acks_repeat_the_link_handshake_but_report_no_fault() {
     let mut rig = Rig::new();
     assert_eq!(rig.during(5, |answers| answers.unwanted += 1), (0, None));
     assert_eq!(rig.during(1, |answers| answers.unwanted += 1), (1, None));
@@ -68,7 +69,7 @@ fn messages_without_subscribers_trigger_a_handshake_but_no_fault() {
 }
 
 #[test]
-fn intermittent_subscribers_trigger_no_handshake() {
+fn no_subscriber_acks_mixed_with_deliveries_do_not_repeat_the_link_handshake() {
     let mut rig = Rig::new();
     for _ in 0..100 {
         assert_eq!(rig.during(4, |answers| answers.unwanted += 1), (0, None));
@@ -77,7 +78,7 @@ fn intermittent_subscribers_trigger_no_handshake() {
 }
 
 #[test]
-fn refusal_fault_clears_after_a_delivery_or_one_minute() {
+fn link_fault_for_unauthorized_messages_clears_after_a_delivery_or_one_minute() {
     let mut rig = Rig::new();
     assert_eq!(rig.during(1, |answers| answers.forbidden += 1), (1, None));
     assert_eq!(rig.during(5, |_| {}), (0, Some(Fault::Forbidden)));
@@ -88,7 +89,7 @@ fn refusal_fault_clears_after_a_delivery_or_one_minute() {
 }
 
 #[test]
-fn repeated_handshakes_back_off_until_a_different_problem_appears() {
+fn health_check_repeats_handshakes_less_often_until_a_different_problem_appears() {
     let mut rig = Rig::new();
     let unwanted = |answers: &mut AckCounts| answers.unwanted += 1;
     let (asked, fault) = rig.during(3_600, unwanted);
@@ -100,7 +101,7 @@ fn repeated_handshakes_back_off_until_a_different_problem_appears() {
 }
 
 #[test]
-fn counter_reset_triggers_no_handshake_or_fault() {
+fn health_check_ignores_a_reset_of_the_ack_counters() {
     let mut rig = Rig::new();
     rig.signs.answers = AckCounts { taken: 10, unwanted: 10, forbidden: 0 };
     rig.look();

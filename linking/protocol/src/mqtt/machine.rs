@@ -90,18 +90,21 @@ impl Session {
         Some((report, limitations))
     }
 
-    /// Queues the messages that a node offers. They are sent when the next event is handled.
+    /// Queues a batch of messages from one node's link buffer. They are sent to the remote when the
+    /// next event is handled.
     pub fn offer(&mut self, offer: Offer) -> Receipt {
         self.outbox.streams.offer(offer, matches!(self.state, State::Up(_)))
     }
 
-    /// Adds to `receipt` the send results that have arrived since the node's last receipt.
+    /// Adds to `receipt`, the response to `node`, the send results of that node's messages that
+    /// have not been reported to it yet.
     pub fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
         self.outbox.streams.collect(node, allowance, receipt);
     }
 
-    /// Requests filters for which a local client's SUBACK is being delayed; the next event
-    /// subscribes to them at the remote. Returns whether the SUBACK can be released.
+    /// Marks `filters` as wanted by a local client whose SUBACK is being delayed; the link
+    /// subscribes to them at the remote when it handles the next event. Returns true if the SUBACK
+    /// need not wait any longer.
     pub fn confirm(&mut self, now: Instant, filters: Vec<TopicFilter>) -> bool {
         let is_open = |filter: &TopicFilter| !self.subscriptions.pin(now, filter.clone());
         !matches!(self.state, State::Up(_)) || filters.into_iter().filter(is_open).count() == 0
@@ -122,8 +125,8 @@ impl Session {
             self.subscriptions.pump(now, &mut out);
             connection.is_ready |= self.subscriptions.is_in_sync();
             let is_stable = connection.has_answered && self.subscriptions.waiting_since().is_none();
-            // Send only once the subscriptions are in place, or replies to the backlog would be
-            // lost.
+            // Send queued messages only once the link has subscribed at the remote. Otherwise the
+            // replies that they trigger there would be lost.
             if connection.is_ready {
                 self.outbox.pump(now, &connection.remote, is_stable, &mut out);
             }
@@ -190,7 +193,8 @@ impl Session {
         self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing, out);
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
-            // Use a generic reason: these two advise on `$LINK/#`, which MQTT links do not use.
+            // Replace these two reasons with a generic one, because their advice to the operator is
+            // about `$LINK/#`, which MQTT links do not use.
             ReasonWord::AclDenied | ReasonWord::RemoteProtocolError => {
                 self.reason.word = ReasonWord::SessionEnded
             }

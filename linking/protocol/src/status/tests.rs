@@ -26,7 +26,7 @@ fn online() -> Option<NodeReport> {
 }
 
 #[test]
-fn pool_state_is_connected_only_if_all_its_connections_are_up() {
+fn connection_pool_counts_as_connected_only_if_all_its_connections_are_up() {
     assert_eq!(PoolState::of([C::Connected, C::Connected]), PoolState::Connected);
     assert_eq!(PoolState::of([C::Connected, C::Connecting]), PoolState::Connecting);
     assert_eq!(PoolState::of([C::Connecting, C::Connected]), PoolState::Connecting);
@@ -35,7 +35,7 @@ fn pool_state_is_connected_only_if_all_its_connections_are_up() {
 }
 
 #[test]
-fn node_state_maps_to_emqx_and_user_guide_status_values() {
+fn link_state_of_a_node_maps_to_the_status_value_of_each_api_dialect() {
     let disabled = NodeReport { enabled: false, ..report(PoolState::Connected, Phase::Disabled) };
     let table = [
         (report(PoolState::Connected, Phase::Online), "connected", "running"),
@@ -52,7 +52,7 @@ fn node_state_maps_to_emqx_and_user_guide_status_values() {
 }
 
 #[test]
-fn agreeing_nodes_set_the_cluster_status_and_are_sorted_by_name() {
+fn link_status_is_the_one_all_nodes_report_and_lists_the_nodes_by_name() {
     let status = roll_up(vec![node("n2", online()), node("n1", online())], Dialect::Emqx);
     assert_eq!(
         (status.status.as_str(), status.replication_status.as_str()),
@@ -140,7 +140,7 @@ fn metrics(routes: u64, matched: u64, rate: f64) -> LinkMetrics {
 }
 
 #[test]
-fn cluster_metrics_sum_messages_and_take_the_maximum_of_routes() {
+fn link_metrics_of_all_nodes_sum_message_counts_and_take_the_highest_route_count() {
     let nodes = [("n2", metrics(10, 5, 1.5)), ("n1", metrics(12, 7, 0.5))];
     let nodes = nodes.map(|(node, m)| NodeMetrics { node: node.into(), metrics: m, reason: None });
     let report = MetricsReport::of_nodes(nodes.to_vec());
@@ -160,7 +160,7 @@ fn cluster_metrics_sum_messages_and_take_the_maximum_of_routes() {
 }
 
 #[test]
-fn user_guide_metrics_format_adds_routers_and_routes_fields() {
+fn user_guide_api_dialect_also_reports_the_route_count_as_routers_and_routes() {
     let silent = Some(ReasonReport::unreachable());
     let nodes =
         vec![NodeMetrics { node: "n1".into(), metrics: metrics(10, 0, 0.0), reason: silent }];

@@ -73,7 +73,8 @@ impl Response {
         let status = self.status;
         let body = match status {
             204 => json!({ "result": "allow" }),
-            // 408 and 429 report overload, not an unknown client.
+            // A 4xx status leaves the decision to the next source, except 408 and 429. Those report
+            // overload and count as errors.
             400..500 if !matches!(status, 408 | 429) => json!({}),
             _ => self.object()?,
         };
@@ -85,14 +86,18 @@ impl Response {
         }
     }
 
+    /// Interprets the response to an authorization request.
+    ///
     /// # Errors
-    /// [`BadResponse`].
+    /// [`BadResponse`] if the status or the body is invalid.
     pub fn authorization(&self) -> Result<HttpDecision<()>, BadResponse> {
         self.verdict(|_| Ok(()))
     }
 
+    /// Interprets the response to an authentication request.
+    ///
     /// # Errors
-    /// [`BadResponse`].
+    /// [`BadResponse`] if the status or the body is invalid.
     pub fn authentication(&self) -> Result<HttpDecision<Accepted>, BadResponse> {
         self.verdict(|body| {
             let expires_at_ms = match &body["expire_at"] {

@@ -40,7 +40,7 @@ fn temporary_refusal_takes_priority_over_a_final_one() {
 }
 
 #[test]
-fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
+fn with_drop_oldest_a_full_queue_refuses_shared_group_delivery_but_not_a_publisher() {
     let full = Outcome::Refused(0x97.into());
     let mut tickets = Tickets::new(Overflow::DropOldest);
     for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)] {
@@ -55,7 +55,7 @@ fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
 }
 
 #[test]
-fn batch_is_answered_only_after_it_is_closed() {
+fn batch_outcomes_are_reported_only_after_the_batch_is_marked_complete() {
     let (reply, answered) = std::sync::mpsc::channel();
     let mut tickets = Tickets::new(Overflow::DropNewest);
     let batch = tickets.open_batch(2, Done::new(move |outcomes| reply.send(outcomes).unwrap()));

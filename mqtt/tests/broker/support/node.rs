@@ -34,7 +34,8 @@ pub struct OneNode {
     pub alone: std::sync::atomic::AtomicBool,
     /// If set, the next retained lookup fails once, as if the state were being updated.
     pub changing: std::sync::atomic::AtomicBool,
-    /// If set, large retained payloads count as being on disk, and their reads are sent here.
+    /// If set, large retained payloads count as being on disk, and each read of one is sent to this
+    /// channel as a closure for the test to run.
     pub disk: std::sync::OnceLock<std::sync::mpsc::Sender<Box<dyn FnOnce() + Send>>>,
     /// An injected failure: the next route update that reaches this step blocks until the channel's
     /// sender is dropped, and then fails.

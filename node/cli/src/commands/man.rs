@@ -1,4 +1,4 @@
-//! `spanmq man`.
+//! `spanmq man`, which writes the man pages.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

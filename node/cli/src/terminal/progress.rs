@@ -32,7 +32,7 @@ impl Progress {
         self.next = now + if self.terminal { TERMINAL_PERIOD } else { LOG_PERIOD };
         self.shown = true;
         let mut stderr = io::stderr().lock();
-        // A failed write to standard error cannot be reported anywhere.
+        // Ignore a failed write to standard error, because it cannot be reported anywhere.
         let _ = match self.terminal {
             true => write!(stderr, "\r\x1b[2K{}", text()).and_then(|()| stderr.flush()),
             false => writeln!(stderr, "{}", text()),

@@ -21,7 +21,8 @@ pub(super) struct PayloadFile {
 impl PayloadFile {
     /// Creates an empty database, replacing any file at `path`.
     pub(super) fn create(path: &Path) -> Result<Self, redb::Error> {
-        // Not truncated in place: in tests, a stopped node of this process may still have it open.
+        // Delete the old file instead of truncating it: in tests, a stopped node of this process
+        // may still have it open.
         let _ = std::fs::remove_file(path);
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;

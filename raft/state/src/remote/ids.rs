@@ -9,7 +9,8 @@ use crate::slots::SlotSet;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Ids {
-    /// A single route ID; `None` means that it equals the filter.
+    /// A single route ID and the remote actors that announced it. `None` means that the ID equals
+    /// the topic filter.
     One(Option<Arc<str>>, SlotSet),
     /// Several route IDs. This is a tree because a hostile remote may send two million IDs for one
     /// filter (K6).
@@ -35,7 +36,7 @@ impl Ids {
         }
     }
 
-    /// The route IDs with their actor slots, ordered by ID.
+    /// The route IDs in order, each with the set of remote actors that announced it.
     pub(crate) fn iter<'a>(
         &'a self,
         filter: &'a Arc<str>,

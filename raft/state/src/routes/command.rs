@@ -10,16 +10,16 @@ use crate::types::{Incarnation, NodeId};
 /// One change to the routes of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteChange {
-    /// The node has its first plain subscription to the filter.
+    /// The node has its first non-shared subscription to the filter.
     Add(Arc<str>),
-    /// The node lost its last plain subscription to the filter.
+    /// The node lost its last non-shared subscription to the filter.
     Remove(Arc<str>),
     /// Sets the node's member count in a shared group; 0 removes the route.
     Shared {
         group: Arc<str>,
         /// The filter without `$share/group/`.
         filter: Arc<str>,
-        /// Members on this node, as a [`crate::MemberCount`].
+        /// The node's number of members in the shared group, encoded as a [`crate::MemberCount`].
         members: u32,
     },
 }
@@ -37,9 +37,9 @@ pub enum RouteCommand {
         /// The changes, applied in order. Applying them again has no further effect.
         changes: Vec<RouteChange>,
     },
-    /// Removes the routes of a node whose lease has ended. Its batches are then refused with
-    /// [`RouteReply::NeedReplace`] until it resends its full set, so a returning node cannot be
-    /// missing routes (P5).
+    /// Removes the routes of a node whose lease has ended. Its incremental route changes are then
+    /// refused with [`RouteReply::NeedReplace`] until it resends all its routes, so none are
+    /// missing if the node returns (P5).
     NodeGone {
         /// The node whose routes are removed.
         node: NodeId,
@@ -52,7 +52,8 @@ pub enum RouteCommand {
     ReplaceNode {
         /// The node whose routes are replaced.
         node: NodeId,
-        /// The node's incarnation. From part 0 on, older incarnations are refused.
+        /// The node's incarnation. Once the first part is applied, route commands from older
+        /// incarnations are refused.
         incarnation: Incarnation,
         /// The part number, counting from 0. Part 0 restarts the replacement.
         part: u32,
@@ -64,8 +65,8 @@ pub enum RouteCommand {
 }
 
 impl RouteCommand {
-    /// Reduces shared-group counts to the plain total, for a cluster with older nodes that cannot
-    /// read offline counts.
+    /// Drops the number of offline members from each shared group's member count and keeps only the
+    /// total, for a cluster with older nodes that cannot read that number.
     pub fn omit_offline_counts(&mut self) {
         let (Self::RouteBatch { changes, .. } | Self::ReplaceNode { routes: changes, .. }) = self
         else {
@@ -94,7 +95,8 @@ pub enum RouteReply {
     /// The node's routes were removed by `NodeGone`, or this incarnation is not registered. It must
     /// send its full set first.
     NeedReplace,
-    /// A part of a replacement came out of order: start over with part 0.
+    /// A part of a `ReplaceNode` sequence arrived out of order. The node must resend all its
+    /// routes, starting with part 0.
     PartOutOfOrder {
         /// The part number that was expected.
         expected: u32,

@@ -31,13 +31,15 @@ pub struct Session {
     pub will: Option<Box<Will>>,
     /// A takeover that has been claimed but not completed.
     pub claim: Option<Box<PendingClaim>>,
-    /// Former owners that may still send their queued messages, oldest first.
+    /// Former owners of the session that may still have queued messages to pass to the current
+    /// owner, oldest first.
     pub orphans: Vec<Holder>,
     /// The subscriptions of a persistent session, sorted by filter.
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
-/// A takeover after its first step: claimed, but not yet installed.
+/// A takeover in progress: the new connection's claim is committed, but its node has not yet become
+/// the session's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingClaim {
     /// The claiming node and its epoch.
@@ -79,7 +81,7 @@ impl Session {
         Some(detached.saturating_add(u64::from(self.expiry_s) * 1000))
     }
 
-    /// Subscriptions of a persistent session, by filter.
+    /// The subscriptions of a persistent session, sorted by filter.
     #[must_use]
     pub fn subscriptions(&self) -> &[Subscription] {
         &self.subscriptions

@@ -38,7 +38,7 @@ fn patching_certificates_keeps_tls_enabled_and_other_secrets() {
 }
 
 #[test]
-fn null_removes_one_setting_or_a_whole_section() {
+fn null_in_a_patch_removes_one_setting_or_a_whole_section() {
     let stored = with_tls();
     let link = edited(&stored, json!({ "username": null, "ssl": { "password": null } }));
     assert_eq!((&link.username, &link.ssl.password), (&None, &None));

@@ -19,7 +19,7 @@ fn missing_required_fields_are_all_reported() {
 }
 
 #[test]
-fn unknown_fields_error_lists_unknown_and_unused_valid_fields() {
+fn error_for_unknown_fields_lists_them_and_the_valid_fields_that_were_not_given() {
     let shown = &violations(json!({ "foo": 1, "enable": true, "bar": 2 }))[0];
     assert_eq!(shown["path"], "root");
     assert_eq!(shown["reason"], "unknown_fields");
@@ -128,7 +128,7 @@ fn invalid_values_are_refused_with_emqx_error_texts() {
 }
 
 #[test]
-fn create_reports_an_invalid_name_without_an_error_path() {
+fn error_for_an_invalid_new_link_name_has_no_path_field() {
     for (name, start) in [
         ("", "Name cannot be empty string"),
         (&*"x".repeat(255), "Name length must be less than 255"),
@@ -154,7 +154,7 @@ fn link_named_after_the_local_cluster_is_refused() {
 }
 
 #[test]
-fn config_file_accepts_any_name_that_is_a_valid_topic_level() {
+fn config_file_accepts_any_link_name_that_is_a_valid_topic_level() {
     let parsed = |name: &str| parse_file(&body(json!({ "name": name })), CONTEXT);
     assert_eq!(parsed("cl.a").unwrap().name, "cl.a");
     for name in ["", "a/b", "a+", "#", "a\tb", &"x".repeat(255)] {
@@ -165,7 +165,7 @@ fn config_file_accepts_any_name_that_is_a_valid_topic_level() {
 }
 
 #[test]
-fn non_object_body_is_refused_at_the_root_path() {
+fn link_config_that_is_not_a_json_object_is_refused_with_error_path_root() {
     let errors = parse_create(&json!([]), CONTEXT).unwrap_err();
     let text = all_errors_text(&errors, PathBase::Create);
     let shown: Value = serde_json::from_str(&text).unwrap();
@@ -175,7 +175,7 @@ fn non_object_body_is_refused_at_the_root_path() {
 }
 
 #[test]
-fn post_reports_all_violations_and_put_the_first() {
+fn creating_a_link_reports_all_config_errors_but_updating_only_the_first() {
     let bad = body(json!({ "foo": 1, "pool_size": 0, "enable": "maybe" }));
     let errors = parse_create(&bad, CONTEXT).unwrap_err();
     let all: Value = serde_json::from_str(&all_errors_text(&errors, PathBase::Create)).unwrap();

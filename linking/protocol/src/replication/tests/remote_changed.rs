@@ -1,4 +1,4 @@
-//! Tests in which the remote changes its side of the link without notifying us.
+//! Tests in which the remote changes its side of the link without notifying this cluster.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn unauthorized_heartbeat_puback_marks_the_link_rejected() {
 }
 
 #[test]
-fn repeated_handshake_changes_the_status_only_if_refused() {
+fn repeating_the_handshake_changes_the_link_status_only_if_the_remote_refuses_it() {
     let mut rig = Rig::new();
     assert_eq!(rig.feed(Event::Doubt), [], "it is connecting anyway");
     rig.online();

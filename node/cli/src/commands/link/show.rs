@@ -98,7 +98,8 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
     printed
 }
 
-/// Settings that most links do not have, the progress of retained sync, and the session of an MQTT link.
+/// Formats the lines that only some links have: uncommon settings, the progress of retained sync,
+/// and the session of an MQTT link.
 fn optional_lines(link: &Value) -> String {
     let mut lines = String::new();
     for field in

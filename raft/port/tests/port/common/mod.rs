@@ -1,4 +1,5 @@
-//! Test nodes on loopback, each with a port, a pool and a record of the requests that it handled.
+//! Test nodes on loopback, each with a cluster port, a pool of connections to peers, and a record
+//! of the requests that it handled.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -165,7 +166,7 @@ impl Node {
         self.context.identity().node_id
     }
 
-    /// Adds `other` to our pool.
+    /// Adds `other` to the peers that this node connects to.
     pub fn knows(&self, other: &Node) -> spanmq_port::Peer {
         let name = other.context.identity().node_name.clone();
         self.pool.add(other.id(), &name, &other.address())
