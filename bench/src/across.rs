@@ -289,7 +289,8 @@ fn latency(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<
 }
 
 fn bytes(setup: &Setup, version: Version, length: Duration) -> anyhow::Result<Numbers> {
-    // A bridge must be configured with the exact filter; a link derives it from the subscriptions.
+    // Give a bridge only the subscribed filter, for a fair comparison: a link narrows its filter to
+    // the remote's subscriptions by itself.
     let filter = match setup {
         Setup::Bridge { .. } => "bench/wanted/#",
         _ => FILTER,

@@ -8,7 +8,7 @@ use crate::report::Numbers;
 use crate::wire::Version;
 use crate::{handshakes, ranking, retained, workload};
 
-/// The table rows: workload, name of the figure, whether low or high is better, and label.
+/// The table rows: workload, name of the measured value, whether low or high is better, and label.
 const ROWS: &[(&str, &str, Best, &str)] = &[
     ("q0", "cpu", Low, "50 pairs, QoS 0, µs"),
     ("q1", "cpu", Low, "50 pairs, QoS 1, µs"),
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_select_workloads_independently_of_plain_or_tls() {
+    fn arguments_select_workloads_by_name_and_can_restrict_them_to_plain_or_tls() {
         let of = |text: &str| {
             select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
         };

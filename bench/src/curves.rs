@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use crate::ranking::grouped;
 use crate::report::Numbers;
 
-/// How many figures of each point are plotted. Each gets a panel that is 300 units wide.
+/// How many of the measured values of each run are plotted. Each gets its own chart, 300 SVG units
+/// wide.
 const PANELS: usize = 3;
 const COLOURS: [&str; 2] = ["#0072b2", "#d55e00"];
 
@@ -47,7 +48,8 @@ pub(crate) fn svg(points: &[Point]) -> String {
     out + "</svg>\n"
 }
 
-/// Plots one figure in an area 200 wide and 140 high, with the origin at the lower left.
+/// Plots one measured value of all runs in an area 200 wide and 140 high, with the origin at the
+/// lower left.
 fn panel(points: &[Point], column: usize) -> String {
     let right = points.iter().map(|point| point.size as f64).fold(1.0, f64::max);
     let top = points.iter().map(|point| point.numbers[column].1).fold(f64::EPSILON, f64::max);

@@ -31,8 +31,8 @@ pub(crate) enum Setup {
     Bridge { everything: bool },
     /// Two linked nodes, or two bridged mosquittos if `binary` is `None`, across the emulated WAN.
     OverWan { binary: Option<String> },
-    /// One transport to compare in a slow-line or traffic class workload. These workloads start
-    /// their own brokers.
+    /// One way to carry messages, to be compared with others in the workloads for slow networks and
+    /// traffic classes. These workloads start their own brokers.
     SlowLine(crate::slow_line::Transport),
     /// A three-node cluster, with one client that floods it.
     Noisy { binary: String, flood: crate::noisy::Flood },

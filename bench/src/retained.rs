@@ -13,7 +13,7 @@ use crate::wire::{self, Packet, Version};
 const MESSAGES: usize = 10_000;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The number of publishers that store the retained messages, and their window.
+/// How many publishers store the retained messages, and how many messages each keeps in flight.
 #[derive(Clone, Copy)]
 pub(crate) struct Publishers {
     count: usize,
@@ -30,7 +30,8 @@ pub(crate) const LOADER: Publishers = Publishers { count: 1, window: 100 };
 pub(crate) const DEVICES_1K: Publishers = Publishers { count: 1_000, window: 1 };
 pub(crate) const LOADER_1K: Publishers = Publishers { count: 1, window: 1_000 };
 
-/// The publishers store the messages; the last connection reads them all.
+/// The benchmark's scenario: the publishers store retained messages, then one more connection
+/// subscribes and reads them all.
 struct StoreAndRead {
     version: Version,
     publishers: Publishers,

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn table_size_is_bounded_with_many_distinct_link_names() {
+    fn log_limiter_memory_is_bounded_with_many_distinct_link_names() {
         let log_limit = LogLimit::default();
         let t0 = Instant::now();
         for number in 0..2 * LINES_MAX {

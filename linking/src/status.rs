@@ -31,7 +31,7 @@ struct Inner {
     /// Forwarding counters since start or reset, summed over current and former connections.
     forwarded: ForwardCounters,
     failed_reasons: BTreeMap<&'static str, u64>,
-    /// Accumulated counters of closed buffers.
+    /// The summed statistics of this link's earlier buffers, which have been closed.
     dropped: BufferStats,
     events: Events,
     latency: Histogram<u64>,
@@ -47,7 +47,8 @@ struct Inner {
     overflow: (u64, Option<Instant>),
     /// For each connection, the QoS 0 messages written but not yet acknowledged by TCP.
     departing: BTreeMap<u32, usize>,
-    /// For an MQTT link, the network statistics last reported by the node with the connection.
+    /// For an MQTT link whose connection is on another node, the statistics of the network path
+    /// that this other node last reported.
     relayed_line: LineReport,
     backlog: BacklogFinding,
 }
@@ -75,7 +76,7 @@ pub struct StatusView {
     pub trouble: Option<Reason>,
     /// QoS 0 messages written to a connection but not yet acknowledged by TCP.
     pub departing: usize,
-    /// Problems with the backlog: it is stalled or not shrinking.
+    /// Whether the link's buffered messages are stuck, or their number is not shrinking.
     pub backlog: BacklogFinding,
 }
 
@@ -90,7 +91,7 @@ pub struct LatencyView {
     pub buckets: [(u64, u64); LATENCY_BOUNDS_US.len()],
     /// The sum of all measured latencies.
     pub sum_us: u64,
-    /// The latencies of the last 10 s period only.
+    /// Latency statistics for only the last 10 s sampling period.
     pub recent: RecentView,
 }
 
@@ -123,14 +124,17 @@ pub struct Status {
     pub matched: AtomicU64,
     /// Counters of the messages received over the link.
     pub inbound: InboundCounters,
-    /// State about the remote server that the link's connections share.
+    /// What the link's connections jointly know about the remote server and the path to it, such as
+    /// the round-trip time and byte counts.
     server: Mutex<Arc<Server>>,
-    /// The subscriptions whose SUBACK is held until this link's remote knows them.
+    /// Local subscriptions whose SUBACK is delayed until this link has announced their routes to
+    /// the remote.
     pub(crate) subacks: Arc<Waiting>,
     answers: Mutex<AckCounts>,
     /// Whether the remote accepts the compact message format. If so, the buffer stores that format.
     pub(crate) reads_compact: AtomicBool,
-    /// The number of connections that the network path needs. Used if `pool_size` is not set.
+    /// The number of parallel connections that the link wants for its network path. Used if
+    /// `pool_size` is not configured.
     pub(crate) connections_wanted: AtomicU32,
 }
 
@@ -166,8 +170,9 @@ impl Status {
         })
     }
 
-    /// Updates a replication actor's phase and counters. `shown` holds its counters at the previous
-    /// call. Only the increase is added, so a restarted actor never reduces the totals.
+    /// Updates the phase and counters of an actor that announces routes to the remote. `shown`
+    /// holds its counters at the previous call. Only the increase is added to the link's totals, so
+    /// a restarted actor never reduces them.
     pub(crate) fn replication(
         &self,
         actor: &str,
@@ -189,7 +194,8 @@ impl Status {
         inner.replication.insert(actor.to_owned(), (timed.0, total));
     }
 
-    /// Updates the state of one pool connection, as [`Self::replication`] does for an actor.
+    /// Updates the state of one of the link's forwarding connections, and records an event if the
+    /// state changed.
     pub(crate) fn connection(
         &self,
         number: u32,
@@ -208,7 +214,8 @@ impl Status {
         inner.connections.insert(number, (timed.0, counters, inflight));
     }
 
-    /// Adds the increase of a connection's counters from `shown` to `now`, and updates `shown`.
+    /// Adds the growth of a connection's counters since the previous call to the link's totals.
+    /// `shown` holds the counters at that call, and is set to `now`.
     pub(crate) fn counted(&self, number: u32, now: &ForwardCounters, shown: &mut ForwardCounters) {
         if now == shown {
             return;
@@ -302,7 +309,7 @@ impl Status {
         self.inner.lock().dropped.add(counted);
     }
 
-    /// The accumulated counters of closed buffers.
+    /// The summed statistics of this link's earlier buffers, which have been closed.
     pub(crate) fn dropped(&self) -> BufferStats {
         self.inner.lock().dropped
     }
@@ -348,7 +355,7 @@ impl Status {
         *self.answers.lock()
     }
 
-    /// State about the remote server that the link's connections share.
+    /// What the link's connections jointly know about the remote server and the path to it.
     pub(crate) fn server(&self) -> Arc<Server> {
         self.server.lock().clone()
     }
@@ -360,8 +367,8 @@ impl Status {
         self.connections_wanted.store(0, Ordering::Relaxed);
     }
 
-    /// Resets counters and rates. `matched` restarts at `waiting`, the buffered message
-    /// count.
+    /// Resets the link's counters and rates. The `matched` counter restarts at `waiting`, the
+    /// number of messages still in the buffer, instead of at zero.
     pub(crate) fn reset(&self, waiting: u64) {
         let mut inner = self.inner.lock();
         self.matched.store(waiting, Ordering::Relaxed);
@@ -387,7 +394,8 @@ impl Status {
         inner.rates.sample(matched);
     }
 
-    /// Bytes on the connections that this node has opened for the link.
+    /// Byte counts of the network traffic on the connections that this node has opened for the
+    /// link.
     #[must_use]
     pub fn line_metrics(&self) -> LineMetrics {
         self.server().meter.metrics()
@@ -440,8 +448,8 @@ impl Status {
         at.is_some_and(|at| at.elapsed() < OVERFLOW_SHOWN)
     }
 
-    /// Whether each of the pool's `size` connections has connected or failed, or the buffer is
-    /// unusable.
+    /// Whether the link has finished starting: all `size` forwarding connections have connected or
+    /// failed, or the buffer is unusable.
     pub(crate) fn is_settled(&self, size: usize) -> bool {
         let inner = self.inner.lock();
         let mut states = inner.connections.values().map(|(timed, ..)| timed.state);

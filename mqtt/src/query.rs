@@ -108,7 +108,7 @@ pub struct ClientInfo {
     pub spilled_messages: usize,
     /// QoS 1/2 messages sent to the client and not yet acknowledged.
     pub in_flight: usize,
-    /// Epoch of the session (docs/guarantees.md).
+    /// The session's epoch, which increases with each new owner (docs/guarantees.md).
     pub epoch: u64,
     /// Set when the client does not keep up with its messages.
     pub congestion: Option<Congestion>,
@@ -136,7 +136,7 @@ pub struct DeniedAction {
     pub topic: String,
     /// The rule or limit that caused the refusal.
     pub reason: String,
-    /// Number of times that the action was refused.
+    /// Number of times that this publish or subscription was refused.
     pub count: u64,
     /// Time of the last refusal, in milliseconds since 1970.
     pub at_ms: u64,
@@ -145,16 +145,18 @@ pub struct DeniedAction {
 /// The part of a node's gauges that is due to link connections from other clusters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkShare {
-    /// Link connections counted in the `clients` gauge.
+    /// How many of the connections in the `clients` gauge belong to links from other clusters.
     pub connections: usize,
-    /// Link sessions counted in the `sessions` gauge.
+    /// How many of the sessions in the `sessions` gauge belong to links from other clusters.
     pub sessions: usize,
-    /// Link subscriptions counted in the `subscriptions` gauge.
+    /// How many of the subscriptions in the `subscriptions` gauge belong to links from other
+    /// clusters.
     pub subscriptions: usize,
 }
 
-/// Whether a client ID has the form that links use (W-4). For lists and counts only, as the ID is
-/// the only way to recognise an idle forwarding connection. The ID grants no permissions.
+/// Whether a client ID has the form that link connections use (W-4). An idle connection that
+/// forwards a remote's messages can be recognised only this way. Use it only for lists and counts,
+/// never to grant permissions.
 #[must_use]
 pub fn is_link_id(client_id: &str) -> bool {
     let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_deny_action_is_reported_as_needing_a_restart() {
+    fn changed_authorization_deny_action_is_reported_as_needing_a_restart() {
         let now = effective("authorization { deny_action = disconnect, no_match = allow }");
         assert_eq!(changed(&effective(""), &now), [DENY_ACTION]);
     }

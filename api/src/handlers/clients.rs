@@ -144,8 +144,8 @@ fn check_members_support(shared: &Shared, is_new: bool) -> ApiResult<()> {
     }
 }
 
-/// Sets the total count of a numbered page of an unfiltered list, by summing `gauge` over all
-/// nodes.
+/// Fills in the total number of rows for an unfiltered list that is requested by page number. The
+/// total is the sum of the metric `gauge` over all nodes.
 async fn count<T>(shared: &Shared, page: &mut Page<T>, gauge: &str) {
     if page.meta.page.is_some() && page.meta.count.is_none() {
         let (rows, _) = gather::<Numbers>(&*shared.node, &Question::Numbers, None).await;
@@ -312,7 +312,8 @@ async fn subscriptions(
     let SubscriptionsQuery { clientid, topic, match_topic, qos, share_group, links, node } =
         query.into_inner();
     check_members_support(&shared, qos.is_some() || share_group.is_some())?;
-    // EMQX accepts a shared subscription's filter without its `$share/…` prefix.
+    // Add a missing `$share/…` or `$queue/` prefix to the filter, because EMQX's API accepts the
+    // filter without it when the group is given.
     let topic = match (topic, share_group.as_deref()) {
         (Some(topic), Some("$queue")) if !topic.starts_with("$queue/") => {
             Some(format!("$queue/{topic}"))

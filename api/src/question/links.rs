@@ -202,7 +202,8 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
     }
     let view = status.view();
     let actors = view.replication.values().map(|(health, _)| health).chain(&view.fault);
-    // Report a route-announcing actor that is not online, if any, so that no failure is hidden.
+    // If any actor that announces routes to the remote is not online, report that actor's state, so
+    // that healthy actors do not hide its failure.
     let replication = actors.clone().find(|of| of.state != Phase::Online).or(actors.clone().next());
     let pool = PoolState::of(view.connections.values().map(|(health, ..)| health.state));
     let phase = replication.map_or(Phase::Connecting, |health| health.state);
@@ -221,8 +222,8 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
         .or_else(|| specific.or(causes.clone().next()).cloned())
         .or(paused)
         .or(view.backlog.stalled.clone());
-    // The status dates from the start of the outage if the link is failing, not from the last
-    // retry. Otherwise it dates from when the link came up.
+    // For a failing link, report `since` as the start of the outage, not as the last retry. For a
+    // healthy link, report when it came up.
     let down = failing.map(|s| s.down_since).chain(refused.map(|s| s.down_since)).min();
     let since = down.or_else(|| replication.map(|s| s.since));
     Some(NodeReport {

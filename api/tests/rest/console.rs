@@ -17,7 +17,7 @@ fn console_publish_is_rate_limited_and_audited_without_payload() {
 }
 
 #[test]
-fn console_refuses_share_prefix_link_prefix_and_invalid_filters() {
+fn web_console_refuses_share_prefix_link_prefix_and_invalid_filters() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     for topic in ["$share/g/t", "$queue/t", "$LINK/#", "a/#/b", ""] {

@@ -78,7 +78,8 @@ struct World {
     random: StdRng,
     now: Instant,
     bad: bool,
-    /// Models EMQX up to 6.0.1, which always replies that no bootstrap is needed.
+    /// Whether the upstream behaves like EMQX up to 6.0.1, which never asks for the full set of
+    /// routes (a bootstrap).
     always_false: bool,
     incarnation: u64,
     resync: Duration,
@@ -90,7 +91,8 @@ struct World {
     connection: Option<UpstreamConnection>,
     to_upstream: VecDeque<replication::Packet>,
     to_actor: VecDeque<ToActor>,
-    /// Responses on their way to the actor. They pass another node, so may be reordered or lost.
+    /// The upstream's responses on their way to the replication actor. In a real cluster they pass
+    /// through another node, so the simulation may reorder or lose them.
     answers: Vec<(Bytes, Bytes)>,
     tokens: u64,
     pending: BTreeMap<PublishToken, PacketToken>,
@@ -106,8 +108,8 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     for _ in 0..BAD_STEPS {
         world.step();
     }
-    // A remote that never asks for a bootstrap converges only at the periodic resync, so wait for
-    // it.
+    // If the remote never asks for the full set of routes, allow extra time: its routes become
+    // correct only when the actor periodically resends all of them.
     let resync = if world.always_false { RESYNC_INTERVAL } else { Duration::ZERO };
     world.heal(resync + HEALED);
     world.verify()?;
@@ -136,8 +138,8 @@ impl World {
     fn new(seed: u64) -> World {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Instant::now();
-        // Half of the schedules use a short interval, so that a resync happens during the network
-        // faults.
+        // Half of the seeds use a short interval for resending all routes, so that a resend happens
+        // during the network faults.
         let resync = if seed.is_multiple_of(2) { Duration::from_secs(4) } else { RESYNC_INTERVAL };
         let actor = start_actor(1, resync, random.random(), now);
         World {
@@ -425,7 +427,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedules_exercise_actor_restarts_and_route_bootstraps() {
+    fn simulation_covers_actor_restarts_and_resending_all_routes() {
         const SEEDS: u64 = 100;
         let (mut restarted, mut bootstraps) = (0, 0);
         for seed in 0..SEEDS {

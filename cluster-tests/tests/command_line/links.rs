@@ -88,7 +88,7 @@ fn link_apply_does_not_overwrite_a_concurrent_change() -> anyhow::Result<()> {
         if !said.ends_with("[y/N] ") {
             return Ok(None);
         }
-        // Change the link after the plan is shown but before it is confirmed.
+        // Change the link after `link apply` has listed its changes, but before confirming them.
         node.rest().put("/cluster/links/link/a", &link("a", "t/theirs"))?.expect(200)?;
         Ok(Some("y".to_owned()))
     })?;
@@ -147,7 +147,7 @@ fn edit_repeatedly(node: &Node, link: &str, until: &AtomicBool) -> anyhow::Resul
 }
 
 #[test]
-fn failed_rollback_of_add_both_prints_the_cleanup_command() -> anyhow::Result<()> {
+fn link_add_both_prints_a_cleanup_command_if_it_cannot_undo_the_first_link() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("e", 1)?, Setup::default().start("w", 1)?);
     let (east, west) = (&east.nodes[0], &west.nodes[0]);
     let dir = tempfile::tempdir()?;
@@ -181,7 +181,8 @@ fn failed_rollback_of_add_both_prints_the_cleanup_command() -> anyhow::Result<()
     Ok(())
 }
 
-/// The node waits for the remote before it responds, which here takes longer than `--timeout`.
+/// The node waits for the silent remote before it answers the CLI, which takes longer than the
+/// CLI's `--timeout`. The command must succeed anyway.
 #[test]
 fn link_add_succeeds_although_the_remote_does_not_respond() -> anyhow::Result<()> {
     let cluster = Setup::default().start("patient", 1)?;
@@ -249,7 +250,7 @@ pub(crate) fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<
 }
 
 #[test]
-fn link_add_both_creates_both_links_or_neither_as_seen_by_link_watch() -> anyhow::Result<()> {
+fn link_add_both_creates_the_links_on_both_clusters_or_on_neither() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("e", 1)?, Setup::default().start("w", 1)?);
     let (east, west) = (&east.nodes[0], &west.nodes[0]);
     let dir = tempfile::tempdir()?;
@@ -327,8 +328,8 @@ fn link_tls_and_inbound_flags_are_stored_and_the_suggested_fix_works() -> anyhow
     let (_, refused) = link(&["edit", "a", "--inbound", "user=u"], 2)?;
     assert!(refused.contains("username=VALUE"), "{refused}");
 
-    // The link is disabled. The suggested command to enable it fails while its TLS files are
-    // missing.
+    // The link is disabled, so `link show` suggests a command to enable it. Check that this command
+    // fails while the link's TLS files are missing.
     let remedy = eventually(SETTLE, || {
         let shown = link(&["show", "a"], 0)?.0;
         let remedy = shown.lines().find_map(|line| line.trim().strip_prefix("run:"));

@@ -11,7 +11,8 @@ use serde_json::json;
 
 #[test]
 fn message_from_any_of_three_nodes_reaches_the_remote_cluster_once() -> anyhow::Result<()> {
-    // Heartbeats are hours apart here, so the route cannot rely on one to trigger a retry.
+    // Set the link's heartbeats hours apart, so that the route must arrive without a heartbeat
+    // triggering a retry.
     let (a, b) = linked(&Setup::short_ttl(Duration::from_secs(36_000)), 3, 3, &["global/#"])?;
     let mut subscriber = Client::simple(b.nodes[2].mqtt_port(), "sub")?;
     subscriber.subscribe("global/#", 1)?;
@@ -34,7 +35,8 @@ fn a_compressed_message_may_be_as_large_as_max_packet_size() -> anyhow::Result<(
     let setup = Setup::default().config("mqtt.max_packet_size = 4MB");
     let (a, b, nowhere) =
         (setup.start("a", 1)?, setup.start("b", 1)?, FaultProxy::without_target()?);
-    // Until a link has reached its remote, it buffers messages as compressed Erlang terms.
+    // Point the link at an unreachable address first: until a link has reached its remote, it
+    // buffers messages as compressed Erlang terms, which is the format under test.
     let mut body = link_body("a", &b, &[]);
     let server = std::mem::replace(&mut body["server"], json!(nowhere.address()));
     create_link(&a, &body)?;

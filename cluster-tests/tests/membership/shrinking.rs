@@ -79,7 +79,8 @@ fn last_survivor_continues_alone_only_after_cluster_recover() -> anyhow::Result<
     keeper.subscribe("r", 1)?;
     assert_eq!(keeper.payload()?, b"retained");
 
-    // A member that the recovery dropped restarts. It cannot rejoin until its data folder is wiped.
+    // Restart a member that `cluster recover` dropped. It cannot rejoin until its data folder is
+    // wiped.
     cluster.nodes[1].spawn()?;
     eventually(SETTLE, || {
         let log = cluster.nodes[1].log();

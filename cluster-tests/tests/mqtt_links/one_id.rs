@@ -44,7 +44,7 @@ fn link_test_preserves_the_remote_session_and_its_queued_messages() -> Result<()
 }
 
 #[test]
-fn link_test_leaves_no_session_at_a_remote_with_separate_client_ids() -> Result<()> {
+fn testing_a_link_leaves_no_session_at_a_remote_that_accepts_any_client_id() -> Result<()> {
     let (hub, site) = (single(HUB)?, single("site")?);
     for version in ["5.0", "3.1.1", "5.0"] {
         let body = body(port(&hub), json!({ "mqtt": { "version": version } }));

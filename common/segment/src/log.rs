@@ -32,7 +32,7 @@ pub struct SegmentLog {
     synced: u64,
     /// Length of the newest segment file, including preallocated space.
     allocated: u64,
-    /// Whether a close marker exists on disk for this log.
+    /// Whether the marker file that records a clean close of this log exists on disk.
     closed: bool,
     /// The error that stopped the log. Set when a failure leaves the file content unknown.
     stopped: Option<String>,
@@ -207,7 +207,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Removes the close marker, if any. Must be called before the segment files are modified.
+    /// Removes the marker file that records a clean close, if any. Must be called before the
+    /// segment files are modified.
     fn reopen(&mut self) -> Result<(), SegmentError> {
         if self.closed {
             closed::remove(&self.dir)?;
@@ -377,7 +378,8 @@ impl SegmentLog {
         let path = scan::segment_path(&self.dir, base);
         match files::create_durably(&path, &record::encode_header(base), &*self.faults) {
             Ok(file) => Ok(Segment::empty(base, path, file)),
-            // An empty segment left behind would overlap with what is appended next.
+            // Remove the half-created file, because an empty segment left behind would overlap with
+            // the records appended next. If that fails too, stop the log.
             Err(error) => match fs::remove_file(&path) {
                 Err(left) if left.kind() != io::ErrorKind::NotFound => Err(self.stop(error)),
                 _ => Err(error),

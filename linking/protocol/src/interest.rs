@@ -26,7 +26,8 @@ pub enum Source {
     },
     /// The implicit subscription of `retained = sync` to all of the link's `topics`.
     Retained,
-    /// A route of another remote, for transit. `path` lists the clusters on the way, joined by `+`.
+    /// A route learnt from another remote, passed on so that messages can transit this cluster.
+    /// `path` lists the clusters that the route came through, joined by `+`.
     Transit {
         path: String,
     },
@@ -90,7 +91,8 @@ impl Interest {
         filters.iter().map(|filter| RouteOp::add(filter, &id)).collect()
     }
 
-    /// The routes of a subscription; `None` if it has routes but has not been added yet.
+    /// The routes that a subscription needs at the remote, which may be none. Returns `None` if it
+    /// needs some but has not been added to this `Interest` yet.
     pub fn routes_of(&self, subscription: &LocalSubscription) -> Option<Vec<RouteKey>> {
         let id = subscription.route_id();
         let filters = self.prefixes.requested_filters(&self.topics, &subscription.filter);
@@ -115,7 +117,7 @@ impl Interest {
         ops
     }
 
-    /// All current routes, for a bootstrap.
+    /// All current routes, to send the remote a full set (a bootstrap).
     pub fn snapshot(&self) -> Vec<RouteKey> {
         let mut routes = Vec::with_capacity(self.live.len());
         for (id, filter) in &self.live {
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_intersection_becomes_a_route_with_the_same_id() {
+    fn subscription_gets_one_route_per_overlapping_link_topic_all_with_one_route_id() {
         let mut interest = Interest::new(topics(&["t/1", "t/2"]));
         let ops = interest.set(&plain("t/+"), true);
         assert_eq!(ops, [RouteOp::add("t/1", "t/+"), RouteOp::add("t/2", "t/+")]);
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn subscriptions_with_the_same_intersection_get_separate_routes() {
+    fn subscriptions_narrowed_to_the_same_link_topic_get_separate_routes() {
         let mut interest = Interest::new(topics(&["t/1"]));
         assert_eq!(interest.set(&plain("t/+"), true), [RouteOp::add("t/1", "t/+")]);
         assert_eq!(interest.set(&plain("#"), true), [RouteOp::add("t/1", "#")]);
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn replace_all_returns_only_the_changed_routes() {
+    fn replacing_all_subscriptions_returns_only_the_changed_routes() {
         let mut interest = Interest::new(topics(&["t/#"]));
         interest.set(&plain("t/1"), true);
         interest.set(&plain("t/2"), true);

@@ -36,8 +36,8 @@ impl Reconciler {
         self.spawn_job(&config.name, move || LinkBuffer::open(&dir, buffer, pool, fsync).map(Some));
     }
 
-    /// Handles the result of a folder job. If the buffer could not be opened, the link forwards
-    /// nothing, and the open is retried every second.
+    /// Handles the result of opening or removing a link's buffer folder. If the buffer could not be
+    /// opened, the link forwards nothing, and the open is retried every second.
     pub(super) fn folder_done(
         &mut self,
         name: &str,
@@ -47,7 +47,8 @@ impl Reconciler {
         let state = self.common.registry.get(name);
         let config = self.running.get(name).map(|running| running.config.clone());
         let (Some(state), Some(config)) = (state, config) else {
-            // The link was disabled or deleted while the job ran.
+            // The link was disabled or deleted meanwhile, so remove any buffer that was just
+            // opened.
             if matches!(result, Ok(Some(_))) {
                 drop(result);
                 self.remove_folder(name);
@@ -57,13 +58,16 @@ impl Reconciler {
         match result {
             Ok(Some(mut buffer)) => {
                 buffer.configure(config.buffer.clone());
-                // Count messages recovered from disk as matched, so that the metrics add up.
+                // Add the messages recovered from disk to the `matched` counter (messages queued
+                // for the link), so that it covers all that are later counted as sent or dropped
+                //
                 state.status.matched.fetch_add(buffer.stats().messages, Ordering::Relaxed);
                 *state.buffer.write() = Some(Arc::new(Mutex::new(buffer)));
                 state.status.buffer_trouble(None);
                 self.restart_pool(&state, name);
             }
-            // The link was re-enabled while its old folder was being removed.
+            // Open a new buffer, because the link was re-enabled while its old folder was being
+            // removed.
             Ok(None) => self.open_buffer(&config),
             Err(error) => self.buffer_unusable(&state, name, &error),
         }
@@ -101,8 +105,8 @@ impl Reconciler {
     /// Discards the buffer and its files, as documented for disabling or deleting a link (C-15).
     pub(super) fn drop_buffer(&mut self, state: &LinkState, name: &str) {
         self.common.registry.dropped.lock().insert(name.to_owned());
-        // Stopping actors may still hold the buffer. Close it, so they cannot touch a new one's
-        // files.
+        // Close the buffer explicitly. Actors that are still stopping may hold a reference to it,
+        // and must not touch the files of a new buffer in the same folder.
         if let Some(buffer) = state.buffer.write().take() {
             state.status.buffer_closed(&buffer.lock().close());
         }

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// Number of failures for one name and address at which the delay starts.
+/// Number of failed logins for one username from one address after which attempts are delayed.
 const FREE: u32 = 5;
-/// Number of failures for one address at which the delay starts. Higher, because users may share an
-/// address.
+/// Number of failed logins from one address, under any username, after which attempts are delayed.
+/// Higher than the limit per username, because users may share an address.
 const FREE_PER_ADDRESS: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A failure count is forgotten after this long without a new failure.
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_table_is_bounded_and_entries_expire() {
+    fn table_of_failed_logins_is_bounded_and_entries_expire() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..3_000 {
             throttle.failed(now, &format!("u{n}"), [10, 1, (n / 256) as u8, n as u8].into());

@@ -39,8 +39,8 @@ pub struct Message {
     pub received: Instant,
     /// Whether the message came from a local client or over a link.
     pub origin: Origin,
-    /// Whether the message was already routed under this ID without being acknowledged, so that
-    /// some destinations may have it.
+    /// Whether this message may be a duplicate: it was already routed under this ID without being
+    /// acknowledged to its publisher, so some destinations may have it.
     pub repeated: bool,
 }
 
@@ -78,7 +78,7 @@ impl Message {
     }
 }
 
-/// A cluster-wide unique message ID, assigned by the shell when it accepts a PUBLISH.
+/// A cluster-wide unique message ID, assigned by the broker when it accepts a PUBLISH.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 16]);
 

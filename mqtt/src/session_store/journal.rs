@@ -19,12 +19,13 @@ use crate::clock::expiry_clock_ms;
 
 /// Disk space that the journal may use beyond twice its live data, before it is cleaned.
 const SPARE_BYTES: u64 = 32 << 20;
-/// Extra disk space for records that a catching-up mirror still needs; beyond it, the mirror starts
-/// over.
+/// Extra disk space for old records that a mirror still needs to catch up. Beyond it, the records
+/// are purged anyway, and the mirror must copy the journal from scratch.
 const FILLING_BYTES: u64 = 512 << 20;
 /// Estimated journal size of a session without messages.
 const SESSION_BYTES: u64 = 256;
-/// Maximum sessions and bodies relocated in one cleaning pass, so that writes are not delayed long.
+/// Maximum number of sessions and message bodies that one cleaning pass copies from old files to
+/// the end of the journal, so that new writes are not delayed long.
 const MOVES_PER_ROUND: usize = 256;
 
 pub(super) struct Journal {
@@ -37,8 +38,8 @@ pub(super) struct Journal {
     index: Index,
     /// Whether the last write failed. Consecutive failures are logged only once.
     failing: bool,
-    /// Bodies in the current write, with their record numbers and sizes. Those that no delivery
-    /// references are not indexed.
+    /// The message bodies in the current write, with their record numbers and sizes. They are
+    /// indexed after the write, unless no session's queue refers to them.
     new_bodies: Vec<(MessageId, u64, u32)>,
     /// Sessions to compact after the current write.
     to_compact: Vec<Arc<str>>,
@@ -73,8 +74,9 @@ impl Journal {
                         round.ops(client_id, these);
                     }
                     Change::Replace { client_id, ops } => {
-                        // Only the index knows which unacknowledged QoS 2 messages the session has
-                        // received, so write and index the earlier records first.
+                        // Write and index the earlier records first. The session's replacement
+                        // record must list the unacknowledged QoS 2 messages that the session has
+                        // received, and only the index knows them.
                         if self.index.has_open() || round.begins_qos2 {
                             written &= self.append_part(&mut round);
                         }
@@ -104,8 +106,8 @@ impl Journal {
         written
     }
 
-    /// Appends the records collected so far. Indexing their bodies is left to `append`, because
-    /// later records may still reference them.
+    /// Appends the records collected in `round` so far, without indexing their message bodies.
+    /// `append` does that at the end, because later records may still refer to the bodies.
     fn append_part(&mut self, round: &mut Round<'_>) -> bool {
         let (payloads, entries) = round.take();
         if payloads.is_empty() {
@@ -200,8 +202,8 @@ impl Journal {
         }
     }
 
-    /// Releases the files, so that a mirror can continue them. Returns the index, which is slow to
-    /// drop.
+    /// Stops writing and hands the journal's files back to the home, so that this node can continue
+    /// them as a mirror. Returns the index, so that the caller decides where its slow drop happens.
     pub(super) fn finish(mut self) -> Index {
         if !self.home.is_replicated() {
             self.close();
@@ -216,7 +218,8 @@ impl Journal {
         ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
     }
 
-    /// Loads about one megabyte of a link buffer's batches that end after `after`.
+    /// Loads about one megabyte of batches of the link buffer identified by `run`, starting with
+    /// the first batch that ends after buffer position `after`.
     pub(super) fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
         let read = |id| {
             let bytes = self.log.read(self.index.bodies.sequence_of(id)?);
@@ -272,8 +275,9 @@ impl Journal {
         self.log.bytes_on_disk() < before
     }
 
-    /// The oldest record to keep. With mirrors, old records stay until their replacements are
-    /// confirmed and synced, because the next primary may truncate any unconfirmed record.
+    /// The number of the oldest record to keep; `None` if nothing may be purged yet. With mirrors,
+    /// old records stay until the newer records that replace them are confirmed and synced, because
+    /// the next primary may truncate any unconfirmed record.
     fn needed_from(&mut self, allowed: u64) -> Option<u64> {
         let keep = self.index.oldest().unwrap_or_else(|| self.log.next());
         if !self.home.is_replicated() {
@@ -306,8 +310,8 @@ impl Journal {
     fn rewrite_session(&mut self, client_id: &Arc<str>) -> bool {
         let (now, now_ms) = (Instant::now(), expiry_clock_ms());
         let mut ops = Vec::new();
-        // An index built by read-ahead on a mirror may still list records that the primary has
-        // purged.
+        // Skip purged records. The index may still list them if it was built while this node was a
+        // mirror.
         let first = self.log.first();
         for sequence in self.index.records_of(client_id).into_iter().filter(|it| *it >= first) {
             let Some(bytes) = self.log.read(sequence).ok().flatten() else { return false };

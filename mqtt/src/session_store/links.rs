@@ -58,7 +58,8 @@ pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])>
     Some((head.as_chunks().0.first_chunk::<N>()?.map(u64::from_be_bytes), rest))
 }
 
-/// The message ID under which a link batch is indexed as a body.
+/// The made-up message ID under which the journal indexes a batch of a link buffer, as if the batch
+/// were a message body.
 pub(super) fn body_id(run: u64, end: u64) -> MessageId {
     MessageId((u128::from(run) << 64 | u128::from(end)).to_be_bytes())
 }

@@ -15,8 +15,8 @@ use spanmq_session::MessageId;
 
 /// QoS 2 deliveries that a worker remembers: 24 bytes each, 1.5 MiB in all.
 const DELIVERIES_MAX: usize = 65_536;
-/// Number of deliveries flagged as possible duplicates that are remembered separately, because the
-/// original may arrive later over another path.
+/// Maximum number of deliveries of resent messages that are remembered in a separate map, to
+/// recognise the original message if it arrives later over another path.
 const REPEATS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -31,8 +31,8 @@ pub(crate) struct Qos2History {
     /// For each session that moved here from another node, the sequence number in `deliveries`
     /// before which its entries are ignored.
     begins: HashMap<u64, u64>,
-    /// Cache of the last duplicate looked up and the sessions that received it, because the lookup
-    /// is repeated for every matching session.
+    /// The resent message that was looked up last, and the sessions that already received it. This
+    /// is cached because the same message is looked up once for every matching session.
     asked: Option<(MessageId, HashSet<u64>)>,
     /// Deliveries flagged as possible duplicates, by message and session, with their sequence
     /// numbers.
@@ -77,8 +77,9 @@ impl Qos2History {
         self.asked.as_ref().is_some_and(|(_, had)| had.contains(&session))
     }
 
-    /// Discards the history of a session that moves here from another node. It may lack messages
-    /// that an earlier copy received here.
+    /// Forgets the deliveries to a session that moves here from another node. The arriving session
+    /// may lack messages that were delivered here under its client ID before, so they must not be
+    /// filtered as duplicates.
     pub(crate) fn forget(&mut self, client_id: &str) {
         let session = self.names.hash_one(client_id);
         if let Some((_, had)) = &mut self.asked {
@@ -87,7 +88,8 @@ impl Qos2History {
         if self.begins.len() >= DELIVERIES_MAX {
             let first = self.first;
             self.begins.retain(|_, begin| *begin > first);
-            // Too many moved sessions are tracked: reset, since a duplicate is better than a loss.
+            // Clear the whole history if too many moved sessions are still tracked. This may let a
+            // duplicate through, which is better than losing a message.
             if self.begins.len() > DELIVERIES_MAX / 2 {
                 let (next, names) = (self.next(), self.names.clone());
                 *self = Self { first: next, names, ..Self::default() };
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn delivery_recorded_after_a_cached_lookup_is_found() {
+    fn duplicate_check_finds_a_delivery_recorded_after_an_earlier_check() {
         let mut history = Qos2History::default();
         history.note(id(1), false, "a");
         assert!(history.had(id(1), true, "a"));
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_stays_bounded_when_many_sessions_move_in() {
+    fn qos_2_history_stays_bounded_when_many_sessions_move_to_this_node() {
         let mut history = Qos2History::default();
         history.note(id(1), false, "a");
         for number in 0..=DELIVERIES_MAX {

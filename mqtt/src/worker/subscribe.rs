@@ -22,7 +22,8 @@ use crate::routing::visibility::RouteOutcome;
 
 /// Maximum number of filters awaiting SUBACK per connection. Further SUBSCRIBEs stay unread (L7).
 pub(super) const SUBACKS_PENDING_MAX: usize = 1_024;
-/// Fixed overhead in bytes that each stored filter counts against the throttling budget.
+/// Bytes added to the length of each filter when a subscription change that waits for Raft is
+/// counted against the budget that throttles its client.
 const FILTER_WEIGHT: usize = 256;
 
 /// The log text for a refused filter. `None` for an ACL denial, which has its own explanation.
@@ -48,19 +49,20 @@ pub(super) enum Requester {
     Operator(oneshot::Sender<Vec<ReasonCode>>),
 }
 
-/// A SUBACK that waits until its routes are visible.
+/// A SUBACK that is delayed until publishers in the cluster can see the subscription's routes.
 pub(super) struct PendingSuback {
     key: SlotKey,
     /// The connection number, or 0 for a session without a connection.
     connection: u64,
     requester: Requester,
     codes: Vec<ReasonCode>,
-    /// The route changes up to this batch must be visible before the SUBACK is sent.
+    /// The number of the batch of route changes that publishers must see before the SUBACK is sent.
     batch: u64,
     /// New subscriptions to roll back if the route changes fail: index in `codes`, and filter.
     added: Vec<(usize, Subscription)>,
     granted: SmallVec<[Subscription; 1]>,
-    /// Sequence number of the SUBSCRIBE, which identifies its replays of retained messages.
+    /// Sequence number of the SUBSCRIBE. It identifies the retained-message replays to start after
+    /// the SUBACK, or to cancel if the SUBSCRIBE is rolled back.
     number: u64,
 }
 
@@ -81,7 +83,8 @@ impl Worker {
         let connection = self.connection_number(key).unwrap_or(0);
         let residence = self.slots.get(key).map(|slot| &slot.residence);
         if residence.is_some_and(|it| !it.is_frozen() && !it.is_expected()) {
-            // An error drops the reply channel, but must not close the client's connection.
+            // Ignore an error: the operator sees the reply channel close, and the client's
+            // connection must stay open.
             let _ = self.subscribe(key, connection, Requester::Operator(reply), &[filter]);
         }
     }
@@ -121,8 +124,8 @@ impl Worker {
                 // The authorization service failed. MQTT 3.1 cannot report that, so disconnect.
                 self.refuse_v3(key, Outcome::Refused(code));
             }
-            // MQTT 3.1 has no SUBACK failure code, and its clients treat 0x80 as a broken
-            // connection.
+            // Report a refused filter as granted to an MQTT 3.1 client, because 3.1 has no SUBACK
+            // failure code and its clients treat 0x80 as a broken connection.
             let is_v3_refusal = speaks_3_1 && code.is_failure();
             pending.codes.push(if is_v3_refusal { options.qos.as_u8().into() } else { code });
         }
@@ -219,13 +222,14 @@ impl Worker {
         let action = Action::Subscribe { qos: options.qos };
         // A shared subscription is authorized by its inner filter (A5).
         let rules = &*self.shared.ports.authorize;
-        // A group member must be allowed all matching topics, or messages sent to it would be lost.
+        // Let a client join a shared subscription only if it may receive every matching topic.
+        // Otherwise the group's messages that are assigned to it would be lost.
         let may_join = matches!(filter, Subscription::Plain(_))
             || rules.may_receive(&slot.client, options.qos, filter.filter());
         let allowed = match requester {
             Requester::Client(_) => slot.authorize(rules, action, filter.filter()),
-            // An operator's subscription skips the external service. ACL denials still apply,
-            // because the next rule reload would remove the subscription anyway.
+            // Check a subscription made by an operator against the ACL only, not the external
+            // authorization service. The next ACL reload would remove a denied one anyway.
             Requester::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
                 Err(ReasonCode::NOT_AUTHORIZED)
             }
@@ -277,7 +281,8 @@ impl Worker {
         }
     }
 
-    /// Completes the SUBACKs and waiters of route batches that have become visible or have failed.
+    /// Handles the news that this worker's route changes up to `batch` have become visible to
+    /// publishers, or have failed: continues the SUBACKs and other work that waited for them.
     pub(super) fn on_routes(&mut self, batch: u64, outcome: RouteOutcome) {
         self.route_waits.advance(batch, outcome);
         while let Some((subacks, outcome)) = self.route_waits.next_subacks(batch, outcome) {
@@ -326,7 +331,8 @@ impl Worker {
             Requester::Client(_) if self.connection_number(key) != Some(pending.connection) => {
                 return;
             }
-            // MQTT 3.1 treats any SUBACK as success, so disconnect to make the client retry.
+            // The subscription was rolled back. Disconnect an MQTT 3.1 client to make it retry,
+            // because it treats any SUBACK as success.
             Requester::Client(_) if is_lost && self.speaks_3_1(key) => {
                 return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));
             }
@@ -376,7 +382,8 @@ impl Worker {
         filters: &[String],
     ) -> Result<(), Close> {
         let codes = self.unsubscribe(key, filters);
-        // The route removal is proposed at the end of this tick, before the UNSUBACK is written.
+        // Send the UNSUBACK without waiting for Raft. The route removal is proposed at the end of
+        // this tick, before the UNSUBACK reaches the socket.
         self.send_unsuback(key, id, codes);
         Ok(())
     }

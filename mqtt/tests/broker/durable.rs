@@ -129,7 +129,7 @@ fn a_clean_start_leaves_nothing_of_the_old_session_in_the_store() {
 }
 
 #[test]
-fn new_and_resumed_clients_can_subscribe_to_a_recovered_filter() {
+fn new_and_resumed_clients_can_subscribe_to_a_filter_restored_after_a_restart() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path(), Durability::Local);
     for id in ["a", "b", "c"] {
@@ -138,7 +138,8 @@ fn new_and_resumed_clients_can_subscribe_to_a_recovered_filter() {
     }
     drop(broker);
     let broker = start(&node, dir.path(), Durability::Local);
-    // A new client may land on a worker with or without a recovered subscription to this filter.
+    // Connect several new clients, so that they land on workers both with and without a
+    // subscription to this filter that was restored from the journal.
     let mut others: Vec<Client> =
         (0..4).map(|number| client::v5(broker.address(), &format!("new{number}"))).collect();
     for client in &mut others {
@@ -151,10 +152,10 @@ fn new_and_resumed_clients_can_subscribe_to_a_recovered_filter() {
     }
 }
 
-/// Messages arrive faster than the client reads, so memory fills up and the session loads messages
-/// from the store right after spilling them.
+/// Messages arrive faster than the client reads, so memory fills up and the session reads messages
+/// back from disk right after moving them there.
 #[test]
-fn message_reloaded_right_after_spilling_is_not_lost() {
+fn queued_message_read_back_right_after_moving_to_disk_is_not_lost() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = TestBroker::on(node, |config| {
         config.workers = 1;
@@ -208,7 +209,7 @@ fn publish(broker: &TestBroker, topic: &str, payload: &[u8]) -> u8 {
 }
 
 #[test]
-fn sessions_and_queued_messages_survive_a_durability_change() {
+fn sessions_and_queued_messages_survive_a_change_of_the_durability_setting() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let dir = &dir.path().join("sessions");
     let gone = |broker: &TestBroker| {

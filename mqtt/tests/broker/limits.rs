@@ -9,7 +9,7 @@ use crate::support::{TestBroker, client, eventually};
 
 // L1 (packet size) [MQTT-3.1.2-24]
 #[test]
-fn a_packet_above_the_limit_is_refused_by_its_header() {
+fn oversized_packet_is_refused_as_soon_as_its_header_is_read() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.send(&[0x30, 0x80, 0x80, 0x80, 0x7f]).unwrap();
@@ -53,7 +53,8 @@ fn disconnect_during_authentication_frees_the_connection() {
     let metrics = broker.handle.metrics();
     let mut quiet = client::dial(broker.address(), V5);
     quiet.send_connect(&client::clean("quiet").user("patient")).unwrap();
-    // The disconnect must be noticed even with unread packets after the CONNECT.
+    // This client sends a PINGREQ after its CONNECT, to check that the broker notices a disconnect
+    // even behind unread packets.
     let mut hasty = client::dial(broker.address(), V5);
     hasty.send_connect(&client::clean("hasty").user("patient")).unwrap();
     hasty.send(&[0xc0, 0]).unwrap();
@@ -66,7 +67,7 @@ fn disconnect_during_authentication_frees_the_connection() {
 
 // L4 (number of connections)
 #[test]
-fn unauthenticated_connections_are_capped_without_affecting_others() {
+fn unauthenticated_connections_are_capped_without_affecting_connected_clients() {
     let broker = TestBroker::with(|config| config.connections.pending_max = 4);
     let mut inside = client::v5(broker.address(), "in");
     let flood: Vec<_> = (0..20).map(|_| client::dial(broker.address(), V5)).collect();
@@ -245,7 +246,7 @@ fn publish_properties_are_forwarded_to_subscribers() {
         Property::User("k".into(), "w".into()),
     ];
     publisher.publish_raw_with(0, "t", 0, &properties, b"x").unwrap();
-    // The subscription identifier precedes the user properties.
+    // Expect the subscription identifier too, which the broker puts before the user properties.
     properties.insert(5, Property::Variable(0x0b, 128));
     assert_eq!(client.read_publish().unwrap().properties, properties);
 }
@@ -273,7 +274,7 @@ fn bursts_of_hundreds_of_messages_are_delivered_without_loss() {
 
 // L8, docs/guarantees.md: if all members of a shared group are full, the publisher is slowed down.
 #[test]
-fn full_shared_group_slows_publishers_and_loses_nothing() {
+fn shared_subscription_with_all_queues_full_slows_publishers_and_loses_nothing() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 5;
         config.limits.in_flight_max = 5;

@@ -5,7 +5,7 @@ use crate::origin::{Node, NodeValue, Origin};
 /// Why an element of a list cannot be set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PutError {
-    /// The index is 0 or not a number.
+    /// The list index is not a number, or is 0 although indexes start at 1.
     NotAnIndex,
     /// The index would leave a gap in the list, which has `len` elements.
     Hole { len: usize },

@@ -15,8 +15,8 @@ use super::{Homes, TICK, blocking};
 
 /// Maximum number of frames that are combined into one disk write.
 const FRAMES_AT_ONCE: usize = 256;
-/// Size limit of an append that spans several frames. It holds only a few records, each at most 32
-/// MiB.
+/// Size limit of one journal append from the primary that is split over several frames. Such an
+/// append holds only a few records, each at most 32 MiB.
 const APPEND_BYTES_MAX: usize = 64 << 20;
 
 /// Mirrors a primary's journal until the wire closes or a newer primary takes over.
@@ -25,8 +25,8 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     let Ok(hello) = serde_json::from_slice::<Hello>(&first.body) else {
         return tracing::error!("a peer offers a session journal in a form that we cannot read");
     };
-    // Ignore an unknown home: the primary reconnects, and by then this node has the home's
-    // register.
+    // Close the wire if this node does not know the home yet. The primary will reconnect, and by
+    // then this node will have applied the home's register from Raft.
     let Some(copy) = homes.copies.lock().get(&hello.home).cloned() else { return };
     let runtime = Handle::current();
     let (followed, wire) = blocking(move || {
@@ -43,7 +43,7 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     if let Err(error) = followed
         && wire.acker().try_ack(0, json(&MirrorReply::Failed(format!("{error:#}")))).is_ok()
     {
-        // Closing the wire immediately would discard the error reply.
+        // Wait briefly, because closing the wire immediately would discard the error reply.
         tokio::time::sleep(TICK).await;
     }
 }

@@ -34,7 +34,8 @@ pub enum Goal {
         node: NodeId,
         info: NodeInfo,
     },
-    /// The member has this address. Unlike [`Goal::Member`], this does not re-add a removed node.
+    /// The node's address is updated to `info`. Unlike [`Goal::Member`], this goal does not re-add
+    /// a node that was removed.
     Moved {
         node: NodeId,
         info: NodeInfo,
@@ -83,7 +84,7 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
         Goal::Settled => member_set.voters.len() <= 1,
         Goal::Member { node, info } => member_set.nodes.get(node) == Some(info),
         Goal::Moved { node, info } => member_set.nodes.get(node).is_none_or(|known| known == info),
-        // A node that was removed in the meantime needs no promotion.
+        // Count the goal as reached if the node was removed meanwhile: there is nothing to promote.
         Goal::Voter(node) => {
             !member_set.nodes.contains_key(node)
                 || member_set.voters.iter().all(|set| set.contains(node))
@@ -121,7 +122,8 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
 #[must_use]
 pub fn due(member_set: &MemberSet, voters_max: usize, learners: &[Learner]) -> Option<Goal> {
     match &*member_set.voters {
-        // Start nothing while a membership change is uncommitted; its initiator awaits the commit.
+        // Start nothing while a membership change is uncommitted. The task that proposed that
+        // change is still waiting for it and will continue it.
         _ if !member_set.is_committed => None,
         [voters] => next_voter(voters.len(), voters_max, learners).map(Goal::Voter),
         [] => None,

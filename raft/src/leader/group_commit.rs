@@ -78,9 +78,9 @@ fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
     }
 }
 
-/// Takes the oldest queued batch, and as many following batches as may share its entry. Batches
-/// whose caller has given up are dropped, or a leader without a quorum would accumulate them
-/// indefinitely.
+/// Builds the next log entry from the oldest queued batch and as many following batches as can be
+/// combined with it. Batches whose caller has given up are dropped, because a leader without a
+/// quorum would otherwise accumulate them indefinitely.
 fn next(queue: &mut VecDeque<QueuedBatch>, limits: &BatchLimits) -> Option<CommitGroup> {
     queue.retain(|waiting| !waiting.reply.is_closed());
     let QueuedBatch { mut batch, shares, reply } = queue.pop_front()?;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_shareable_batches_form_one_entry() {
+    fn consecutive_batches_that_allow_merging_form_one_log_entry() {
         let waiting = [("a", 1, true), ("b", 2, true), ("c", 3, false), ("d", 4, true)];
         assert_eq!(entries(&waiting), [vec![1, 2], vec![3], vec![4]]);
     }

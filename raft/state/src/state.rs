@@ -85,7 +85,8 @@ impl State {
         replies
     }
 
-    /// Applies a numbered batch, or returns the stored replies if it is a duplicate.
+    /// Applies a batch that carries its proposer's sequence number. If the batch was applied
+    /// before, returns the replies stored then instead.
     fn apply_once(
         &mut self,
         index: u64,
@@ -138,8 +139,8 @@ impl State {
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))
             }
-            // The persistent sessions of a removed member continue on another node, so their routes
-            // must stay.
+            // Ignore `NodeGone` if the member's home has persistent sessions: they continue on
+            // another node, so their routes must stay.
             Command::Route(RouteCommand::NodeGone { node, .. }) => {
                 let stays =
                     self.cluster.home(*node).is_some() && self.sessions.persistent_in(*node) > 0;
@@ -182,14 +183,15 @@ impl State {
         ])
     }
 
-    /// The incarnation and number of the last numbered batch of `node` that was applied.
+    /// The incarnation and sequence number of the last applied batch from `node`, among those that
+    /// carry a number for duplicate detection.
     #[must_use]
     pub fn last_proposed(&self, node: NodeId) -> Option<(Incarnation, u64)> {
         self.proposals.last(node)
     }
 
-    /// The replies that a numbered batch would get as a duplicate; `None` if it is new and would be
-    /// applied.
+    /// If the sequence number of `batch` marks it as a duplicate, the replies that it would get
+    /// instead of being applied. `None` if it would be applied.
     #[must_use]
     pub fn replies_to(&self, batch: &Batch) -> Option<Vec<Reply>> {
         let (Command::Numbered(of), commands) = batch.commands.split_first()? else { return None };

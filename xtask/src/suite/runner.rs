@@ -87,7 +87,8 @@ impl Runner {
         let failure = match status {
             None => Some(format!("killed after {} s", took.as_secs())),
             Some(status) if !status.success() => Some(status.to_string()),
-            // A test binary also exits with 0 if the name matches nothing, or if the test exits early.
+            // Require the result line in the output, because a test binary also exits with 0 if the
+            // name matches no test, or if the test exits the process early.
             Some(_) if !output.contains("test result: ok. 1 passed") => {
                 Some("no result".to_owned())
             }

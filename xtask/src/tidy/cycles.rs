@@ -7,9 +7,9 @@ use anyhow::bail;
 use super::imports::{Edge, Graph};
 
 pub(super) fn check(graph: &Graph) -> anyhow::Result<()> {
-    // Rank each module by its outgoing minus incoming imports. Imports from a high rank to a low
-    // one are added first, so that a cycle is blamed on a low-level module importing a high-level
-    // one.
+    // Estimate how high-level each module is: its outgoing minus its incoming imports. Imports from
+    // high-level to low-level modules are added to the graph first, so that a cycle is blamed on a
+    // low-level module importing a high-level one.
     let mut height = BTreeMap::<&String, i32>::new();
     for (from, to) in graph.keys() {
         *height.entry(from).or_default() += 1;

@@ -122,8 +122,8 @@ async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
     let (own, expired) = shared.node.get(|state| {
         let own =
             Login::matching(state, |old| old.username == login.username && old.expires_ms > now);
-        // Sweep the expired logins of all users. A single sign-on user may never log in again, and
-        // has no user record whose deletion would remove its logins.
+        // Collect the expired logins of all users for deletion, not just this user's. A single
+        // sign-on user may never log in again, and nothing else would remove their logins.
         (own, Login::matching(state, |old| old.expires_ms <= now))
     });
     let surplus = (own.len() + 1).saturating_sub(PER_USER_MAX);

@@ -90,7 +90,7 @@ async fn list(
         };
         let mut page = paging
             .counted(mqtt_users(&state, paging.cursor.as_deref()).filter(wanted), |_| Vec::new());
-        // This list uses the plain user ID as its cursor.
+        // If there is a next page, use the last user ID, without encoding, as its cursor.
         page.meta.cursor = page.meta.cursor.and(page.data.last().map(|last| last.user_id.clone()));
         page.map(|user| view(&user))
     };

@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn recovery_that_is_missing_or_later_than_the_time_limit_is_a_violation() {
+    fn checker_reports_a_recovery_that_is_missing_or_later_than_the_time_limit() {
         let mut history = vec![
             event(1_000, Kind::State, "run", Op::Phase, "heal", json!(null)),
             event(4_500, Kind::State, "run", Op::Recovered, "leader", json!({"done": true})),

@@ -70,7 +70,7 @@ fn guide_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn both_link_api_path_styles_work_across_nodes() -> anyhow::Result<()> {
+fn emqx_and_user_guide_paths_of_the_link_api_work_across_nodes() -> anyhow::Result<()> {
     let cluster = Cluster::start("rest-scripts", 3)?;
     for (n, write) in cluster.nodes.iter().enumerate() {
         let read = &cluster.nodes[(n + 1) % 3].rest();
@@ -172,7 +172,8 @@ fn paused_leader_allows_reads_and_writes_resume_after_an_election() -> anyhow::R
         }
         eventually(SETTLE, || {
             let answer = others[0].rest().post("/cluster/links", &link("us"))?;
-            // 400 means that an earlier attempt got no response but was committed.
+            // Accept 400 (the link exists): an earlier attempt may have been committed without a
+            // response.
             anyhow::ensure!([201, 400].contains(&answer.status), "{}", answer.text);
             Ok(())
         })?;

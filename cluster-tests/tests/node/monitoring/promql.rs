@@ -73,7 +73,7 @@ impl Names<'_> {
 }
 
 #[test]
-fn queries_with_unknown_metrics_or_labels_are_rejected() {
+fn promql_checker_rejects_queries_with_unknown_metrics_or_labels() {
     let text = "# HELP a A.\n# TYPE a gauge\na{state=\"x\"} 1\n\
                 # HELP h H.\n# TYPE h histogram\nh_bucket{le=\"+Inf\"} 0\nh_sum 0\nh_count 0\n";
     let exported = Exposition::parse(text).unwrap();

@@ -73,7 +73,7 @@ impl TopicList {
         self.0.filters.iter()
     }
 
-    /// Whether a forwarded message with this topic is wanted (T-7).
+    /// Whether a topic received from the remote matches one of the link's filters (T-7).
     pub fn matches(&self, topic: &str) -> bool {
         self.0.table.matches_any(topic)
     }

@@ -146,7 +146,8 @@ impl ReasonWord {
         ) || self.is_about_invitation()
     }
 
-    /// Whether the remote closed the connection, possibly because of the last packet sent.
+    /// Whether this reason means that the remote closed the connection, possibly in reaction to the
+    /// last packet that the link sent.
     pub const fn is_hang_up(self) -> bool {
         use ReasonWord as W;
         matches!(

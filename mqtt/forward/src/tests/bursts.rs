@@ -38,7 +38,8 @@ fn burst_and_singles(numbers: std::ops::Range<u64>) -> (Item, Vec<Item>) {
     (Item { rest, ..singles[0].clone() }, singles)
 }
 
-/// All commands that a sender has issued, with bursts expanded into single messages.
+/// All actions that the outbound queue's sender has requested, with bursts expanded into single
+/// messages so that runs with and without bursts can be compared.
 #[derive(Debug, Default, PartialEq)]
 struct Issued {
     sent: Vec<(u64, Bytes)>,
@@ -47,7 +48,7 @@ struct Issued {
     others: Vec<Command<Numbers>>,
 }
 
-/// A test token: the numbers of the messages that a publisher waits for.
+/// The test's stand-in for a ticket: the numbers of the messages that a publisher waits for.
 #[derive(Debug, Clone, PartialEq)]
 struct Numbers(std::ops::Range<u64>);
 
@@ -113,8 +114,8 @@ impl Side {
 enum Step {
     /// Appends bursts, each given as (length, whether a publisher waits for it).
     Append(Vec<(u64, bool)>),
-    /// Answers an open frame: (frame index, divisor, outcome). Messages whose sequence number is a
-    /// multiple of the divisor get the outcome; the others get `Held`.
+    /// Makes the peer answer an unanswered frame: (frame index, divisor, outcome). Messages whose
+    /// sequence number is a multiple of the divisor get the outcome; the others get `Held`.
     Answer(usize, u64, Outcome),
     Wait(u64),
     Event(Event<Numbers>),
@@ -248,7 +249,7 @@ fn receiver_deduplicates_burst_messages_that_are_resent_individually() {
 }
 
 #[test]
-fn burst_arriving_after_its_resent_messages_is_dropped() {
+fn late_burst_is_dropped_if_one_of_its_messages_was_already_resent_individually() {
     let (burst, singles) = burst_and_singles(0..2);
     let numbered = |item: &Item, sequence| vec![Item { sequence, ..item.clone() }];
     let mut receiver = Receiver::default();

@@ -16,7 +16,7 @@ pub enum ReplayError {
     /// The first op is not [`JournalOp::Meta`].
     #[error("the journal of a session does not begin with its meta data")]
     NoMeta,
-    /// An entry is assigned a packet ID, but was never enqueued or is already in flight.
+    /// An inbox entry is assigned a packet ID, but was never enqueued or is already in flight.
     #[error("the journal marks entry {seq} as in flight, but the entry is not queued")]
     NotWaiting {
         /// The sequence number of the inbox entry.
@@ -28,7 +28,7 @@ pub enum ReplayError {
         /// The sequence number of the inbox entry.
         seq: u64,
     },
-    /// Two flows use the same packet ID, or a flow uses packet ID 0.
+    /// Two unfinished QoS 1 or 2 exchanges use the same packet ID, or one uses packet ID 0.
     #[error("the journal uses packet id {packet_id} for two flows")]
     PacketIdTaken {
         /// The duplicate or invalid packet ID.
@@ -82,9 +82,9 @@ impl Session {
         }
     }
 
-    /// Raises the sequence number of the next inbox entry to at least `seq`. Call it if the replay
-    /// left out ops of finished entries that are still in the store, so that their numbers are not
-    /// reused.
+    /// Raises the sequence number of the next inbox entry to at least `seq`. Call it if the session
+    /// was rebuilt without the journal operations of already finished inbox entries. Those
+    /// operations are still on disk, so their sequence numbers must not be reused.
     pub fn number_from(&mut self, seq: u64) {
         self.next_seq = self.next_seq.max(seq);
     }
@@ -207,8 +207,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Replays a `Released` operation. The flow may be unknown, because a snapshot omits its
-    /// earlier steps.
+    /// Replays a `Released` operation: an outgoing QoS 2 message has reached the PUBREL stage. Its
+    /// packet ID may be unknown so far, because a snapshot omits the earlier steps.
     fn release(&mut self, seq: u64, packet_id: u16) -> Result<(), ReplayError> {
         self.saw(seq);
         match self.position(packet_id) {
@@ -266,12 +266,12 @@ pub enum ImportError {
     /// Another takeover happened in the meantime, so the given epoch is stale.
     #[error("the session was handed over with epoch {given}, but has {current} already")]
     Fenced {
-        /// The epoch of the exported session.
+        /// The epoch that the session had when its previous owner exported it.
         current: u64,
         /// The epoch passed to the import.
         given: u64,
     },
-    /// The exported operations are not a valid journal.
+    /// The operations received from the session's previous owner are not a valid journal.
     #[error("the session's hand-over is not a valid journal")]
     Damaged(#[from] ReplayError),
 }
@@ -298,8 +298,8 @@ impl Session {
         SessionExport { client_id: Arc::clone(&self.client_id), ops, messages }
     }
 
-    /// Imports an exported session under a newer epoch. The session is disconnected and starts a
-    /// new journal, so write [`Self::snapshot`] first.
+    /// Rebuilds a session that its previous owner exported, under a newer epoch. The session is
+    /// disconnected and starts a new journal, so write [`Self::snapshot`] to that journal first.
     ///
     /// # Errors
     /// [`ImportError`]: `epoch` is not newer, or the export is damaged.

@@ -13,7 +13,8 @@ impl Rig {
         self.session.on_publish(packet_id, qos, &mut self.ops)
     }
 
-    /// Sends a PUBLISH that the session must decide to route, and returns its flow ID.
+    /// Gives the session a PUBLISH, expects it to be accepted for routing, and returns the ID under
+    /// which the session tracks it.
     pub(super) fn route(&mut self, packet_id: u16, qos: QoS) -> FlowId {
         match self.publish(packet_id, qos) {
             InboundDecision::Route(flow) => flow,
@@ -83,7 +84,7 @@ fn a_pubrel_for_an_unknown_packet_id_is_answered_0x92() {
 }
 
 #[test]
-fn publish_routed_after_a_reconnect_is_not_acked_on_the_new_connection() {
+fn publish_from_the_old_connection_is_not_acked_on_the_new_one_when_routing_ends() {
     let mut rig = Rig::persistent();
     let (one, two) = (rig.route(1, QOS1), rig.route(2, QOS2));
     rig.reconnect();
@@ -146,7 +147,7 @@ fn client_may_resend_all_unreleased_qos_2_publishes_after_reconnect() {
 }
 
 #[test]
-fn abandoned_qos_2_ids_neither_block_the_client_nor_accumulate() {
+fn qos_2_packet_ids_that_never_get_a_pubrel_neither_block_the_client_nor_accumulate() {
     let limits = Limits { receive_max: 2, awaiting_release_max: 2, ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::Never));
     for packet_id in 1..1_000 {
@@ -158,7 +159,7 @@ fn abandoned_qos_2_ids_neither_block_the_client_nor_accumulate() {
 }
 
 #[test]
-fn mqtt_3_1_1_client_has_a_separate_receive_maximum() {
+fn mqtt_3_1_1_client_has_its_own_limit_on_unacknowledged_publishes() {
     let terms = ConnectTerms::plain(ProtocolVersion::V311, SessionExpiry::AtClose);
     let mut rig = Rig::new(Limits { receive_v3_max: 100, ..Limits::default() }, &terms);
     (1..=99).for_each(|packet_id| {

@@ -116,8 +116,8 @@ impl Rig {
         out
     }
 
-    /// Pumps the session and returns each packet as `(message number, packet ID, DUP)`. A PUBREL
-    /// has number 255.
+    /// Takes the packets that the session is ready to send, each as `(message number, packet ID,
+    /// DUP)`. A PUBREL has number 255.
     pub(super) fn pumped(&mut self) -> Vec<(u8, u16, bool)> {
         let short = |packet: Outgoing| match packet {
             Outgoing::Publish(publish) => {
@@ -128,7 +128,8 @@ impl Rig {
         self.pump().into_iter().map(short).collect()
     }
 
-    /// Pumps the session, expects exactly one PUBLISH, and returns it.
+    /// Takes the packets that the session is ready to send, expects exactly one PUBLISH, and
+    /// returns it.
     pub(super) fn pump_one(&mut self) -> OutgoingPublish {
         let mut packets = self.pump();
         assert_eq!(packets.len(), 1);

@@ -11,15 +11,17 @@ use spanmq_clock::Instant;
 use spanmq_session::{Message, MessageId};
 use spanmq_topic::TopicName;
 
-/// Maximum skew between live delivery and Raft storage for which the order is corrected.
+/// The longest delay between the live delivery of a retained message and its storage through Raft,
+/// in either order, for which a subscriber is still protected from getting an older value last.
 pub(super) const LEAD_MAX: Duration = Duration::from_secs(1);
-/// How long a stored value that was published after the SUBSCRIBE waits for its live delivery.
+/// How long the replay holds back a stored retained message that was published after the SUBSCRIBE,
+/// in the expectation that the subscriber gets it live instead.
 const LIVE_COPY_WAIT: Duration = Duration::from_millis(250);
 /// Maximum number of topics in one generation of [`RecentValues`].
 const TOPICS_MAX: usize = 100_000;
 
-/// Timestamp and message ID: an exact order for one publisher, and an approximate one across
-/// publishers.
+/// The timestamp and ID of a retained message, compared to tell which of two is newer. The order is
+/// exact for one publisher, and approximate across publishers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Version(u64, MessageId);
 
@@ -49,11 +51,12 @@ struct Live {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Send,
-    /// Send it, but older messages on its topic may still arrive live; see [`Ahead`].
+    /// Send the stored retained message. It is so recent that older messages on its topic may still
+    /// arrive live; see [`Ahead`].
     SendAhead,
-    /// Skip it: the subscriber already received this value or a newer one.
+    /// Do not send the stored retained message: the subscriber already received it or a newer one.
     Skip,
-    /// Read the stored value again later.
+    /// Send nothing yet, and read the topic's stored retained message again later.
     Wait,
 }
 
@@ -91,8 +94,8 @@ impl RecentValues {
         Since { count: self.count, ms: now_ms }
     }
 
-    /// Decides whether to send a stored value. `gets_live` is true if the subscriber has received
-    /// every live message on this topic since it subscribed.
+    /// Decides whether to send a stored retained message to a new subscriber. `gets_live` is true
+    /// if the subscriber has received every live message on this topic since it subscribed.
     pub(super) fn judge(
         &self,
         (now, now_ms): (Instant, u64),
@@ -100,8 +103,8 @@ impl RecentValues {
         since: Since,
         gets_live: bool,
     ) -> Verdict {
-        // Deletions are replayed only to links that sync retained messages, and those order them by
-        // timestamp.
+        // Always send a deletion (empty payload). Deletions are replayed only to links that sync
+        // retained messages, and those links restore the order by timestamp.
         if stored.payload.is_empty() {
             return Verdict::Send;
         }
@@ -124,7 +127,8 @@ impl RecentValues {
     }
 }
 
-/// A stored value that was sent while older messages on its topic may still arrive live.
+/// A stored retained message that was sent to a new subscriber while older messages on its topic
+/// may still arrive live. It is remembered so that those can be skipped.
 #[derive(Debug)]
 pub(super) struct Ahead {
     publisher: Arc<str>,
@@ -142,8 +146,8 @@ impl Ahead {
         Self { publisher: sent.from.clone(), version: Version::of(sent), owed_from_ms }
     }
 
-    /// Whether this value supersedes a live retained message on the same topic, which is then
-    /// skipped.
+    /// Whether the stored retained message that was already sent supersedes `live`, a retained
+    /// message that arrives live on the same topic. If so, the subscriber does not get `live`.
     pub(super) fn replaces(&self, live: &Message, is_acknowledged: bool) -> bool {
         live.from == self.publisher
             && Version::of(live) < self.version
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_value_is_skipped_after_a_newer_live_delivery() {
+    fn stored_retained_message_is_skipped_after_a_newer_live_delivery() {
         let ([old, new], now) = (values([5_000, 5_000]), Instant::now());
         let mut recent = RecentValues::default();
         let since = recent.since(5_000);
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_waits_until_a_newer_routed_value_is_stored() {
+    fn retained_replay_waits_until_a_newer_live_message_is_stored() {
         let ([old, new], now) = (values([1_000, 5_000]), Instant::now());
         let mut recent = RecentValues::default();
         recent.note(now, &new);
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_stored_value_is_sent_at_once_only_if_it_predates_the_subscribe() {
+    fn recent_retained_message_is_replayed_at_once_only_if_it_predates_the_subscribe() {
         let ([before, stored, after], now) = (values([4_990, 4_995, 5_010]), Instant::now());
         let recent = RecentValues::default();
         let since = recent.since(5_000);

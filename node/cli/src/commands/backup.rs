@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn web_ui_users_are_restored_separately() {
+    fn web_ui_users_are_restored_separately_from_other_records() {
         let record =
             |kind: &str, name: &str| json!({ "kind": kind, "name": name, "secret_record": "x" });
         let records =

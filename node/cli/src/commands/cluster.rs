@@ -115,7 +115,8 @@ fn fetch_status(client: &Client) -> Result<Value, Failure> {
 
 fn is_healthy(cluster: &Value) -> bool {
     let nodes = cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // Require settled membership: a node that does not vote yet cannot replace a failed voter.
+    // Require that no membership change is pending, because a node that is still waiting to become
+    // a voter does not help the cluster survive a failure.
     let settled = cluster["quorum"] == true && cluster["settled"] == true;
     settled
         && homes::are_settled(&cluster["homes"])

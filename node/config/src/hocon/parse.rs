@@ -166,8 +166,8 @@ impl<'a> Parser<'a> {
         let value = self.value()?;
         self.depth -= path.len();
         if let Some(c @ ('=' | ':')) = self.cursor.peek() {
-            // If the supposed value is on a later line, it is really the next key, and this key has
-            // no value.
+            // A `=` or `:` follows the value. If that value began on a later line than its key, it
+            // is really the next key, so report that this key has no value.
             return Err(if begins > line {
                 place.error(NO_VALUE)
             } else {

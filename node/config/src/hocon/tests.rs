@@ -80,7 +80,7 @@ fn substitutions_give_the_latest_value_and_keep_its_type() {
 }
 
 #[test]
-fn self_reference_yields_the_previous_value() {
+fn substitution_of_a_key_in_its_own_value_yields_the_previous_value() {
     all(&[
         ("a = x\na = ${a}\":y\"", "{'a':'x:y'}"),
         ("a = [1]\na = ${a} [2]", "{'a':[1,2]}"),

@@ -23,8 +23,9 @@ const FORWARD_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
     loop {
         tokio::time::sleep(FENCE_INTERVAL).await;
-        // Require a lease, so that this node knows the current session owners. Each peer catches up
-        // with this node's state before it flushes, and then knows them too.
+        // Skip this round unless this node has a lease, which ensures that it knows the current
+        // session owners. Each peer that is asked to flush its queue first catches up with this
+        // node's Raft state, so it knows the owners too.
         if !raft.lease_held() {
             continue;
         }

@@ -172,8 +172,8 @@ async fn a_tls_client_without_a_certificate_is_served_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let node = tls_node(1, &init(dir.path())).await;
     for alpn in [&b"spanmq-member/1"[..], b"spanmq-enrol/1", b"h2", b""] {
-        // In TLS 1.3 the client's handshake completes before the server checks the client
-        // certificate.
+        // Check that nothing is served even if connecting succeeds: in TLS 1.3 the client's
+        // handshake completes before the server checks the client certificate.
         if let Ok(stream) = intruder(&node, alpn, None, &[&rustls::version::TLS13]).await {
             assert_nothing_is_served(&node, stream).await;
         }
@@ -461,7 +461,7 @@ impl OwnCa {
 }
 
 #[tokio::test]
-async fn operator_supplied_certificates_replace_the_cluster_ca() {
+async fn nodes_connect_with_operator_supplied_certificates_instead_of_the_cluster_ca() {
     let ca = OwnCa::new();
     let a = tls_node(1, &ca.security("n1", "a.example", None)).await;
     let b = tls_node(2, &ca.security("n2", "b.example", None)).await;
@@ -471,7 +471,7 @@ async fn operator_supplied_certificates_replace_the_cluster_ca() {
 }
 
 #[tokio::test]
-async fn certificate_without_the_member_name_is_refused_both_ways() {
+async fn certificate_without_the_member_name_is_refused_when_dialling_and_accepting() {
     let ca = OwnCa::new();
     let name = Some("spanmq.example");
     let a = tls_node(1, &ca.security("n1", "spanmq.example", name)).await;

@@ -89,7 +89,7 @@ fn accepted(need_bootstrap: bool, sweep_pending: bool) -> RemoteReply {
 }
 
 #[test]
-fn handshake_reply_depends_on_the_stored_incarnation_w13() {
+fn remote_actor_bootstraps_on_a_newer_incarnation_and_is_refused_on_an_older_w13() {
     let mut rig = Rig::new();
     assert_eq!(rig.init("eu", "a", 5), accepted(true, false), "nothing stored");
     assert_eq!(rig.init("eu", "a", 5), accepted(false, false), "equal");
@@ -98,7 +98,7 @@ fn handshake_reply_depends_on_the_stored_incarnation_w13() {
 }
 
 #[test]
-fn second_identity_cannot_act_as_a_remote_while_the_first_has_live_actors() {
+fn second_login_cannot_register_actors_for_a_remote_while_the_first_has_live_ones() {
     let mut rig = Rig::new();
     let init = |rig: &mut Rig, actor: &str, incarnation, principal: &str| {
         rig.remote(RemoteCommand::ActorInitBy {
@@ -181,7 +181,7 @@ fn expiring_an_actor_leaves_routes_of_other_remotes_intact_w15() {
 }
 
 #[test]
-fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
+fn routes_that_a_restarted_remote_actor_does_not_resend_are_removed_as_stale_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.init("eu", "b", 1);
@@ -200,7 +200,7 @@ fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
 }
 
 #[test]
-fn repeated_actor_restarts_accumulate_stale_routes_until_the_sweep() {
+fn stale_routes_of_several_remote_actor_restarts_stay_until_one_sweep_removes_them() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("one", "one"), add("both", "both")]);
@@ -242,7 +242,7 @@ fn expiring_an_old_incarnation_of_an_actor_is_ignored() {
 }
 
 #[test]
-fn routes_of_a_silent_remote_are_kept_as_stale_until_a_heartbeat_0_1() {
+fn silent_remote_keeps_its_routes_and_is_marked_silent_until_a_heartbeat_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("t", "t")]);

@@ -9,7 +9,7 @@ fn effect(fields: Value) -> Restarts {
 }
 
 #[test]
-fn each_changed_setting_restarts_the_expected_parts() {
+fn each_changed_setting_restarts_only_the_affected_parts_of_the_link() {
     for (fields, replication, pool) in [
         (json!({ "server": "other" }), true, true),
         (json!({ "clientid": "x" }), true, true),
@@ -46,7 +46,7 @@ fn changing_only_ps_actor_incarnation_restarts_nothing() {
 }
 
 #[test]
-fn enabling_or_disabling_does_not_count_as_a_restart() {
+fn config_change_that_enables_or_disables_a_link_reports_no_parts_to_restart() {
     let on = created(json!({}));
     let off = created(json!({ "enable": false, "pool_size": 1 }));
     assert_eq!(Restarts::between(&on, &off), NONE);

@@ -46,7 +46,8 @@ impl Listener {
 
     /// Whether the listener has an access restriction that SpanMQ has no equivalent for.
     fn is_guarded(&self) -> bool {
-        // Requiring a certificate without TLS means mosquitto takes it from a PROXY header.
+        // Detect a client certificate that is required on a listener without TLS: mosquitto then
+        // takes it from a PROXY protocol header.
         let asks_proxy =
             is_on(&self.options, "require_certificate") && !self.options.contains_key("certfile");
         asks_proxy
@@ -64,7 +65,8 @@ pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
     let all: Options = options.iter().cloned().collect();
     defaults(&mut draft, &all);
     let listeners = split_options(&mut draft, options, is_on(&all, "per_listener_settings"));
-    // SpanMQ has one set of users and rules for all listeners, so choose the strictest.
+    // Use the security options of the strictest listener, because SpanMQ has one set of users and
+    // rules for all listeners.
     let rank = |of: &&Options| (!is_on(of, "allow_anonymous"), of.len());
     let security = listeners
         .iter()
@@ -96,7 +98,8 @@ fn read_options(
             !value.is_empty() && !value.starts_with('='),
             "{place}: expected an option, a space and a value"
         );
-        // mosquitto ignores words after an option's arguments, so trailing comments are allowed.
+        // Strip a trailing comment. mosquitto tolerates one, because it ignores words after an
+        // option's arguments.
         let value = value.split(" #").next().unwrap_or(value).trim();
         if key != "include_dir" {
             options.push((key.to_owned(), value.to_owned()));
@@ -379,8 +382,8 @@ fn access(draft: &mut Draft, security: &Options, folder: &Path) -> anyhow::Resul
     Ok(())
 }
 
-/// Comments out all but the last line of each user, which is the line that mosquitto uses. This
-/// preserves the line numbers.
+/// If a user appears on several lines of a password file, comments out all but the last, which is
+/// the one that mosquitto uses. Commenting out instead of deleting preserves the line numbers.
 fn without_repeated_users(draft: &mut Draft, text: &str) -> String {
     fn name(line: &str) -> Option<&str> {
         line.split_once(':').map(|(name, _)| name.trim()).filter(|name| !name.starts_with('#'))
