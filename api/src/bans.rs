@@ -9,7 +9,7 @@ use spanmq_state::{AccessKind, Command, Revision, State};
 use crate::records::put_command;
 use crate::time::parse_unix_s;
 
-/// Finds a ban by its record name, including a ban that has expired.
+/// Finds a ban, even an expired one, by the name of its record in the replicated state.
 #[must_use]
 pub fn find(state: &State, name: &str) -> Option<(Ban, Revision)> {
     let record = state.access().get(AccessKind::User, name)?;

@@ -14,9 +14,10 @@ pub(crate) fn header(brokers: &[String]) -> String {
     format!("| | {} | SpanMQ ÷ best other |\n|{rule}\n", brokers.join(" | "))
 }
 
-/// Formats one row. `rounds` holds each broker's values, with NaN for a round without a result;
-/// such a broker is not ranked. The ratio of rates is inverted, so that above 1 always means that
-/// SpanMQ is worse.
+/// Formats one table row. `rounds` holds each broker's values, with NaN for a round without a
+/// result; such a broker is not ranked. The last column is the ratio of SpanMQ to the best other
+/// broker. It is inverted if high values are better, so that above 1 always means that SpanMQ is
+/// worse.
 pub(crate) fn row(label: &str, best: Best, rounds: Vec<Vec<f64>>) -> String {
     let whole = |all: Vec<f64>| if all.iter().any(|v| v.is_nan()) { f64::NAN } else { median(all) };
     let values: Vec<f64> = rounds.into_iter().map(whole).collect();
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lowest_median_cost_is_shown_in_bold() {
+    fn lowest_median_is_shown_in_bold_when_lower_is_better() {
         let rounds = vec![vec![1.5, 90.0, 1.0], vec![6.0], vec![3.0]];
         assert_eq!(row("q0", Best::Low, rounds), "| q0 | **1.50** | 6 | 3 | 0.50 |\n");
     }
@@ -60,13 +61,13 @@ mod tests {
     }
 
     #[test]
-    fn broker_with_a_missing_round_is_not_ranked() {
+    fn broker_without_a_result_in_one_benchmark_round_is_not_ranked() {
         let rounds = vec![vec![4.0], vec![1.0, 1.0, f64::NAN], vec![2.0]];
         assert_eq!(row("r", Best::Low, rounds), "| r | 4 | – | **2** | 2.00 |\n");
     }
 
     #[test]
-    fn ratio_is_omitted_without_spanmq_or_another_broker() {
+    fn row_shows_no_ratio_unless_spanmq_and_another_broker_both_have_results() {
         assert_eq!(row("r", Best::Low, vec![vec![], vec![2.0]]), "| r | – | **2** | – |\n");
         assert_eq!(row("r", Best::Low, vec![vec![2.0]]), "| r | **2** | – |\n");
     }

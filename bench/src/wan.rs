@@ -115,7 +115,8 @@ impl Wan {
         Ok(Self { near: NEAR, far: FAR, _processes: processes, _dir: dir })
     }
 
-    /// Sets the packet loss towards the near side. `Some(1)` silently drops every packet.
+    /// Sets the packet loss towards the "near" network namespace to one in `loss_one_in` packets.
+    /// `Some(1)` silently drops every packet.
     pub(crate) fn set_loss(loss_one_in: Option<u32>) -> anyhow::Result<()> {
         filter("near0", loss_one_in)
     }

@@ -20,8 +20,8 @@ const IDLE: Duration = Duration::from_millis(250);
 /// The pause after a state scan is this multiple of the scan's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
 
-/// The filters needed even without a local subscriber: for `retained = sync`, and for transit to
-/// other remotes.
+/// The filters that the link requests from its remote even without a local subscriber: to copy
+/// retained messages (`retained = sync`), or to pass messages on to other remotes.
 pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
     let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
     if link.syncs_retained {
@@ -35,7 +35,8 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
     }
     let mut demand = TransitDemand::new(local_cluster, &link.name);
     for other in state.links().list().filter(|other| link.transit && other.enable) {
-        // Use the registry's parsed configuration only if it is as new as the replicated one.
+        // Reuse the link's already parsed configuration if it has the replicated revision;
+        // otherwise parse the replicated one.
         let known = context.common.registry.get(&other.name).map(|it| it.entry.read().clone());
         let config =
             known.filter(|it| it.revision == other.revision).map(|it| it.config).or_else(|| {
@@ -76,7 +77,8 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
             .for_each(|it| want(it.filter()));
     }
     let wanted: Vec<_> = wanted.into_iter().collect();
-    // Merge overlapping filters only if there are many: the remote may refuse the wider one.
+    // Merge overlapping filters into wider ones only if there are many, because the remote may
+    // refuse a wider filter.
     if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
 }
 

@@ -27,21 +27,23 @@ use crate::nodes;
 use crate::ports::InterestEvent;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The pause between demand updates is this multiple of an update's duration, to bound CPU use.
+/// The pause between two updates of the topic filters that the hub requests from its sites, as a
+/// multiple of an update's duration. This bounds CPU use.
 const PAUSE_FACTOR: u32 = 10;
-/// Interval for resending the demand to a site, since a full session queue may have dropped it.
+/// Interval at which the hub resends a site the topic filters that it needs, because a full session
+/// queue may have dropped the earlier message.
 const REPEAT_PERIOD: Duration = Duration::from_secs(600);
 
-/// The last report of a site.
+/// A site's last report on the messages that it has buffered for the hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedBacklog {
-    /// The size and age of the site's backlog.
+    /// The size and age of the messages that the site has buffered for the hub.
     pub backlog: SiteBacklog,
     /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
 }
 
-/// The sites that have reported to this node.
+/// The sites that have sent this node a report on their buffered messages.
 #[derive(Default)]
 pub(crate) struct Hub {
     sites: Mutex<HashMap<String, Reporter>>,
@@ -53,7 +55,7 @@ struct Reporter {
     connection: Option<u64>,
     last: ReportedBacklog,
     is_on_demand: bool,
-    /// The demand filters last sent on this connection, and when they were sent.
+    /// The topic filters that the hub last requested from the site on this connection, and when.
     last_sent: Option<(Vec<String>, Instant)>,
 }
 
@@ -94,15 +96,16 @@ impl Hub {
         self.sites.lock().retain(|name, site| site.connection.is_some() || invited(name));
     }
 
-    /// Lists the connected sites that send on demand. The flag is true if the demand is due to be
-    /// sent even without a change.
+    /// Lists the connected sites that send only the topics that the hub requests. The flag is true
+    /// if the site is due to be sent the requested filters even though they have not changed.
     fn on_demand(&self) -> Vec<(String, bool)> {
         let sites = self.sites.lock();
         let all = sites.iter().filter(|(_, site)| site.is_on_demand && site.connection.is_some());
         all.map(|(name, site)| (name.clone(), site.is_due())).collect()
     }
 
-    /// Keeps on-demand sites informed of the filters that the hub needs, until the node stops.
+    /// Runs until the node stops. Tells the sites that send only requested topics (on-demand sites)
+    /// which filters the hub needs.
     pub(crate) async fn send_demand(self: Arc<Self>, common: Common) {
         loop {
             self.has_new_site.notified().await;
@@ -110,14 +113,16 @@ impl Hub {
         }
     }
 
-    /// Sends demand updates until no on-demand site is connected to this node.
+    /// Sends the filters that the hub needs, whenever they change, to the sites that send only
+    /// requested topics. Returns once no such site is connected to this node.
     async fn follow_demand(&self, common: &Common) {
         let next = async |mut interest: Box<dyn crate::ports::InterestStream>| {
             Some((interest.next().await, interest))
         };
         let mut events = pin!(stream::unfold(common.ports.interest.follow(), next));
         let (mut local, mut seen, mut pause) = (HashSet::new(), None, Duration::ZERO);
-        // The first event is a snapshot of all subscriptions.
+        // Wait for the first event before computing the needed filters, because it is a snapshot of
+        // all local subscriptions.
         events.next().await.into_iter().for_each(|event| apply(&mut local, event));
         loop {
             let until = tokio::time::Instant::now() + pause;
@@ -179,7 +184,8 @@ fn apply(local: &mut HashSet<Subscription>, event: InterestEvent) {
     }
 }
 
-/// A fingerprint of the demand's inputs: routes, sessions, remote routes and this node's links.
+/// A fingerprint of everything that determines which filters the hub needs from its sites: routes,
+/// sessions, remote routes and this node's links.
 fn version(common: &Common) -> [u64; 4] {
     let [_, routes, sessions, _, remotes, ..] = common.ports.cluster.get(|it| it.digest().areas);
     let links = common.registry.all().iter().map(|it| it.applied.load(Ordering::Acquire)).sum();
@@ -196,8 +202,9 @@ fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>
             demand.add(subscription.filter(), site_of(client_id));
         }
     }
-    // A site's own subscription must not count as demand for it, but routes do not name their
-    // subscribers. So skip a single-node route whose filter a session above has already added.
+    // Skip a single-node route whose filter a session above has already added. The route may be a
+    // site's own subscription, which must not make the hub request that topic from the same site,
+    // and routes do not name their subscribers.
     for (filter, route) in state.routes().iter() {
         if !demand.contains(filter) || route.nodes().len() > 1 || !route.groups().is_empty() {
             demand.add(filter, None);

@@ -28,11 +28,11 @@ use crate::sink::{self, SinkActor};
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
-/// How often pool sizes and buffers are checked.
+/// How often each link's buffer and its number of sending connections are checked.
 const WATCH: Duration = Duration::from_secs(1);
-/// Maximum number of connections for a link whose pool size is chosen automatically.
+/// Maximum number of sending connections for a link that does not configure `pool_size`.
 const CONNECTIONS_MAX: u32 = 64;
-/// Interval at which rates and latencies are sampled.
+/// Interval at which the message rates and latencies of links are sampled.
 const SAMPLE: Duration = Duration::from_secs(10);
 
 /// The actors of one enabled link.
@@ -46,7 +46,7 @@ struct Running {
     cap: CapKeeper,
 }
 
-/// A handle to the actor of one sending connection in a link's pool.
+/// A handle to the actor of one of a link's sending connections.
 struct Pooled {
     pause: Recipient<SetPaused>,
     stop: Recipient<StopForwarding>,
@@ -189,7 +189,8 @@ impl Reconciler {
         running.subscriber = Subscriber::start(&self.common, state, &running.config);
     }
 
-    /// Replaces the pool's connections. They reuse the buffer, so no queued message is lost.
+    /// Replaces a link's sending connections. The new ones reuse the link's buffer, so no queued
+    /// message is lost.
     fn restart_pool(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
         for actor in running.pool.drain(..) {
@@ -236,7 +237,8 @@ impl Reconciler {
         }
     }
 
-    /// Enlarges the pools of links whose remote has a long round trip and a small receive window.
+    /// Adds sending connections to links whose remote has a long round trip and a small receive
+    /// window.
     fn grow_pools(&mut self) {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             let (Some(running), Some(state)) =
@@ -245,7 +247,8 @@ impl Reconciler {
                 continue;
             };
             let (now, wanted) = (running.pool.len(), pool_size(&state, &running.config));
-            // Skip growth of 50 % or less: restarting the pool resends in-flight messages.
+            // Add connections only if their number grows by more than 50 %, because all of them are
+            // then restarted, which resends in-flight messages.
             if now > 0 && now * 3 / 2 < wanted as usize {
                 tracing::info!(link = %name, connections = wanted, "increasing the number of connections of a link");
                 self.restart_pool(&state, &name);
@@ -295,7 +298,8 @@ impl Actor for Reconciler {
     }
 }
 
-/// The pool size: the configured one, or else the number that the network path needs.
+/// The number of sending connections for a link: the configured `pool_size`, or else the number
+/// that the network path needs.
 fn pool_size(state: &LinkState, config: &LinkConfig) -> u32 {
     let wanted = state.status.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MAX);
     if config.pool_size == POOL_UNSET { wanted.max(config.connections()) } else { config.pool_size }
@@ -356,7 +360,8 @@ impl Handler<Doubted> for Reconciler {
     }
 }
 
-/// The result of a buffer folder job: the opened buffer, `None` after a removal, or an error.
+/// The result of opening or removing a link's buffer folder on a blocking thread: the opened
+/// buffer, `None` after a removal, or an error.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Folder {

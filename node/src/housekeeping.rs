@@ -30,12 +30,12 @@ const GRACE_MS: u64 = 5_000;
 /// If a live node leaves a due will unpublished for this long, it is assumed to have lost the will
 /// in a restart.
 const FORGOTTEN: Duration = Duration::from_secs(5);
-/// Maximum number of sessions or retained messages per batch.
+/// Maximum number of expired sessions or retained messages that are removed in one batch.
 const PORTION: usize = 1_000;
 /// Maximum number of wills published per round.
 const WILLS: usize = 256;
-/// How long a round waits for its wills to be accepted. A will for a home without a primary must
-/// not block the others.
+/// How long a housekeeping round waits for the wills that it published to be accepted. The limit
+/// keeps a will for a home without a primary from blocking the other wills.
 const WILLS_LIMIT: Duration = Duration::from_secs(1);
 
 /// Starts the housekeeping tasks, which run until the node stops.
@@ -81,8 +81,8 @@ async fn clear_retained(raft: &RaftNode) {
         let count = messages.len();
         for messages in portions(messages) {
             let command = Command::Retained(RetainedCommand::Expire { messages });
-            // Without a quorum the expired messages remain until the next round, hidden from
-            // readers.
+            // Give up if the proposal fails, such as without a quorum. The expired messages then
+            // remain until the next round, but readers do not see them.
             if raft.propose(vec![command]).await.is_err() {
                 return;
             }
@@ -267,10 +267,11 @@ impl Housekeeping {
         let (sender, receiver) = oneshot::channel();
         let answered = Done::new(move |outcomes: Option<Outcomes>| {
             let outcome = outcomes.map(|outcomes| outcomes.get(0));
-            // Do not retry if a subscriber's queue is full: all others would get the will again.
+            // Do not retry if one subscriber's queue is full, because all other subscribers would
+            // get the will again.
             let taken = outcome.is_some_and(Outcome::is_final);
-            // The receiver may be gone, in which case a later round or another leader handles the
-            // will.
+            // Ignore a send error: if nobody waits for this result any more, a later round or
+            // another leader handles the will.
             let _ = sender.send(taken);
         });
         self.broker.publish(vec![Arc::new(message)], answered);
@@ -308,11 +309,13 @@ impl Housekeeping {
             self.waiting.insert(key, since);
             let session = state.sessions().get(&client_id);
             let is_back = session.is_some_and(|session| session.detached_at_ms.is_none());
-            // Leave the will to its live node, or to the node that the client has reconnected to.
+            // Skip the will if its node is alive or its client has reconnected, because that node
+            // or the client's new node publishes it, unless it has been overdue for too long.
             if (alive.contains(&pending.node) || is_back) && !is_forgotten {
                 continue;
             }
-            // Drop the will of a reconnected client: it must not follow the client's new messages.
+            // Drop the will of a reconnected client, because it must not arrive after the client's
+            // new messages.
             let message = match is_back {
                 true => None,
                 false => decoded(&client_id, epoch, &pending.will.message.0),
@@ -329,7 +332,7 @@ impl Housekeeping {
         )
     }
 
-    /// Returns `nodes` plus the IDs of the homes that they serve.
+    /// Returns `nodes` plus the IDs of the homes whose primary is one of them.
     fn with_guests(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let state = self.raft.state();
         let served = state.cluster().homes().filter(|home| nodes.contains(&home.server));

@@ -23,7 +23,8 @@ pub(crate) struct ClientFilter {
     pub(crate) connected: Option<bool>,
     pub(crate) after: Option<String>,
     pub(crate) limit: usize,
-    /// Selects link connections or other clients. 0.1.0 nodes ignore this and all later fields.
+    /// `true` selects only the connections of links, `false` only other clients. Nodes of version
+    /// 0.1.0 ignore this and all later fields.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
     /// The counter to rank clients by. 0.2.0 nodes ignore this and all later fields.
@@ -63,7 +64,7 @@ impl MoreConditions {
     }
 }
 
-/// Batch size for scanning rows when only a few may match.
+/// Number of rows fetched at a time when a filter may match only a few of them.
 const SCAN_BATCH: usize = 10_000;
 
 /// Selects subscriptions of a node: at most `limit` whose client ID and filter sort after `after`.
@@ -74,7 +75,8 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) matches: Option<String>,
     pub(crate) after: Option<(String, String)>,
     pub(crate) limit: usize,
-    /// Selects the subscriptions of links or of other clients. 0.1.0 nodes ignore this field.
+    /// `true` selects only the subscriptions of links, `false` only those of other clients. Nodes
+    /// of version 0.1.0 ignore this field.
     pub(crate) links: Option<bool>,
     /// Only subscriptions with this QoS. 0.2.0 nodes ignore this and all later fields.
     pub(crate) qos: Option<u8>,

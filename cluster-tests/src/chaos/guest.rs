@@ -55,8 +55,8 @@ impl Guest {
             anyhow::ensure!([204, 404].contains(&answer.status), "{}", answer.text);
             let state = grid.state(leader)?;
             let members = state["members"].as_array().map_or(0, Vec::len);
-            // Until the voter change completes, killing the node would leave the cluster a voter
-            // short.
+            // Wait until the voter change completes, because killing the node earlier would leave
+            // the cluster a voter short.
             anyhow::ensure!(state["changing"] == false, "the voters are still changing");
             anyhow::ensure!(
                 members == grid.in_cluster("a").len(),

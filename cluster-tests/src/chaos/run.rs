@@ -21,10 +21,12 @@ use super::wait::{crossed, drained, subscribed};
 use super::workload::{Worker, workers};
 use super::{nemesis, observer, report};
 
-/// Timeout for each recovery wait. The limits that P12 checks are shorter.
+/// Timeout for each wait for the clusters to recover from a fault. The recovery times that P12
+/// requires are shorter.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
 
-/// Runs a plan and writes all output to `dir`, which is emptied first.
+/// Performs the chaos run that `plan` describes, and writes all output to `dir`, which is emptied
+/// first.
 ///
 /// # Errors
 /// If the clusters do not start or files cannot be written. A violated guarantee is not an error.

@@ -5,7 +5,7 @@
 //! - Every buffered message arrives, unless the remote refused it or it expired.
 //! - First deliveries are in order.
 //! - No remote node accepts a message twice, unless it restarted in between.
-//! - Each run of the sender settles an item only once.
+//! - Between two restarts, the sender reports each buffered message as finished only once.
 //! - The sender respects the remote's receive window.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -365,7 +365,8 @@ impl World {
             if !first.insert(*seq) {
                 continue;
             }
-            // After a restart, the sender may resend a refused message behind later ones.
+            // Allow refused or expired messages to be out of order, because after a restart the
+            // sender may resend a refused message behind later ones.
             if *seq < last && !self.excused.contains(seq) {
                 return Err(format!("message {seq} arrived after {last}"));
             }

@@ -35,8 +35,8 @@ fn lagging_node_does_not_acknowledge_publishes_with_stale_routes() -> anyhow::Re
         anyhow::bail!("acknowledged with routes that lack the subscriber: {answer:?}");
     }
     apply(late, "off")?;
-    // After a long stall of the machine the node may refuse the message. Once accepted, it must
-    // arrive.
+    // Publish again if the node refuses the message, which it may after a long stall of the
+    // machine. Once the message is accepted, it must arrive.
     loop {
         match publisher.finish_publish(id, 1)? {
             0 => break,

@@ -11,7 +11,7 @@ const USERS: &str =
     "authentication = [{ bootstrap_file = \"DIR/users.csv\", bootstrap_type = plain }]";
 
 #[test]
-fn shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<()> {
+fn shared_group_in_two_linked_clusters_gets_each_message_once_per_cluster() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut members = Vec::new();
     for (cluster, name) in [(&a, "a1"), (&a, "a2"), (&b, "b1"), (&b, "b2")] {
@@ -19,7 +19,8 @@ fn shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<(
         client.subscribe("$share/team/g/x", 1)?;
         members.push(client);
     }
-    // The end marker takes the same path as the messages, so it arrives after all of them.
+    // Subscribe each member to a topic for an end-of-test message. It takes the same path as the
+    // test messages, so it arrives after all of them.
     for client in &mut members {
         client.subscribe("g/end", 1)?;
     }
@@ -48,7 +49,8 @@ fn shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<(
 fn conflict_over_a_link_client_id_is_reported() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let port = b.nodes[0].mqtt_port();
-    // Two takeovers within a minute count as a conflict.
+    // Take over the link's client ID repeatedly, because a conflict is reported only after two
+    // takeovers within a minute.
     eventually(SETTLE, || {
         drop(Client::simple(port, "clink-a-:routesync:f72ddb4a")?);
         std::thread::sleep(std::time::Duration::from_millis(300));

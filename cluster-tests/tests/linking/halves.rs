@@ -65,7 +65,7 @@ fn link_disabled_deleted_or_renamed_at_the_remote_is_reported_and_recovers() -> 
     expect_healthy(&b, "a")
 }
 
-// the `inbound` rule requires a username that the remote does not have.
+// the link's `inbound` rule requires a username that the remote does not connect with.
 #[test]
 fn mismatched_inbound_rule_is_reported_on_both_sides_until_fixed() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["t"])?;
@@ -148,12 +148,13 @@ fn link_deleted_at_emqx_is_detected_without_traffic() -> anyhow::Result<()> {
 }
 
 #[test]
-fn link_disabled_at_emqx_is_detected_from_no_subscribers_replies() -> anyhow::Result<()> {
+fn link_disabled_at_emqx_is_detected_when_its_pubacks_say_no_subscribers() -> anyhow::Result<()> {
     let (us, remote, mut peer) = with_emqx(&Setup::default())?;
     remote.set_refusal(Some("cluster_link_disabled"));
     let mut publisher = Client::simple(us.nodes[0].mqtt_port(), "pub")?;
     eventually(SETTLE, || {
-        // EMQX still sends heartbeats, so its PUBACKs ("no subscribers") are the only symptom.
+        // Keep the simulated EMQX sending heartbeats, so that its "no subscribers" PUBACKs are the
+        // only sign that its link is disabled.
         peer.heartbeat()?;
         publisher.publish("want/x", b"to nobody", 1)?;
         let link = us.nodes[0].rest().get("/cluster/links/eu")?.expect(200)?;

@@ -66,7 +66,8 @@ fn secret_rotation_waits_for_all_members_and_revokes_the_old_secret() -> Result<
         nodes[0].rest().get("/cluster/secret")?.expect_text(200, r#""replacing":false"#)
     })?;
 
-    // New connections use the new CA, although the flags still have the old secret.
+    // Restart all nodes to check that they connect with the new CA, although their command-line
+    // flags still have the old secret.
     nodes.iter_mut().for_each(Node::kill);
     nodes.iter_mut().try_for_each(Node::spawn)?;
     nodes.iter_mut().try_for_each(Node::wait_ready)?;

@@ -59,7 +59,8 @@ impl Outcome {
         }
     }
 
-    /// Maps [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`], which PUBACK lacks, to Quota exceeded.
+    /// Maps [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`], whose reason codes are not allowed in a
+    /// PUBACK, to Quota exceeded.
     #[must_use]
     #[inline]
     pub fn for_publisher(self) -> Self {

@@ -76,8 +76,8 @@ fn text(bytes: &[u8]) -> String {
 
 /// Identifies a certificate format other than PEM, so that the error can say how to convert it.
 fn other_format(bytes: &[u8]) -> Problem {
-    // DER starts with a SEQUENCE. Its first element is version 3 in PKCS #12, and an OID in PKCS
-    // #7.
+    // Skip the header of the SEQUENCE with which DER starts. Its first element identifies the
+    // format: version 3 for PKCS #12, an OID for PKCS #7.
     let content = match bytes {
         [0x30, length, rest @ ..] if *length < 0x80 => rest,
         [0x30, length, rest @ ..] => rest.get(usize::from(length & 0x7f)..).unwrap_or_default(),

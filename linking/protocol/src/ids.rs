@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn client_ids_carry_base_role_node_and_worker() {
+    fn link_client_id_consists_of_prefix_role_node_hash_and_connection_number() {
         let node = NodeHash::of("a1@127.0.0.1");
         assert_eq!(routesync("link.a", &node), "link.a:routesync:e6dfd187");
         assert_eq!(forwarder("link.a", &node, 2), "link.a:msg:e6dfd187:2");

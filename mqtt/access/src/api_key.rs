@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn line_matches_only_an_identical_stored_key() {
+    fn key_file_line_matches_a_stored_key_only_with_equal_secret_role_and_scopes() {
         let lines = parse_api_keys("k:s:viewer\nk2:s:viewer").unwrap();
         let stored = lines[0].hashed([3; 16]);
         assert!(lines[0].is(&stored) && !lines[1].is(&stored));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_with_optional_role_and_scopes_are_parsed_a4() {
+    fn key_file_lines_with_optional_role_and_scopes_are_parsed_a4() {
         let text = "k1: s1\n\n  k2 :s2 : viewer \r\nk3:s3:publisher:publish\nk4:s4:administrator:cluster_operations,audit\n";
         let keys = parse(text).unwrap();
         let roles: Vec<_> = keys.iter().map(|key| (key.key.as_str(), key.role)).collect();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_report_the_line_number_but_no_content_a4() {
+    fn key_file_errors_report_the_line_number_but_do_not_quote_the_line_a4() {
         let table = [
             ("a:b\nsecret", ApiKeyError::BadLine { line: 2 }),
             (":secret", ApiKeyError::BadLine { line: 1 }),

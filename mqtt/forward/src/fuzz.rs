@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn each_fuzz_corpus_input_is_rejected_or_round_trips_as_a_peer_frame() {
         let corpus =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/peer_frame");
         for entry in std::fs::read_dir(corpus).unwrap() {

@@ -46,7 +46,8 @@ pub(crate) enum Destination {
 /// An accepted client whose session can be attached without any further `await`.
 pub(crate) struct Admitted {
     attach: AttachParts,
-    /// Blocks other connections with this client ID until the session is attached.
+    /// A lock on the client ID, which blocks other connections with it until the session is
+    /// attached.
     _claim: Claim,
 }
 
@@ -94,7 +95,7 @@ impl Admitted {
         };
         let mut worker = cell.borrow_mut();
         worker.begin();
-        // IDs of messages that the session got during a hand-over; their duplicates are skipped.
+        // Keep the IDs of messages that the session got in a hand-over, to skip their duplicates.
         let seen = worker.take_seen(&parts.client.client_id);
         let (session, moved) = match parts.fetched {
             Fetched::Nothing => (None, None),
@@ -124,7 +125,7 @@ impl Admitted {
         }
         drop(worker);
         if shared.forced_close(is_relayed).is_some() || is_banned(shared, &client) {
-            // A shutdown, drain or ban may have missed this connection, which was not attached yet.
+            // Close now: the shutdown, drain or ban may have missed this not yet attached client.
             close_after_connack(cell.clone(), shared.clone(), client, key, number);
         }
         if came_from_elsewhere {
@@ -226,7 +227,7 @@ async fn admit_inner(
     }
     let claimed =
         match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
-            // The directory may place the session in a home that this node did not know about yet.
+            // Try relaying: the directory may have revealed that another home has the session.
             Err(ReasonCode::SERVER_UNAVAILABLE) if opened.via.is_none() => {
                 let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
                 return Ok(Destination::Elsewhere(pipe.ok_or(ReasonCode::SERVER_UNAVAILABLE)?));
@@ -260,8 +261,8 @@ async fn admit_inner(
 }
 
 /// Ensures that the wills of a client's earlier connections are published before its new messages.
-/// A will that this worker still holds is not waited for: it takes the same path as the new
-/// connection's messages, ahead of them.
+/// Does not wait for a will that is pending on this worker, because that will is sent along the
+/// same path as the new connection's messages, ahead of them.
 async fn former_wills(worker: &WorkerCell, shared: &Shared, client: &Client, epoch: Epoch) {
     if epoch != UNCLAIMED {
         let before = worker.borrow().holds_will(&client.client_id).unwrap_or(epoch);
@@ -277,7 +278,8 @@ impl ConnAck {
     }
 }
 
-/// Whether the client is connected to this node. The caller must hold the claim on the client ID.
+/// Whether the client is connected to this node. The caller must hold this node's lock on the
+/// client ID.
 async fn is_connected(shared: &Shared, client_id: &Arc<str>) -> bool {
     let Some(place) = shared.clients.place(client_id) else { return false };
     let mailbox = &shared.workers[usize::from(place.worker)];

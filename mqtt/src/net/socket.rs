@@ -39,13 +39,14 @@ const TCP_KEEP_ALIVE: Duration = Duration::from_secs(60);
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// Maximum input that is discarded while a closed connection lingers.
 const LINGER_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Maximum lingering connections. No connection limit counts their file descriptors, for which 256
-/// are reserved (L4). Further connections are closed at once, and counted in a metric.
+/// Maximum closed connections that wait for the client's FIN; further ones are closed at once and
+/// counted in a metric. No connection limit covers them: they use the 256 reserved descriptors
+/// (L4).
 const LINGERING_MAX: usize = 128;
 /// Maximum number of buffers in one vectored write.
 const WRITE_PIECES: usize = 64;
-/// Reads up to this size get an exact-size buffer. Pooled buffers have [`READ_BYTES`], so thousands
-/// of clients with small packets would exhaust the pool and touch cold memory.
+/// Reads up to this size get an exact-size buffer instead of a pooled one of [`READ_BYTES`].
+/// Otherwise thousands of clients with small packets would exhaust the pool and miss the CPU cache.
 const SHORT_READ_BYTES: usize = 1_000;
 /// With this much of one packet buffered, the rest is read directly into the read buffer.
 const LARGE_PACKET_BYTES: usize = 4 * 1024;
@@ -137,7 +138,7 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
     socket.set_tcp_nodelay(config.nodelay)?;
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE))?;
     socket.bind(&config.bind.into())?;
-    // The standard library's backlog of 128 would overflow in a mass reconnect and drop SYNs.
+    // Set the listen backlog, because std's default of 128 would drop SYNs in a mass reconnect.
     socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
@@ -237,7 +238,7 @@ impl SocketState {
             }
             match ready!(self.receive(context, cx)) {
                 IoTaskStatus::Io => {}
-                // Return `Pending` until the buffer has been consumed. This also applies while the
+                // Stop reading until the read buffer has been consumed. Do so even while the
                 // connection closes, when `context` would otherwise allow endless reading.
                 IoTaskStatus::Pause => return Poll::Pending,
                 IoTaskStatus::Stop => return Poll::Ready(()),
@@ -439,13 +440,13 @@ pub(crate) const READ_BYTES: usize = 16 * 1024;
 /// Lower bound of the output high-water mark, however low the configured output limit is.
 const WRITE_HIGH_BYTES_MIN: usize = 4 * 1024;
 
-/// Size of a worker's output page pool: one page for each connection that a tick may write to.
+/// Number of output buffer pages that a worker caches: one per connection that a tick may write to.
 const PAGES_KEPT: usize = 1_024;
 
 /// Buffer settings for ntex-io. Its timeouts stay off, because the connection's task has its own.
 pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedCfg {
-    // Above this mark, a connection gets no more messages and is not read (L9). The rest of the
-    // limit is headroom for the last batch of messages and for output that waits for the store.
+    // With a quarter of the output limit buffered, stop delivering to and reading from the client
+    // (L9). The rest is headroom for the last batch of messages and for output awaiting the store.
     let write_high = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
     let io = IoConfig::new()
         .set_read_buf(READ_BYTES, 1_024, 64)
@@ -455,7 +456,8 @@ pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedC
     SharedCfg::new("mqtt").add(io).into()
 }
 
-/// Small pages suit most writes. TLS gets large ones, as each page becomes a record with overhead.
+/// The page size of the output buffer. Small pages suit most writes, but TLS gets large ones,
+/// because each page becomes a TLS record with its own overhead.
 fn page_size(transport: &Transport) -> BytePageSize {
     match transport {
         Transport::Tcp | Transport::Ws(_) => BytePageSize::Size4,
@@ -463,7 +465,7 @@ fn page_size(transport: &Transport) -> BytePageSize {
     }
 }
 
-/// Sets the size of the output page pool for the calling worker thread.
+/// Sets how many free output buffer pages the calling worker thread keeps for reuse.
 pub(crate) fn keep_pages() {
     for size in [BytePageSize::Size4, BytePageSize::Size16] {
         ntex_bytes::set_page_cache_size(size, PAGES_KEPT);

@@ -10,7 +10,7 @@ use spanmq_topic::Subscription;
 /// The epoch of a session that is not registered in the directory. Real epochs start at 1.
 pub const UNCLAIMED: Epoch = 0;
 
-/// This node's applied state of the session directory.
+/// Read access to this node's replica of the session directory.
 pub trait Directory {
     /// The client IDs of the persistent sessions that the directory assigns to this home.
     fn sessions_here(&self) -> Vec<Arc<str>>;
@@ -32,7 +32,7 @@ pub struct KnownSession {
 pub struct OrphanedWill {
     /// The session epoch of the connection that set the will.
     pub epoch: Epoch,
-    /// The message, encoded by this crate.
+    /// The will message, in an encoding that only this crate reads.
     pub message: Opaque,
 }
 

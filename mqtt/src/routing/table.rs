@@ -19,11 +19,11 @@ pub(crate) struct Subscriber {
     pub(crate) is_transient: bool,
 }
 
-/// The plain subscribers of one filter.
+/// The subscribers of one filter whose subscriptions are not shared.
 #[derive(Default)]
 struct Subscribers {
-    /// The number of the last route batch that added this filter's first persistent or first
-    /// non-persistent subscriber. SUBACKs for the filter wait for that batch.
+    /// The number of the last batch of route changes that added this filter's first persistent or
+    /// first non-persistent subscriber. SUBACKs for the filter wait until that batch takes effect.
     batch: u64,
     /// Each subscriber's slot and options. Most filters have one, which is stored without an
     /// allocation.
@@ -90,7 +90,8 @@ pub(crate) struct Table {
 
 /// The result of adding a subscription.
 pub(crate) struct Added {
-    /// The route batch after which the subscription is visible.
+    /// The number of the batch of route changes that must take effect before publishers see the
+    /// subscription.
     pub(crate) batch: u64,
     /// The route change to report to the node, if any.
     pub(crate) op: Option<RouteOp>,
@@ -101,8 +102,8 @@ impl Table {
         Self { strategy, ..Self::default() }
     }
 
-    /// Adds a subscription or replaces its options. `batch` is the number of the batch that will
-    /// carry the reported change.
+    /// Adds a subscription or replaces its options. `batch` is the number of the batch of route
+    /// changes in which the caller will send the returned change.
     pub(crate) fn add(
         &mut self,
         subscriber: Subscriber,
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn transient_and_persistent_subscribers_are_reported_separately() {
+    fn route_change_says_whether_a_filter_has_clean_or_persistent_subscribers() {
         let (mut table, filter) = (Table::default(), plain("a"));
         let options = SubscriptionOptions::default();
         let by = |op: Option<RouteOp>| match op {
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shared_group_change_reports_the_member_count() {
+    fn each_shared_group_change_yields_a_route_change_with_the_member_count() {
         let mut table = Table::default();
         let options = SubscriptionOptions::default();
         let filter = plain("$share/g/a");

@@ -1,7 +1,8 @@
 //! Routes a shared-subscription message to one member of its group, as `groups` decides.
 //!
-//! A member with a full queue is skipped. If all are full, the message passes to another worker. If
-//! all members on this node are full, it waits in the backlog.
+//! A member with a full queue is skipped. If all on one worker are full, the message passes to
+//! another worker. If all on this node are full, it waits in the group's backlog, a queue on the
+//! worker, until a member has space.
 
 use std::sync::Arc;
 
@@ -212,8 +213,9 @@ impl Worker {
         true
     }
 
-    /// Gives up on a message because all group members on this node are full. Counts the drop,
-    /// unless the publisher's node can still try other nodes; that node then counts any drop.
+    /// Gives up on a message because the queues of all group members on this node are full. Counts
+    /// the drop, unless the publisher's node can still try other nodes; that node then counts any
+    /// drop.
     fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
         let (targets, me) = (&mut self.scratch.targets, self.shared.ports.identity.node);
         self.routes.targets(&message.topic, targets);
@@ -228,8 +230,8 @@ impl Worker {
         self.shared.metrics.count_drop(DropReason::QueueFull);
     }
 
-    /// Delivers the messages in the shared-group backlog to members that have queue space. Returns
-    /// whether the backlog had any.
+    /// Delivers the messages that wait because all members of their shared group had full queues,
+    /// to members that now have space. Returns whether any message was waiting.
     pub(super) fn serve_waiting(&mut self) -> bool {
         if self.groups.backlog.is_empty() {
             return false;

@@ -44,8 +44,8 @@ impl Worker {
         Some(Presence { client, expiry: slot.session.meta().expiry, will })
     }
 
-    /// Continues a connection under the epoch `new`. Unless `known` says that the directory still
-    /// has its subscriptions, they are stored again.
+    /// Moves a live connection's session from `epoch` to the epoch `new`. A persistent session's
+    /// subscriptions are stored in the directory again, unless `known` says that it still has them.
     pub(crate) fn renew(&mut self, client_id: &str, epoch: Epoch, new: Epoch, known: bool) {
         self.begin();
         let Some(key) = self.connected_as(client_id, epoch) else { return };
@@ -60,7 +60,8 @@ impl Worker {
             self.store_subscriptions(key, wants);
         }
         if epoch != crate::ports::UNCLAIMED {
-            // The cluster has reported this live client as `disconnected`, so correct that.
+            // Announce the client as connected again, because the cluster has wrongly reported it
+            // as `disconnected`.
             self.announce_connected(key, false);
         }
     }
@@ -69,7 +70,8 @@ impl Worker {
     pub(crate) fn end_presence(&mut self, client_id: &str, epoch: Epoch) {
         self.begin();
         if let Some(key) = self.connected_as(client_id, epoch) {
-            // The cluster considered this connection lost and has already handled its will.
+            // Discard the will, because the cluster considered this connection lost and has already
+            // handled the will.
             if let Some(slot) = self.slots.get_mut(key) {
                 slot.will = None;
             }

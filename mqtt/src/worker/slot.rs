@@ -44,7 +44,8 @@ pub(crate) struct Slot {
     pub(crate) journaled: bool,
     /// Whether a journal write failed, so that the stored session is incomplete.
     pub(crate) unsaved: bool,
-    /// Time of the last overflow drop. Cleared when the queue has drained (see `overflow`).
+    /// When a message was last dropped because the session's queue was full. Cleared when the queue
+    /// has drained (see `overflow`).
     pub(crate) full: Option<Instant>,
     /// The operations that were denied to the client since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
@@ -55,12 +56,13 @@ pub(crate) struct Slot {
     pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
-    /// After a move, the message IDs that the session already has. Duplicates of them may still be
-    /// in transit to this worker, even after the session has begun to leave again.
+    /// The IDs of the messages that the session already had when it moved here, used to skip
+    /// duplicates. These may still be in transit to this worker, even after the session has begun
+    /// to move away again.
     pub(crate) seen: Option<HashSet<MessageId>>,
-    /// Whether the session ends with its connection, in which case its subscriptions are counted
-    /// for linking. Fixed when the slot is created, although a DISCONNECT may end a persistent
-    /// session.
+    /// Whether the session ends with its connection. Links learn the subscriptions of such sessions
+    /// from the workers, because the directory does not store them. Fixed when the slot is created,
+    /// although a DISCONNECT may end a persistent session.
     pub(crate) transient: bool,
 }
 
@@ -70,13 +72,14 @@ impl Slot {
         Subscriber { slot: key.index, is_transient: self.transient }
     }
 
-    /// Whether a retained replay can continue. For an offline client, it fills the session's queue.
+    /// Whether the replay of retained messages to this session can continue now. If the client is
+    /// offline, the replay puts the messages into the session's queue.
     pub(super) fn can_replay(&self) -> bool {
         self.replays.as_ref().is_some_and(|replays| replays.can_continue(&self.session))
     }
 
-    /// Whether the session can accept a message for a shared group. Checked before offering, so that
-    /// a message that goes to another member is not counted as dropped.
+    /// Whether the session can accept a message for a shared group. Checked before delivery is
+    /// attempted, so that a message that then goes to another member is not counted as dropped.
     pub(super) fn has_room(&self) -> bool {
         !self.unsaved && (self.session.is_persistent() || self.session.inbox_room() > 0)
     }
@@ -126,7 +129,8 @@ pub(crate) struct Conn {
     pub(crate) silence_max: Duration,
     /// Time of the last input, or of the last progress of a slow transfer.
     pub(crate) last_seen: Instant,
-    /// Measures TCP progress. Set only while the connection is near a timeout or has a backlog.
+    /// Measures whether the TCP connection still transfers bytes. Set only while the connection is
+    /// near a timeout or has output waiting.
     pub(super) sampler: Option<Box<Sampler>>,
     pub(crate) connected_at_ms: u64,
     /// Since when the write buffer has been full without progress. Sending pauses until it drains.
@@ -140,7 +144,8 @@ pub(crate) struct Conn {
     pub(super) limiter: Option<Box<PublishLimiter>>,
     /// Set while the connection is throttled. Dropping the sender wakes its task.
     pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
-    /// Decompression state, for a link that was offered compression.
+    /// Decompression state, if this is a link's connection and this node told it that it may send
+    /// compressed data.
     pub(super) inflow: Option<Box<Inflow>>,
     pub(super) activity: Activity,
     pub(super) clean_start: bool,
@@ -152,11 +157,13 @@ pub(crate) struct Conn {
     pub(crate) allowed: Option<(Action, u64)>,
     /// Cached and pending results of an external authorization service, if one is configured.
     pub(super) lookups: Option<Box<Lookups>>,
-    /// The client's identity for `linking`, set at its first control publish.
+    /// The client's identity as passed to the `linking` crate. Set when the client first publishes
+    /// a control message of the link protocol.
     pub(crate) link: Option<Arc<LinkClient>>,
-    /// The link control publishes received in this tick.
+    /// The link protocol's control messages that this client published in this tick.
     pub(crate) control: Vec<ControlPublish>,
-    /// The acknowledgement flow of each entry in `control`; returned with the batch's verdicts.
+    /// For each entry in `control`, the ID of its pending acknowledgement, if it needs one. The IDs
+    /// come back with the results of handling those messages.
     pub(crate) control_flows: Vec<Option<FlowId>>,
     /// User properties for PUBACKs that wait behind earlier ones, by packet ID. Usually empty.
     pub(crate) ack_properties: Vec<(u16, UserProperty)>,
@@ -172,7 +179,7 @@ pub(crate) struct Conn {
 /// The decompression state between a link's socket and the packet parser.
 #[derive(Default)]
 pub(crate) struct Inflow {
-    /// `None` until the link has accepted the offer of compression.
+    /// `None` until the link's client has agreed to send compressed data.
     pub(super) decompressor: Option<spanmq_compress::Decompressor>,
     /// Decompressed bytes that have not been handled yet.
     pub(super) packets: Vec<u8>,
@@ -181,7 +188,8 @@ pub(crate) struct Inflow {
 /// An acknowledgement to the client that waits behind earlier ones.
 pub(crate) struct PendingAck {
     pub(crate) flow: FlowId,
-    /// The packet type, ID and reason code, once known. Nothing is sent if the type is `None`.
+    /// The packet type, packet ID and reason code of the acknowledgement; `None` until they are
+    /// known. If they are known but have no packet type, nothing is sent.
     pub(crate) ready: Option<ReadyAck>,
 }
 
@@ -350,18 +358,20 @@ pub(crate) type Question = (Action, Arc<str>);
 /// One connection's requests to the external authorization service.
 #[derive(Default)]
 pub(super) struct Lookups {
-    /// The ACL revision under which `rulings` were obtained.
+    /// The revision of the ACL at the time that the results in `rulings` were obtained.
     pub(super) revision: u64,
     /// Cached authorization results with their arrival times, oldest first.
     pub(super) rulings: IndexMap<Question, (Ruling, Instant)>,
     /// The authorization requests that the next packet waits for.
     pub(super) open: Vec<Question>,
-    /// Whether the next packet's lookups are complete. It then uses their results even if they may
-    /// not be cached.
+    /// Whether the authorization service has answered all requests for the next packet. That packet
+    /// then uses the answers, even those that must not be cached for later packets.
     pub(super) is_answered: bool,
-    /// Number of PINGREQs in the read buffer that were already answered out of order.
+    /// Number of PINGREQs in the read buffer that were already answered, ahead of an earlier packet
+    /// that waits for authorization.
     pub(super) pings_answered: usize,
-    /// Time of the next scan of the read buffer for PINGREQs.
+    /// When to next scan the read buffer for PINGREQs, which must be answered even while an earlier
+    /// packet waits for authorization.
     pub(super) search_at: Option<Instant>,
 }
 

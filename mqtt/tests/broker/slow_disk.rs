@@ -8,7 +8,7 @@ use spanmq_test_client::{Packet, unsubscribe};
 use crate::support::{TestBroker, client};
 
 #[test]
-fn stalled_read_delays_only_the_replay_and_its_unsuback() {
+fn stalled_disk_read_delays_only_the_retained_message_and_a_later_unsuback() {
     let (broker, (disk, reads)) = (TestBroker::start(), mpsc::channel());
     broker.node.disk.set(disk).unwrap();
     let mut publisher = client::v5(broker.address(), "pub");

@@ -64,7 +64,8 @@ impl InForce {
                     decision if decision.is_final() => return Ok(decision),
                     _ => {}
                 },
-                // A service that allows everything must not grant access to the `$LINK` topics.
+                // Skip HTTP services for superusers and for `$LINK` topics; a service that allows
+                // everything must not grant access to those topics.
                 Source::Http(_)
                     if client.is_superuser || is_reserved(topic) && topic.starts_with("$LINK") => {}
                 Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
@@ -117,8 +118,8 @@ impl AccessPort {
         if self.access.has_external_sources()
             || self.access.rules.in_force.load().acl.needs_connection()
         {
-            // Only the client's node knew its token, listener and certificate, so rely on the
-            // CONNECT check.
+            // Allow the will, relying on the check made at CONNECT: the rules need the client's
+            // token, listener or certificate, which only its own node knew.
             return true;
         }
         let publisher = &message.publisher;
@@ -138,8 +139,9 @@ impl AccessPort {
         self.access.check(&client, action, topic).permission == Permission::Allow
     }
 
-    /// Whether to authorize this client's subscriptions at delivery. An ACL granted at login is not
-    /// stored with the session, so HTTP, JWT and site clients are checked at SUBSCRIBE instead.
+    /// Whether this client's subscriptions are authorized when a message is delivered, rather than
+    /// at SUBSCRIBE. Never true for clients authenticated by HTTP, by JWT or as a site, because the
+    /// ACL that they were granted at login is not stored with the session.
     fn checks_on_delivery(&self, client: &Client) -> bool {
         self.access.rules.checks_on_delivery() && external_principal(&client.principal).is_none()
     }
@@ -164,7 +166,8 @@ impl Authorize for AccessPort {
     }
 
     fn denies(&self, client: &Client, action: ports::Action, topic: &str) -> bool {
-        // After a restart, the ACL granted at login is unknown until the client reconnects.
+        // Do not report a denial if the ACL granted at login is unknown, as it is after a restart
+        // until the client reconnects.
         let is_unknown = client.grant.is_none() && external_principal(&client.principal).is_some();
         !is_unknown && self.is_allowed(client, action, topic) == Some(false)
     }
@@ -173,7 +176,7 @@ impl Authorize for AccessPort {
         let rules = self.access.rules.in_force.load();
         match rules.decide(client, convert(action), rules.seen(&client.principal, topic), 0) {
             Ok(decision) if !decision.is_allowed() => decision.cause.to_string(),
-            // The broker reserves some topics for itself, regardless of the rules.
+            // The rules did not deny it, so the cause is that the broker reserves the topic.
             _ => "the topic is reserved for the broker".into(),
         }
     }
@@ -211,7 +214,8 @@ impl Authorize for AccessPort {
         }
         let rules = self.access.rules.in_force.load();
         rules.acl.may_receive(&info(client), qos as u8, rules.seen(&client.principal, topic))
-            // A recovered session knows only its principal until the client reconnects.
+            // Look up superuser status by principal for a session restored from disk, which has no
+            // other client details until the client reconnects.
             || client.peer.is_none() && self.is_superuser(&client.principal)
     }
 }

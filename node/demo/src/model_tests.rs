@@ -20,7 +20,7 @@ fn numbers(published: u64, crossed: u64) -> Numbers {
 }
 
 #[test]
-fn repeated_kill_and_restart_keys_are_ignored() {
+fn demo_ignores_a_repeated_key_press_to_kill_or_restart_a_node() {
     let t0 = Instant::now();
     let mut model = running(t0);
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), None);
@@ -29,7 +29,7 @@ fn repeated_kill_and_restart_keys_are_ignored() {
     assert_eq!(model.handle(t0, Event::Key(Key::Kill)), kill);
     model.handle(t0, Event::News(News::Killed(N2)));
     assert_eq!(model.handle(t0, Event::Key(Key::Kill)), None);
-    // Restart finds the killed node even though another node is selected.
+    // Select another node, to check that the restart key still restarts the killed one.
     model.handle(t0, Event::Key(Key::Up));
     let restart = Some(Command::Order(Order::Restart(N2)));
     assert_eq!(model.handle(t0, Event::Key(Key::Restart)), restart);
@@ -50,7 +50,7 @@ fn arrow_keys_cannot_move_the_selection_past_the_first_or_last_node() {
 }
 
 #[test]
-fn redundant_cut_and_heal_keys_are_ignored() {
+fn demo_ignores_the_cut_key_on_a_cut_link_and_the_heal_key_on_a_healthy_one() {
     let t0 = Instant::now();
     let mut model = running(t0);
     assert_eq!(model.handle(t0, Event::Key(Key::Heal)), None);
@@ -63,7 +63,7 @@ fn redundant_cut_and_heal_keys_are_ignored() {
 }
 
 #[test]
-fn first_quit_drains_traffic_and_second_exits_immediately() {
+fn first_quit_request_ends_the_demo_gracefully_and_second_exits_immediately() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let finish = Some(Command::Order(Order::Finish { thorough: false }));
@@ -127,7 +127,7 @@ fn dashboard_key_opens_the_web_ui_of_a_running_node() {
 }
 
 #[test]
-fn throttle_key_or_heal_key_removes_the_bandwidth_limit() {
+fn pressing_the_throttle_key_again_or_the_heal_key_removes_the_bandwidth_limit() {
     let t0 = Instant::now();
     let mut model = running(t0);
     let order = |is_thin| Some(Command::Order(Order::Thin(is_thin)));

@@ -17,12 +17,14 @@ use super::{Homes, TICK, blocking};
 use crate::query_kind::QueryKind;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// Interval between polls of the buffers' progress. If a node is lost, messages that it delivered
-/// since the last poll are sent again.
+/// Interval at which a home's primary asks how far each link buffer has been delivered. If a node
+/// is lost, the messages that it delivered since the last poll are sent again.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Maximum bytes waiting for replication. Beyond this, publishes are refused (0x97).
+/// Maximum bytes of link buffer batches that wait to be replicated. Beyond this, publishes are
+/// refused (0x97).
 const WAITING_BYTES_MAX: usize = 256 << 20;
-/// Estimated memory overhead of a waiting batch, in addition to its content.
+/// Estimated memory overhead of a link buffer batch that waits to be replicated, in addition to its
+/// content.
 const BATCH_BYTES: usize = 2 << 10;
 
 /// Splits the name in a [`BufferId`] into link name and log name. Link names contain no `/`.

@@ -24,12 +24,13 @@ const ROUND: Duration = Duration::from_millis(5);
 /// After this many rounds of reading new journal records, a standby broker instance counts as
 /// ready, because more rounds would not reduce its lag.
 const ROUNDS_MAX: u32 = 10;
-/// Size in bytes from which a mirror indexes its copy in advance; smaller copies load quickly. A
-/// busy home with short queues stays below this, so its mirrors only write.
+/// Size in bytes from which a mirror indexes its copy of a journal in advance; smaller copies load
+/// quickly. A busy home with short queues stays below this, so its mirrors never read their copies.
 const READ_AHEAD_FROM: u64 = 64 << 20;
-/// Indexing pauses for this long after a home has moved, while its clients reconnect.
+/// A mirror stops indexing a home's journal copy for this long after the home has moved, while the
+/// home's clients reconnect.
 const AFTER_A_MOVE: Duration = Duration::from_secs(3);
-/// Interval between index updates of a large copy.
+/// Interval at which a mirror updates the index of a large journal copy.
 const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn serve(homes: &Arc<Homes>) {
@@ -45,18 +46,21 @@ pub(super) fn serve(homes: &Arc<Homes>) {
 }
 
 impl Homes {
-    /// Asks `successor` to start a standby. Returns false if the standby is not ready yet.
+    /// Asks `successor` to start a standby: a broker instance that loads the home's sessions before
+    /// the home moves there. Returns false if the standby is not ready yet.
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
         let kind = QueryKind::PrepareStandby;
         match self.raft.peers().query(successor, kind, question, READY_LIMIT * 2).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
-            // An older release has no standbys, and reads the journal when it becomes primary.
+            // Count a node that does not know this query as ready: its older release has no
+            // standbys, and reads the journal when it becomes primary.
             Err(error) => matches!(error, RequestError::UnknownKind { .. }),
         }
     }
 
-    /// Keeps the copy's index and standby up to date for as long as this node has the copy.
+    /// Keeps reading new records of a home's journal copy into the copy's index, or into the broker
+    /// instance that is prepared to take over, for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
         let (mut pause, mut location) = (READ_AHEAD_EVERY, self.router.location(home));
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
@@ -83,8 +87,8 @@ impl Homes {
         blocking(move || drop(copy.preparation.take())).await;
     }
 
-    /// Reads the copy's new records into its index or standby broker instance, and returns the
-    /// pause before the next round.
+    /// Reads the new records of a journal copy into its index, or into the broker instance that is
+    /// prepared to take over. Returns the pause before the next call.
     fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
         let (preparation, began) = (&copy.preparation, Instant::now());
         let mut standby = preparation.standby.lock();

@@ -15,7 +15,8 @@ use crate::sessions::wills;
 /// their wills.
 pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
 
-/// One broker instance's access to the other homes. All instances share the node's peer queues.
+/// Lets the broker instance that serves one home reach the other homes. All instances on a node
+/// share its outbound queues to peers.
 pub(crate) struct InstancePeers {
     pub(crate) raft: RaftNode,
     pub(crate) router: Arc<HomeRouter>,
@@ -49,7 +50,8 @@ impl Peers for InstancePeers {
         }
         let raft = raft.clone();
         let broker = self.router.served().get(&self.home).map(|it| it.broker.clone());
-        // Run on the `node` runtime, because the state lock may block briefly.
+        // Look up the wills on the `node` runtime instead of this worker, because locking the
+        // replicated state may block briefly.
         let own = wills::LocalInstance {
             home: self.home,
             broker,

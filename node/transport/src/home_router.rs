@@ -59,8 +59,8 @@ impl Channel {
 pub struct Location {
     primary: NodeId,
     epoch: u64,
-    /// The home's number, which selects its channels. `None` while the home's own node is its
-    /// primary.
+    /// The home's number, from which the channel numbers of its wires are computed. `None` while
+    /// the node that the home originally belongs to is its primary.
     number: Option<u16>,
 }
 
@@ -144,7 +144,8 @@ impl HomeRouter {
         self.served.send_modify(|all| drop(all.insert(home, served)));
     }
 
-    /// Stops accepting wires for `home`. Its open wires end when its fence is raised.
+    /// Stops accepting wires for `home`. Wires that are already open end later, when the home's
+    /// `Fence` signals that this node is no longer its primary.
     pub fn stop_serving(&self, home: NodeId) {
         self.served.send_modify(|all| drop(all.remove(&home)));
     }
@@ -155,7 +156,8 @@ impl HomeRouter {
 
     /// Completes when the home's location differs from `known`.
     pub(crate) async fn moved(&self, home: NodeId, known: Location) {
-        // This cannot fail, because `self` owns the sender.
+        // Ignore the result: waiting fails only if the watch channel's sender is dropped, and
+        // `self` owns it.
         let _ = self.registers.subscribe().wait_for(|all| location(all, home) != known).await;
     }
 

@@ -10,9 +10,9 @@ use crate::NodeId;
 /// A node's entry in the Raft membership: its name, address and data directory ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// `NAME@HOST`.
+    /// The node's name, in the form `NAME@HOST`.
     pub name: String,
-    /// `host:port` of its cluster port.
+    /// `host:port` of the node's cluster port.
     pub addr: String,
     /// Random ID generated with the data directory. The same node ID with a different instance
     /// means that the node was wiped (J4).
@@ -108,7 +108,7 @@ pub struct Learner {
 const VOTER_LAG_MAX: u64 = 100;
 
 /// Picks the learner to promote next, if there are fewer than `voters_max` voters. Unreachable
-/// learners are skipped: one that has just died also has a small lag, but would be a missing voter.
+/// learners are skipped: one that has just died still has a small lag, but could not vote.
 #[must_use]
 pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Option<NodeId> {
     if voters >= voters_max {

@@ -84,7 +84,7 @@ impl PortContext {
         &self.inner.tuning
     }
 
-    /// Counters of the listening side.
+    /// The metrics counters for incoming connections on the cluster port.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.inner.counters
     }
@@ -105,7 +105,8 @@ impl PortContext {
         Hello::new(&self.inner.identity.borrow(), purpose, self.is_dev())
     }
 
-    /// The `Hello` of a dialler that expects to reach the member `sought`.
+    /// Builds the `Hello` handshake message for an outgoing connection that should reach the member
+    /// `sought`.
     pub(crate) fn hello_to(&self, purpose: Purpose, sought: Option<Sought>) -> Hello {
         let mut hello = self.hello(purpose);
         hello.additions.seeks = sought.filter(|_| self.inner.membership.is_current());

@@ -77,8 +77,8 @@ impl RaftNode {
             match opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into()))) {
                 Ok(opened) => opened,
                 Err(error) => {
-                    // Dropping the runtime would block, which is not allowed inside another
-                    // runtime.
+                    // Shut the runtime down in the background, because dropping it would block,
+                    // which is not allowed inside another runtime.
                     runtime.shutdown_background();
                     return Err(error);
                 }
@@ -132,7 +132,7 @@ impl RaftNode {
             core.port.close().await;
             core.consensus.close_log().await;
         });
-        // The runtime may be gone already: then there is nothing to stop.
+        // Ignore an error: it means that the runtime is gone already, so there is nothing to stop.
         let _ = stopped.await;
         if let Some(runtime) = self.0.runtime.lock().take() {
             runtime.shutdown_background();

@@ -15,8 +15,8 @@ pub struct MemberCount {
 }
 
 impl From<MemberCount> for u32 {
-    /// Encodes the plain total if all members are online. Otherwise both counts are clamped and
-    /// packed; clamping only skews the load distribution.
+    /// Encodes just the total if all members are online. Otherwise both counts are clamped to fit
+    /// into one number; clamping only skews how the group's messages are spread over the nodes.
     fn from(MemberCount { all, online }: MemberCount) -> Self {
         if online >= all { all } else { HAS_OFFLINE | online.min(0x7FFF) << 16 | all.min(0xFFFF) }
     }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_counts_round_trip_and_plain_number_means_all_online() {
+    fn member_counts_survive_encoding_and_are_just_the_total_if_all_are_online() {
         for (all, online) in [(0, 0), (1, 0), (3, 2), (100_000, 100_000)] {
             assert_eq!(
                 MemberCount::from(u32::from(MemberCount { all, online })),

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undefined_id_is_reported_with_its_line() {
+    fn checker_reports_an_undefined_rule_id_with_its_line_number() {
         let code = "/// See W-1, W-2.\nrun(); // L3\n/** A form (U-3). */";
         assert_eq!(missing(code, "| W-1 | x |"), ["f.rs:1: W-2", "f.rs:2: L3", "f.rs:3: U-3"]);
     }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_includes_the_ids_between_its_ends() {
+    fn range_of_rule_ids_includes_the_ids_between_its_ends() {
         assert!(missing("// N4", "| N3–N6 faults | x |").is_empty());
         assert_eq!(missing("// W-1…W-3", "| W-1, W-3 | x |"), ["f.rs:1: W-2"]);
     }

@@ -96,7 +96,8 @@ fn on_demand_without_hub(link: &LinkConfig) -> Option<ConfigWarning> {
     })
 }
 
-/// A comma is valid in a filter, but usually means that a list was written as a single string.
+/// Warns of a comma in a topic filter. It is valid, but usually means that a list was written as a
+/// single string.
 fn comma_in_topic(link: &LinkConfig) -> Option<ConfigWarning> {
     let filter = link.topics.iter().find(|it| it.contains(','))?;
     let apart =
@@ -122,7 +123,8 @@ fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
     Some(ConfigWarning { code: "topics_overlap", message })
 }
 
-/// AWS IoT Core documents that it sends no retained messages for filters with wildcards.
+/// Warns if a link syncs retained messages from AWS IoT Core with a wildcard filter, for which AWS
+/// documents that it sends no retained messages.
 fn wildcards_at_aws(link: &LinkConfig) -> Option<ConfigWarning> {
     let is_aws = |host: &str| host.contains(".iot.") && host.contains(".amazonaws.com");
     let applies = link.syncs_retained && link.server.addresses().iter().any(|it| is_aws(&it.host));

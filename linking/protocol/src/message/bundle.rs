@@ -13,7 +13,8 @@ pub const CODES: &str = "spanmq-link-codes";
 /// The Receive Maximum that a SpanMQ receiver grants to a forwarding connection.
 pub const RECEIVE_MAXIMUM: u16 = 4_096;
 
-/// First byte of a bundle, which is also its format version. A single message begins with 1 or 131.
+/// First byte of a bundle, which is also its format version. It distinguishes a bundle from an
+/// unbundled message, whose encoding begins with 1 or 131.
 const FORM: u8 = 2;
 /// Maximum messages per bundle, limited because the PUBACK may list a reason code for each.
 const MESSAGES_MAX: usize = 1_024;
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn bundle_limits_apply_to_all_but_the_first_message() {
+    fn bundle_limits_its_size_and_count_but_always_accepts_a_first_message() {
         let mut bundle = Bundle::default();
         assert!(bundle.add(&vec![1; 2 * BYTES_MAX], 10));
         assert!(!bundle.add(b"", usize::MAX));

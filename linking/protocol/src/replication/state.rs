@@ -1,4 +1,5 @@
-//! The states of a replication actor and their deadlines (docs/dev/link-protocol.md).
+//! The states of the actor that sends a node's routes to a remote, and their deadlines
+//! (docs/dev/link-protocol.md).
 
 use super::bootstrap::Bootstrap;
 use super::{BATCH_ACK_LIMIT, PacketToken};
@@ -7,11 +8,14 @@ use std::time::{Duration, Instant};
 
 /// Delay after a route change, to batch it with further changes (W-23).
 pub(super) const GATHER: Duration = Duration::from_millis(10);
-/// Minimum pause after a refused batch, even if there are new route changes (W-23).
+/// Minimum pause after the remote refuses a batch of route changes, even if there are new changes
+/// (W-23).
 pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(200);
-/// Delay before a refused batch is retried if there are no new route changes (W-23).
+/// Delay before a batch of route changes that the remote refused is retried, if there are no new
+/// changes (W-23).
 pub(super) const ERROR_RETRY: Duration = Duration::from_millis(500);
-/// The connection is closed after this many consecutive refused batches.
+/// The connection is closed after the remote has refused this many batches of route changes in a
+/// row.
 pub(super) const BATCH_ERRORS_MAX: u32 = 3;
 
 pub(super) enum State {
@@ -40,7 +44,7 @@ pub(super) struct Handshake {
     pub(super) answer: Option<bool>,
 }
 
-/// Incremental updates while online.
+/// The state of sending incremental route changes to the remote while the link is online.
 #[derive(Default)]
 pub(super) struct Sync {
     pub(super) outstanding: Option<(PacketToken, Instant)>,

@@ -82,7 +82,8 @@ pub struct HttpRequest<'a> {
 }
 
 impl<'a> HttpRequest<'a> {
-    /// Creates a request without messages. Each placeholder in its URL is initially `test`.
+    /// Creates a request without messages. Until a message is added, each placeholder in the URL is
+    /// filled with the word `test`.
     pub fn new(http: &'a HttpOptions, credentials: &HttpCredentials) -> Self {
         let (url, mut headers) =
             (http.origin.clone() + &http.target.filled(|_| "test"), credentials.headers.clone());
@@ -111,7 +112,8 @@ impl<'a> HttpRequest<'a> {
             has_gap |= value.is_empty() && !out.contains('?');
             out.extend(utf8_percent_encode(value, IN_URL));
         });
-        // Decode slashes before checking for `..`: proxies resolve it even between encoded ones.
+        // Decode slashes before checking for `..`: proxies also resolve `..` between encoded
+        // slashes.
         let path =
             target.split('?').next().unwrap_or_default().replace("%2F", "/").replace("%5C", "/");
         let has_dots = path.split('/').any(|level| [".", ".."].contains(&level));
@@ -135,7 +137,8 @@ impl<'a> HttpRequest<'a> {
                 "the URL or a header would exceed 8,000 bytes",
             ));
         }
-        // Ignore the publisher's content type: a 415 for it is retried and would block the link.
+        // Do not use the publisher's content type, because the receiver might refuse it with 415,
+        // and retrying that request would block the link.
         let content_type = match event.is_raw_in(&http.body) {
             false => "application/json",
             true if http.body.is_base64 => "text/plain",

@@ -11,7 +11,7 @@ use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const JSON: &str = "application/json";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
-/// Everything but the unreserved characters of RFC 3986.
+/// The characters to percent-encode: all but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,8 @@ pub struct RequestTemplate {
 }
 
 impl RequestTemplate {
-    /// `target` is the path and query of the URL. With GET, `body` is appended to the query.
+    /// Creates a request template. `target` is the path and query of the URL. With GET, `body` is
+    /// appended to the query.
     ///
     /// # Errors
     /// [`BadTemplate`].
@@ -103,8 +104,10 @@ impl RequestTemplate {
         Ok(Self { method, target: parse(target)?, headers, body: fields(body, stage)?, is_json })
     }
 
+    /// Builds the request by filling the template's placeholders with `values`.
+    ///
     /// # Errors
-    /// [`Unsendable`].
+    /// [`Unsendable`] if a value cannot be sent safely in the position of its placeholder.
     pub fn render(&self, values: &Values<'_>) -> Result<Request, Unsendable> {
         let mut target = utf8(self.target.render_escaped(values, |value| escape(value).into()))?;
         // Treat `%2F` as a slash when checking for `.` and `..` segments, as some proxies do.

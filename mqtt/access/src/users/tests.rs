@@ -140,14 +140,15 @@ fn malformed_or_too_expensive_hashes_are_rejected() {
 }
 
 #[test]
-fn decoy_hash_uses_the_same_algorithm_and_never_matches() {
+fn dummy_hash_for_unknown_users_uses_the_configured_algorithm_and_never_matches() {
     let schemes = [HashScheme::Argon2id, HashScheme::Bcrypt { salt_rounds: 5 }, pbkdf2(), sha256()];
     for scheme in schemes {
         let (decoy, hash) = (scheme.decoy(), hashed(scheme));
         assert!(!decoy.verify(b"secret", &mut Scratch::default()));
         assert_eq!((decoy.algorithm(), decoy.is_quick()), (hash.algorithm(), hash.is_quick()));
     }
-    // The decoy must be well-formed: a malformed hash would be rejected without the hashing delay.
+    // Check that the dummy hash used for unknown users is well-formed. A malformed one would be
+    // rejected without the hashing delay, revealing that the user does not exist.
     for scheme in [HashScheme::Argon2id, HashScheme::Bcrypt { salt_rounds: 5 }, pbkdf2()] {
         let text = String::from_utf8(scheme.decoy().text()).unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -172,7 +173,7 @@ fn a_user_is_found_by_name_or_client_id_a8() {
 }
 
 #[test]
-fn existing_users_are_kept_on_bootstrap_a8() {
+fn bootstrap_user_file_does_not_overwrite_existing_users_a8() {
     let mut store = UserStore::new(UserIdType::Username);
     let text = "user_id,password,is_superuser\nann,other,false\nbob,secret,false\n";
     store.insert(User {
@@ -336,7 +337,7 @@ fn import_errors_report_the_line_but_no_content_a8() {
 }
 
 #[test]
-fn unknown_record_version_is_rejected_without_leaking_content_a9() {
+fn user_record_of_an_unknown_version_is_rejected_without_quoting_it_a9() {
     let error = User::from_record(r#"{"v":"2","user_id":"hush"}"#).unwrap_err();
     assert!(!format!("{error} {error:?}").contains("hush"));
 }

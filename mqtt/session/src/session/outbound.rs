@@ -15,7 +15,8 @@ use crate::{
     Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size,
 };
 
-/// Maximum number of message IDs kept for deduplication. Further duplicates go undetected.
+/// Maximum number of message IDs that a session keeps for deduplication. Duplicates of messages
+/// beyond this number go undetected.
 const DEDUP_IDS_MAX: usize = 65_536;
 
 impl Session {
@@ -42,7 +43,8 @@ impl Session {
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
-            // Not counted as a drop here: the caller may still give it to another group member.
+            // Do not count a drop, because the caller may still give the message to another member
+            // of the shared group.
             Placement::Full if options.shared.is_some() => {
                 return Delivered::Dropped(DropReason::QueueFull);
             }
@@ -99,7 +101,8 @@ impl Session {
             self.sweep(now, ops);
         }
         let may_spill = self.is_persistent();
-        // Never evict for a shared message, which can go to another group member instead.
+        // Never drop the oldest queued message to make room for a shared-subscription message,
+        // because that can go to another group member instead.
         let shared = queued.entry.shared.is_some();
         let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
         let drops = &mut self.drops;
@@ -192,7 +195,8 @@ impl Session {
             0 => {}
             bytes => return bytes,
         }
-        // New messages must not overtake pending retransmissions [MQTT-4.6.0-1].
+        // Treat the window as full while retransmissions are pending, because new messages must not
+        // overtake them [MQTT-4.6.0-1].
         let window_has_room = self.window.next_unsent().is_none() && self.window_has_room();
         self.first_send(now, window_has_room, out, ops)
     }
@@ -273,7 +277,8 @@ impl Session {
         }
         let Some(Released { packet_id, seq }) = self.window.release(index) else { return 0 };
         self.log(ops, || JournalOp::Released { seq, packet_id });
-        // PUBREL order is preserved: all earlier PUBRELs were sent before the first PUBLISH.
+        // Sending this PUBREL now keeps PUBRELs in order, because all earlier ones were resent
+        // before any PUBLISH was.
         out.push(Outgoing::Pubrel { packet_id });
         PUBREL_LEN
     }

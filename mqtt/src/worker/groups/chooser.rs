@@ -11,7 +11,8 @@ use spanmq_topic::{SharedFilter, TopicFilter};
 use crate::routing::balancers::{GroupBalancer, GroupBalancers};
 use crate::routing::view::ViewReader;
 
-/// Maximum number of shared groups whose parsed filter and balancer a worker caches.
+/// Maximum number of shared groups for which a worker caches the parsed filter and the
+/// load-balancing state.
 const GROUPS_MAX: usize = 4_096;
 
 /// The location of the chosen group member.
@@ -27,12 +28,14 @@ pub(crate) struct Chooser {
     /// Parsed filters, keyed by the memory address of the replicated group.
     filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     balancers: BalancerCache,
-    // The candidates of the current choice. The buffers are reused.
+    // The workers and nodes among which the current message's recipient is chosen. They are fields
+    // so that their allocations are reused.
     workers: Vec<Share>,
     nodes: Vec<Share>,
 }
 
-/// One worker's cache of the node's balancers.
+/// One worker's cache of the node's balancers, each of which spreads the messages of one shared
+/// group over its members.
 struct BalancerCache {
     all: Arc<GroupBalancers>,
     cached: HashMap<Arc<SharedFilter>, GroupBalancer>,

@@ -22,10 +22,12 @@ use crate::session_store::{
     LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored, Unwritten,
 };
 
-/// Number of pending journal records that forces a write even if nothing waits for them. Fewer are
-/// written with the next awaited record, or in the next housekeeping pass.
+/// Number of pending journal records that forces a write even if nothing waits for them. Below this
+/// number, they are written with the next record that something waits for, or in the next
+/// housekeeping pass.
 const UNAWAITED_MAX: usize = 1_024;
-/// Number of unsaved sessions rewritten per batch once the disk accepts writes again.
+/// After a failed journal write, the affected sessions are written again in full. This is the
+/// maximum number of them per batch, once the disk accepts writes again.
 const REWRITES_MAX: usize = 64;
 
 /// One worker's pending writes to the session store, and everything that waits for them. Without a
@@ -43,7 +45,8 @@ pub(crate) struct StoreGate {
     awaited: bool,
     /// The tickets that wait for `records`.
     tickets: Vec<u32>,
-    // Each entry of the lists below is held until the store confirms the batch with its number.
+    // Each entry of the lists below starts with a batch number, and waits until the store confirms
+    // that batch.
     held_tickets: VecDeque<(u64, Vec<u32>)>,
     held_outputs: VecDeque<(u64, SlotKey)>,
     /// QoS 2 publishes for peers that wait for the journal. Bounded by Receive Maximum.
@@ -58,7 +61,7 @@ pub(super) enum Released {
     Tickets(Vec<u32>),
     /// A connection whose held output may be written.
     Output(SlotKey),
-    /// QoS 2 publishes to forward.
+    /// QoS 2 publishes that may now be forwarded to peers.
     Peers(Vec<PeerBatch>),
 }
 
@@ -100,8 +103,9 @@ impl StoreGate {
         !self.unsaved.is_empty()
     }
 
-    /// Queues a session's ops, and empties `ops`. Holds back packets that must not be sent before
-    /// these ops are written (`JournalOp::goes_before_the_packet`). Returns whether any were queued.
+    /// Moves a session's journal operations from `ops` into this tick's batch, and returns whether
+    /// it did so. Holds back packets that must not be sent before the operations are written
+    /// (`JournalOp::goes_before_the_packet`).
     pub(super) fn journal(
         &mut self,
         slots: &mut Slots,
@@ -162,7 +166,8 @@ impl StoreGate {
         self.send_this_tick();
     }
 
-    /// Journals a batch of a link buffer. The result is that of [`Self::when_stored`].
+    /// Journals a batch of messages from a link's buffer. The result is that of
+    /// [`Self::when_stored`].
     pub(crate) fn journal_link_batch(&mut self, batch: LinkBatch) -> oneshot::Receiver<bool> {
         self.records.link_batch(batch);
         self.when_stored()
@@ -176,7 +181,7 @@ impl StoreGate {
         }
     }
 
-    /// Deletes a session that has moved away from the store. The write is sent immediately, because
+    /// Deletes from the store a session that has moved away. The write is sent immediately, because
     /// the session may return to another worker before this tick ends.
     pub(super) fn forget_now(&mut self, client_id: &Arc<str>) {
         if self.is_enabled() {
@@ -185,8 +190,8 @@ impl StoreGate {
         }
     }
 
-    /// Loads spilled messages. The store works in order, so the load follows this tick's spills and
-    /// precedes any later deletion.
+    /// Loads queued messages that were spilled from memory to the store. The store works in order,
+    /// so the load sees what this tick has spilled and precedes any later deletion.
     pub(super) fn load(
         &mut self,
         ids: Vec<MessageId>,
@@ -227,8 +232,9 @@ impl StoreGate {
         }
     }
 
-    /// Holds back QoS 2 publishes for peers until their flows are journaled, or returns them if that
-    /// has happened. The flows were sent to the store earlier in this tick or, for a retry, before it.
+    /// Holds back QoS 2 publishes for peers until the store confirms the last batch sent to it,
+    /// which ensures that their QoS 2 state is journaled. If that batch is already confirmed,
+    /// returns the publishes for the caller to send.
     pub(super) fn hold_peers(&mut self, batches: Vec<PeerBatch>) -> Option<Vec<PeerBatch>> {
         if self.answered == self.last_sent() {
             return Some(batches);
@@ -301,7 +307,8 @@ impl StoreGate {
         let Stored { batch, unwritten } = stored;
         self.answered = batch;
         let written = unwritten.is_none();
-        // End the rewrite before releasing tickets: a refused sender may retry immediately.
+        // Finish the bookkeeping for sessions that this batch wrote again after a failed write. Do
+        // so before releasing tickets, because a refused sender may retry immediately.
         self.unsaved.end_rewrite(batch, slots);
         match unwritten {
             Some(unwritten) => self.note_unwritten(unwritten, slots, clients),
@@ -314,8 +321,9 @@ impl StoreGate {
         if written { Outcome::Held } else { Outcome::Refused(BUSY) }
     }
 
-    /// Takes the next tickets, output or peer publishes whose store batch is confirmed. Tickets
-    /// come first, so that their acknowledgements are written together with the held output.
+    /// Takes the next waiting item whose store batch is confirmed: tickets, a connection's output
+    /// or publishes for peers. Tickets come first, so that their acknowledgements go to the socket
+    /// together with the output that was held back.
     pub(super) fn next_released(&mut self) -> Option<Released> {
         let batch = self.answered;
         (pop_confirmed(&mut self.held_tickets, batch).map(Released::Tickets))
@@ -334,7 +342,8 @@ impl StoreGate {
         }
     }
 
-    /// Rewrites one unsaved session, to probe whether the disk accepts writes.
+    /// Writes again one of the sessions whose journal write failed, to test whether the disk
+    /// accepts writes.
     pub(super) fn probe_disk(&mut self, slots: &mut Slots) {
         self.rewrite(1, slots);
     }
@@ -371,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_batches_wait_until_the_last_write_is_confirmed() {
+    fn publishes_for_peers_wait_until_the_last_journal_write_is_confirmed() {
         let mut gate = gate();
         assert!(gate.hold_peers(Vec::new()).is_none() && gate.next_released().is_none());
         assert_eq!(confirm(&mut gate, 1, None), Outcome::Held);

@@ -56,7 +56,7 @@ async fn request_times_out_and_its_late_response_is_ignored() {
 }
 
 #[tokio::test]
-async fn more_requests_than_the_limit_are_answered_overloaded_and_counted() {
+async fn requests_above_the_limit_get_an_overloaded_error_and_are_counted() {
     let a = dev_node(1).await;
     let tuning = PortTuning { query_requests_max: 2, ..quick() };
     let b = start(NodeOptions { tuning, ..options(2) }).await;
@@ -117,7 +117,7 @@ async fn a_wire_keeps_order_and_carries_acks_back() {
 }
 
 #[tokio::test]
-async fn stalled_receiver_blocks_the_sender_without_loss() {
+async fn unread_wire_blocks_its_sender_and_loses_no_frames() {
     let tuning = PortTuning { queue_frames_max: 8, queue_bytes_max: 64 * 1024, ..quick() };
     let a = start(NodeOptions { tuning: tuning.clone(), ..options(1) }).await;
     let mut b = start(NodeOptions { tuning, ..options(2) }).await;
@@ -126,7 +126,7 @@ async fn stalled_receiver_blocks_the_sender_without_loss() {
     let (_, _, mut inbound) = soon(b.wires.recv()).await.unwrap();
     let body = Bytes::from(vec![7; 16 * 1024]);
     let mut sent = 0;
-    // The queues and socket buffers fill up, and then a send blocks indefinitely.
+    // Send until the queues and socket buffers are full, which makes a send block.
     while let Ok(queued) =
         tokio::time::timeout(Duration::from_millis(300), session.tx().send(sent, body.clone()))
             .await
@@ -168,7 +168,7 @@ async fn flooded_wire_does_not_delay_raft_or_query_requests() {
 }
 
 #[tokio::test]
-async fn second_session_on_a_channel_closes_the_first() {
+async fn second_wire_to_a_peer_on_the_same_channel_closes_the_first() {
     let (_a, mut b, peer) = pair().await;
     let (mut wire, mut again) = (peer.wire(0), peer.wire(0));
     let mut first = soon(wire.connect()).await.unwrap();
@@ -199,7 +199,7 @@ async fn dropping_an_end_of_a_wire_closes_the_other() {
 }
 
 #[tokio::test]
-async fn pool_reconnects_to_a_restarted_peer() {
+async fn node_reconnects_to_a_restarted_peer() {
     let (a, b, peer) = pair().await;
     let listen = b.port.local_addr();
     let mut session = soon(peer.wire(0).connect()).await.unwrap();
@@ -340,7 +340,7 @@ async fn idle_connection_stays_up_and_measures_round_trip_time() {
 }
 
 #[tokio::test]
-async fn joining_node_can_send_a_request_outside_the_pool() {
+async fn joining_node_can_send_a_request_to_an_address_before_it_is_a_member() {
     let b = dev_node(2).await;
     let mut blank = identity(0);
     blank.cluster_id = None;

@@ -1,4 +1,5 @@
-//! The table that both copies of the view hold.
+//! The table from topic filters to the nodes, groups and links that want them. The view keeps two
+//! copies of it.
 
 use std::sync::Arc;
 
@@ -24,13 +25,13 @@ struct Interest {
 #[derive(Clone, Default)]
 struct Pool(HashMap<(usize, SlotSet), Arc<Interest>>);
 
-/// Maximum number of cached interests. The cache is cleared when it is full.
+/// Maximum number of interned `Interest` values. All are forgotten when the limit is reached.
 const POOL_MAX: usize = 4096;
 
 impl Pool {
-    /// Returns the shared copy of `interest`. The state already interns equal route entries, so an
-    /// entry's address works as its key. The address cannot be reused, because the pool keeps the
-    /// entry alive.
+    /// Returns the interned copy of `interest`. The replicated state already interns equal route
+    /// entries, so the memory address of the route entry works as a key. The address cannot be
+    /// reused, because this map keeps the entry alive.
     fn share(&mut self, interest: Interest) -> Arc<Interest> {
         let address = interest.route.as_ref().map_or(0, |route| Arc::as_ptr(route).addr());
         let alone = interest.route.as_ref().is_some_and(|route| !route.groups().is_empty());

@@ -143,7 +143,7 @@ fn listeners(draft: &mut Draft) {
     }
 }
 
-/// The enabled entries of a list, which may be written without brackets.
+/// The enabled entries of a list in EMQX's configuration, which may be written without brackets.
 fn enabled(list: &Value) -> Vec<Value> {
     let mut entries = match list {
         Value::Array(entries) => entries.clone(),

@@ -274,8 +274,9 @@ pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
     std::iter::once(first).chain(members.iter().map(member_clock)).chain(expiries).collect()
 }
 
-/// Warns if a node's expiry clock differs from its wall clock by `off`, which means that the wall
-/// clock was changed.
+/// Warns if `off` is too large: the difference between a node's wall clock and the clock by which
+/// it expires sessions and retained messages. Such a difference means that the wall clock was
+/// changed.
 fn judge_expiry(name: &str, off: Duration) -> Option<Finding> {
     let seen = || {
         let (off, hours) = (off.as_secs(), off.as_secs() * 10 / 3_600 + 1);
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn port_in_use_fails_unless_the_node_is_running() {
+    fn doctor_reports_a_port_in_use_as_a_failure_unless_the_node_is_running() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = held.local_addr().unwrap();
         assert_eq!(port("x", address, false).verdict, CheckResult::Fail);
