@@ -54,7 +54,7 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
         return Err(ApiError::new(401, "TOKEN_TIME_OUT", "The token has expired; log in again"));
     }
     let (name, role) = (login.username.clone(), role_of(shared, &login).ok_or_else(bad)?);
-    // A login made without a quorum is not renewed, because other nodes cannot end it.
+    // Renew only logins stored in Raft. Other nodes cannot revoke one made without a quorum.
     if let Some(revision) = revision
         && let Some(login) = renewed(login, lifetime_ms(shared), now)
     {

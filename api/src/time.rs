@@ -31,7 +31,7 @@ pub(crate) fn parse_unix_s(text: &str) -> Option<u64> {
 
 /// Parses milliseconds since 1970, or RFC 3339 with any offset.
 pub(crate) fn parse_unix_ms(text: &str) -> Option<u64> {
-    // In a query string, the `+` of a UTC offset is decoded as a space.
+    // Turn spaces back into `+`, because URL decoding turns the `+` of a UTC offset into a space.
     let of_date = || OffsetDateTime::parse(&text.replace(' ', "+"), &Rfc3339).ok();
     text.parse().ok().or_else(|| (of_date()?.unix_timestamp_nanos() / 1_000_000).try_into().ok())
 }

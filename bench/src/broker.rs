@@ -15,8 +15,8 @@ use crate::{tls, wan};
 
 /// The maximum number of unacknowledged messages from a broker to one client.
 pub(crate) const WINDOW: u16 = 1_000;
-/// The in-flight window in comparisons with FlashMQ, which drops messages in `fanin` with
-/// [`WINDOW`].
+/// The in-flight window in comparisons with FlashMQ, which drops messages in the `fanin` benchmark
+/// if its window is only [`WINDOW`].
 pub(crate) const WIDEST_WINDOW: u16 = u16::MAX;
 
 /// How to start a broker. `{host}`, `{port}` and `{dir}` in the command are replaced.
@@ -60,7 +60,7 @@ impl Recipe {
                    fullchain {dir}/cert.pem\nprivkey {dir}/key.pem\n}\n";
         Self {
             name: "FlashMQ".into(),
-            // FlashMQ leaves a lock file in `$HOME`.
+            // Point `$HOME` at the temporary folder, because FlashMQ leaves a lock file there.
             command: format!("env HOME={{dir}} {binary} --config-file {{dir}}/broker.conf"),
             config: Some(config),
             tls: Some(tls),

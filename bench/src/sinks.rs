@@ -1,7 +1,8 @@
-//! Links to HTTP and Kafka: first a steady load at the target rate, then a backlog at maximum
-//! speed.
+//! Benchmarks links to HTTP and Kafka: first under a steady load at the target rate, then sending a
+//! filled buffer as fast as possible.
 //!
-//! nginx answers 204 to every request. Kafka is librdkafka's mock cluster.
+//! The HTTP receiver is nginx, which answers 204 to every request. Kafka is librdkafka's mock
+//! cluster.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
@@ -23,7 +24,8 @@ const PUBLISHERS: usize = 100;
 const TOPICS: usize = 1_000;
 const UNACKNOWLEDGED_MAX: usize = 200;
 const PAYLOAD_BYTES: usize = 200;
-/// The size of the backlog, in seconds of load at the target rate.
+/// How many messages are buffered before the maximum speed is measured, expressed in seconds of
+/// load at the target rate.
 const BACKLOG_S: usize = 10;
 const LINK: &str = "out";
 

@@ -18,7 +18,8 @@ use crate::hub::{self, Hub};
 use crate::status::StatusView;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a pool connection may be down without an alarm. A normal reconnect takes a second.
+/// How long one of a link's message-forwarding connections may be down without an alarm. A normal
+/// reconnect takes a second.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long route replication may be down without an alarm (O-3).
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +32,7 @@ const SITE_ALARMS_MAX: usize = 100;
 
 const RESOURCE_DOWN: &str = "resource_down";
 
-/// Maps each alarm name to the text of its cause.
+/// The alarms that should be active: maps each alarm's name to the text of its cause.
 type Wanted = BTreeMap<String, String>;
 
 /// Adds the alarms that should be active for one link to `wanted`.
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_raised_at_once_if_rejected_and_after_30_s_if_disconnected() {
+    fn link_alarm_is_raised_at_once_if_rejected_and_after_30_s_if_disconnected() {
         let status = Status::new();
         let shown = &mut ReplicationCounters::default();
         let zero = ReplicationCounters::default();
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn health_fault_on_an_online_link_alarms_immediately() {
+    fn silent_remote_raises_an_alarm_at_once_although_the_link_was_online() {
         let status = Status::new();
         let (zero, shown) = (ReplicationCounters::default(), &mut ReplicationCounters::default());
         status.replication("n1", Phase::Online, None, zero, shown);
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn reconnect_attempts_do_not_reset_the_pool_alarm_timer() {
+    fn reconnect_attempts_do_not_postpone_the_alarm_for_a_lost_link_connection() {
         let status = Status::new();
         status.connection(1, ConnectionState::Disconnected, None, 0);
         assert!(alarms(&status, Duration::from_secs(4)).is_empty());

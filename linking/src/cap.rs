@@ -147,7 +147,7 @@ fn refresh_volume(common: &Common, state: &LinkState) -> Option<Volume> {
         [Some(_), None] => state.buffer.read().iter().for_each(|buffer| buffer.lock().resumed()),
         _ => {}
     }
-    // Wake the connections that stopped fetching because the previous allowance ran out.
+    // Wake the link's connections, which may have stopped sending when the allowance ran out.
     if before.is_some() && state.buffer_stats().is_some_and(|stats| stats.messages > 0) {
         state.wake();
     }

@@ -3,13 +3,14 @@
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 use spanmq_link_protocol::mqtt::{Offer, Receipt};
 
-/// Passes a node's outbound messages to the link's actor. Yields `None` if another node runs it.
+/// Passes a batch of one node's buffered messages to the actor that holds the link's connection.
+/// The reply is `None` if that connection is on another node.
 #[derive(Message)]
 #[rtype(result = "Option<Receipt>")]
 pub(crate) struct Exchange(pub(crate) Offer);
 
-/// Asks, for each local filter, whether its SUBACK may be sent: the link has subscribed at the
-/// remote, or cannot do so.
+/// Asks, for each filter that a local client subscribes to, whether the client may get its SUBACK.
+/// It may once the link has subscribed to the filter at the remote, or is unable to.
 #[derive(Message)]
 #[rtype(result = "Vec<bool>")]
 pub(crate) struct Confirm(pub(crate) Vec<String>);

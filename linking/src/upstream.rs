@@ -28,8 +28,8 @@ use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
 
-/// Maximum batches queued for one connection's task. A batch is the input of one worker tick, so
-/// the remote's in-flight window also bounds the queue.
+/// Maximum number of batches of publishes that wait for the task of one inbound link connection. A
+/// batch is what a worker read in one tick, so the remote's in-flight window also bounds the queue.
 const BATCHES_WAITING_MAX: usize = 64;
 
 /// A route batch with more bytes of filters and IDs than this may not fit in one 8 MiB Raft entry.
@@ -40,7 +40,7 @@ struct Batch {
     answer: OnReplies,
 }
 
-/// The inbound side of linking on this node.
+/// Receives the routes and messages that remote clusters send to this node over links.
 pub(crate) struct Upstream {
     connections: Mutex<HashMap<u64, Inbound>>,
     shared: Arc<Shared>,
@@ -49,7 +49,8 @@ pub(crate) struct Upstream {
 
 struct Inbound {
     caller: Arc<Mutex<Caller>>,
-    /// The queue of the connection's task, if one was started.
+    /// The queue of the task that handles this connection's publishes in order. `None` until the
+    /// connection sends a route publish.
     task: Option<mpsc::Sender<Batch>>,
 }
 
@@ -70,9 +71,9 @@ impl Upstream {
         Self { connections: Mutex::default(), shared, runtime }
     }
 
-    /// Handles a batch after the earlier ones of the same connection. If the connection's queue is
-    /// full, the client is disconnected: the remote then resends, whereas a negative
-    /// acknowledgement would be final (W-33).
+    /// Handles a batch of publishes from a remote, after the earlier batches of the same
+    /// connection. If the connection's queue is full, it is disconnected: the remote then resends,
+    /// whereas a negative acknowledgement would be final (W-33).
     pub(crate) fn receive(
         &self,
         client: &InboundClient,
@@ -151,8 +152,8 @@ impl Connection {
         verdicts
     }
 
-    /// Delivers messages that are interleaved with route publishes, and waits for their outcomes to
-    /// preserve the order.
+    /// Delivers forwarded messages that arrived on a connection that also sends route updates.
+    /// Waits for their outcomes, so that the connection's publishes are handled in order.
     async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         if publishes.is_empty() {
             return Vec::new();
@@ -301,8 +302,8 @@ impl Connection {
         }
     }
 
-    /// Registers a remote actor through Raft. `by` is the principal that claims the remote's name
-    /// if the link has no `inbound` rule.
+    /// Registers a remote actor through Raft. `by` is set if the link has no `inbound` rule: it is
+    /// the authenticated identity that asks to be accepted as this remote cluster.
     async fn actor_init(
         &self,
         key: &ActorKey,
@@ -341,8 +342,9 @@ impl Connection {
         let has_adds = ops.iter().any(|op| op.action == RouteAction::Add);
         let outcome = self.store_routes(key, incarnation, ops).await;
         if has_adds && matches!(outcome, RoutesOutcome::Applied { .. }) {
-            // Acknowledge only when all nodes see the routes: a SUBACK at the remote waits for
-            // this, and a reply for that subscriber may be published on any node.
+            // Wait until all nodes see the new routes before acknowledging them. The remote then
+            // sends its client a SUBACK, and a message for that client may be published on any node
+            // here.
             self.shared.ports.learnt.routes_visible().await;
         }
         self.shared.heartbeats.note(key, incarnation, Sign::BatchDone);

@@ -116,8 +116,9 @@ impl CrlUpdater {
                 problem: None,
             });
         } else if !self.sources.contains_key(&url) {
-            // The cache is full, so clients that need this CRL are refused. Attackers cannot fill
-            // it, because the URLs come from certificates signed by a trusted CA.
+            // The cache is full, so mark this CRL as unavailable, which refuses the clients that
+            // need it. Attackers cannot fill the cache: the URLs come from certificates signed by a
+            // trusted CA.
             self.revocation.lists.send_modify(|all| drop(all.fetched.insert(url, None)));
         }
     }

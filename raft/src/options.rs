@@ -56,7 +56,8 @@ pub struct Announcement {
     pub mqtt_addrs: Vec<String>,
     /// The software version, for display only.
     pub version: String,
-    /// The highest feature level this build can apply.
+    /// The highest feature level that this build supports. The level determines which Raft commands
+    /// and peer requests a node understands.
     pub features: u32,
 }
 
@@ -80,8 +81,9 @@ pub struct BatchLimits {
     pub bytes: usize,
     /// Maximum encoded size of a single proposal. Default: 8 MiB.
     pub proposal_bytes: usize,
-    /// Minimum interval between batches while one is in flight, unless the next batch is full. The
-    /// leader keeps the same interval between entries. Default: 5 ms.
+    /// Minimum interval between batches of proposals while one is in flight, unless the next batch
+    /// is full. The leader also leaves this interval between the log entries it appends. Default: 5
+    /// ms.
     pub gather: Duration,
     /// Maximum number of batches in flight. Default: 8.
     pub in_flight: usize,
@@ -216,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timing_options_yield_a_valid_config_within_the_election_limit() {
+    fn openraft_config_is_valid_and_starts_elections_within_the_configured_time() {
         for (heartbeat, election) in
             [(150, 1_000), (10, 30), (10_000, 60_000), (100, 600), (500, 600)]
         {

@@ -61,14 +61,15 @@ fn compile(arch: Arch, flags: &[String]) -> anyhow::Result<PathBuf> {
     }
     cargo.args(["rustc", "--release", "--locked", "--package", "spanmq", "--bin", "spanmq"]);
     cargo.args(["--target", &target, "--target-dir", "target/static", "--"]);
-    // rustc omits `--gc-sections` in an instrumented build, but unused code refers to symbols that
-    // static glibc lacks.
+    // Pass `--gc-sections`, which rustc omits in an instrumented build. Without it, linking fails
+    // because unused code refers to symbols that static glibc lacks.
     cargo.args(["-C", "link-arg=-Wl,--gc-sections"]);
     output(cargo.args(["-C", "link-arg=deploy/package/resolver.c", "-C", "link-arg=-l:libc.a"]))?;
     Ok(root().join("target/static").join(target).join("release/spanmq"))
 }
 
-/// The workspace's compiler if it has a standard library for `target`, else Debian's.
+/// Returns the `rustc` to use: the workspace's if it has a standard library for `target`, otherwise
+/// Debian's.
 fn cross_compiler(target: &str) -> anyhow::Result<&'static str> {
     let has_library = |rustc: &&str| {
         output(Command::new(rustc).args(["--print", "target-libdir", "--target", target]))

@@ -20,7 +20,7 @@ const FILES: [(&str, &str); 8] = [
     ("deploy/spanmq.conf", "usr/share/spanmq/example.conf"),
     ("docs/operations.md", "usr/share/doc/spanmq/operations.md"),
     ("LICENSE", "usr/share/doc/spanmq/LICENSE"),
-    // Not in /usr/share/doc, which slim container images omit when they install a package.
+    // A second copy of the licence, because slim container images do not install /usr/share/doc.
     ("LICENSE", "usr/share/licenses/spanmq/LICENSE"),
     (notices::FILE, "usr/share/licenses/spanmq/THIRD-PARTY-NOTICES"),
 ];

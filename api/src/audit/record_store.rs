@@ -118,8 +118,8 @@ impl RecordStore {
                 Ok(true) => file.done += 1,
                 Ok(false) => return,
                 Err(error) => {
-                    // Logged only once: while the disk keeps failing, attempts to reopen the log
-                    // fail silently.
+                    // Log the error and close the file. It is logged only once, because later
+                    // attempts to reopen the file fail silently.
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(error, "cannot write audit records; keeping them in memory");
                     file.log = None;

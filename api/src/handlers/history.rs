@@ -1,4 +1,4 @@
-//! `/metrics/history`: adds up the samples of all nodes.
+//! `/metrics/history`: past values of the metrics, summed over all nodes.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{HistoryQuery, HistoryView};

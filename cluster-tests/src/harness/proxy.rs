@@ -93,7 +93,8 @@ impl Effects {
         self.paced_pieces.fetch_add(1, Ordering::Relaxed);
         let mut free_at =
             self.free_at[direction as usize].lock().unwrap_or_else(PoisonError::into_inner);
-        // Start up to `CATCH_UP` in the past, so that a late timer does not reduce the bandwidth.
+        // Let the transmission start up to `CATCH_UP` in the past, so that a timer that fires late
+        // does not reduce the bandwidth.
         let earliest = Instant::now() - CATCH_UP;
         let takes = Duration::from_secs(bytes as u64) / bytes_per_s;
         let end = free_at.map_or(earliest, |at| at.max(earliest)) + takes;
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn held_bytes_arrive_after_the_partition_heals() {
+    fn proxy_delivers_bytes_sent_during_a_partition_after_it_heals() {
         let proxy = FaultProxy::start(echo()).expect("started");
         let mut stream = Plain::connect(proxy.address()).expect("connected");
         assert_eq!(&round_trip(&mut stream).expect("passes"), b"ping");

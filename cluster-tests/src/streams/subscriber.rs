@@ -96,8 +96,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Receives until all messages have arrived or it times out (`true`), or the connection is lost
-    /// (`false`).
+    /// Receives messages on one connection. Returns true when all have arrived or the wait for them
+    /// has timed out, and false if the connection is lost.
     fn exchange(&mut self, client: &mut Client, load: &Load) -> anyhow::Result<bool> {
         let mut end: Option<Instant> = None;
         let mut last = Instant::now();

@@ -17,8 +17,9 @@ fn drain(grid: &Grid, index: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Expects every number below `count`. Allows QoS 1 duplicates, and any order, because order is not
-/// guaranteed for messages that are forwarded after a session has moved.
+/// Reads messages until each payload number below `count` has arrived. Allows QoS 1 duplicates, and
+/// any order, because order is not guaranteed for messages that are forwarded after a session has
+/// moved.
 fn read_all(client: &mut Client, count: u8) -> anyhow::Result<()> {
     let mut got = Vec::new();
     while got.len() < usize::from(count) {
@@ -143,7 +144,7 @@ fn spooled_messages_follow_the_session_although_its_old_node_crashes() -> anyhow
 // which moves back as soon as the partition heals. The messages that stayed on the first node must
 // then be delivered.
 #[test]
-fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Result<()> {
+fn session_that_moves_back_gets_messages_its_partitioned_node_accepted() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let plan = Plan { nodes: 3, remote_nodes: 0, without_copies: true, ..Plan::default() };
     let grid = Grid::start(&plan, dir.path())?;
@@ -180,7 +181,7 @@ fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Resu
 // P5: a node keeps a moved session's routes until it reports that it has forwarded all of the
 // session's messages. Here it crashes before that report, and must still drop the routes.
 #[test]
-fn node_drops_its_routes_after_a_session_leaves_it_twice() -> anyhow::Result<()> {
+fn node_keeps_no_routes_of_a_session_that_left_returned_and_left_again() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leads = cluster.leader()?;
     let (dies, other) = ((leads + 1) % 3, (leads + 2) % 3);

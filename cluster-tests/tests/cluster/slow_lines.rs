@@ -8,7 +8,7 @@ use cluster_tests::harness::{Cluster, Fault, FaultProxy, NodeOptions, eventually
 
 const SETTLE: Duration = Duration::from_secs(20);
 
-// Rule L5 of docs/dev/rules.md.
+// L5: the keep-alive measures time without progress, also if the session is on another node.
 #[test]
 fn relayed_client_survives_a_slow_download_and_times_out_when_it_stalls() -> Result<()> {
     let cluster = Cluster::start("download", 2)?;
@@ -80,7 +80,7 @@ fn a_session_without_copies_moves_over_a_slow_line_with_its_queue() -> Result<()
     assert_eq!(Client::simple(far.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
     let drain = format!("/nodes/{}/drain", far.options.name);
     far.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
-    // The hand-over takes longer than the CONNECT timeout, so the first attempt is refused.
+    // Slow the line so that the hand-over outlasts the first CONNECT, and retry until one succeeds.
     line.set(Fault::bandwidth(50_000));
     let (mut rover, present) = eventually(SETTLE, || Client::connect(near.mqtt_port(), &connect))?;
     assert!(present);

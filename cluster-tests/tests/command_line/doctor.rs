@@ -7,7 +7,8 @@ use anyhow::Context as _;
 use cluster_tests::harness::{Node, NodeOptions, command, on_node};
 use serde_json::Value;
 
-/// Returns the result and message of each finding of `check`.
+/// Returns the result and message of each finding in the output of `spanmq doctor` that belongs to
+/// the check named `check`.
 fn select(findings: &str, check: &str) -> anyhow::Result<Vec<(String, String)>> {
     let findings: Value = serde_json::from_str(findings)?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

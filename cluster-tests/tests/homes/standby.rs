@@ -20,8 +20,9 @@ fn drain_path(node: &Node) -> String {
     format!("/nodes/{}/drain", node.options.name)
 }
 
-/// Drains the first node, and waits until its successor has loaded `sessions` standby sessions. A
-/// fail point keeps the successor from reporting that it is ready.
+/// Drains the first node, and waits until the home's next primary has loaded `sessions` sessions in
+/// advance. A fail point keeps that node from reporting that it is ready, so the home does not move
+/// yet.
 fn held_before_the_move(cluster: &Cluster, sessions: i64) -> anyhow::Result<()> {
     hold(cluster, "return")?;
     cluster.nodes[0].rest().post(&drain_path(&cluster.nodes[0]), &json!({}))?.expect(200)?;
@@ -33,7 +34,7 @@ fn hold(cluster: &Cluster, actions: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn changes_during_standby_preparation_reach_the_new_primary() -> anyhow::Result<()> {
+fn changes_made_while_the_next_primary_preloads_sessions_survive_the_move() -> anyhow::Result<()> {
     let cluster = Cluster::start("prepares", 3)?;
     let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     for name in ["grows", "reads", "switches", "ends"] {
@@ -67,7 +68,7 @@ fn changes_during_standby_preparation_reach_the_new_primary() -> anyhow::Result<
 }
 
 #[test]
-fn cancelled_drain_discards_the_standby_and_a_new_drain_works() -> anyhow::Result<()> {
+fn cancelled_drain_discards_the_preloaded_sessions_and_a_new_drain_works() -> anyhow::Result<()> {
     let cluster = Cluster::start("cancels", 3)?;
     let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     offline_session(primary, "s")?;
@@ -82,7 +83,7 @@ fn cancelled_drain_discards_the_standby_and_a_new_drain_works() -> anyhow::Resul
 }
 
 #[test]
-fn connect_is_not_refused_while_the_home_moves_back() -> anyhow::Result<()> {
+fn client_gets_no_error_connack_while_its_home_returns_after_a_drain() -> anyhow::Result<()> {
     let cluster = Cluster::start("returns", 3)?;
     let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     offline_session(primary, "s")?;
@@ -101,7 +102,7 @@ fn connect_is_not_refused_while_the_home_moves_back() -> anyhow::Result<()> {
 }
 
 #[test]
-fn home_move_survives_the_loss_of_any_node_during_preparation() -> anyhow::Result<()> {
+fn home_move_survives_the_loss_of_any_node_while_sessions_are_preloaded() -> anyhow::Result<()> {
     for victim in 0..3 {
         let mut cluster = Cluster::start("dies", 3)?;
         offline_session(&cluster.nodes[0], "s")?;

@@ -14,7 +14,8 @@ fn identity() -> Result<(String, String)> {
     Ok((made.cert.pem(), made.signing_key.serialize_pem()))
 }
 
-/// Checks both directions with a message that spans many WebSocket frames or TLS records.
+/// Checks that a message large enough to span many WebSocket frames or TLS records crosses the link
+/// in each direction.
 fn crosses(site: &Cluster, remote: u16) -> Result<()> {
     let (mut here, mut there) = (listener(port(site), "down/#")?, listener(remote, "up/#")?);
     subscribed(site, 1)?;

@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_matching_implementations_agree(lines in vec(line(), 1..9)) {
+        fn all_topic_matchers_agree_on_which_filters_match_a_topic(lines in vec(line(), 1..9)) {
             super::topic_filter(lines.join("\n").as_bytes());
         }
 

@@ -1,5 +1,5 @@
-//! Takes messages from a link buffer for sending: by priority, at the replay rate, and within the
-//! volume cap.
+//! Takes messages from a link buffer for sending: by priority and within the volume cap. Messages
+//! that have waited long are limited to the link's `replay_rate`.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -13,16 +13,19 @@ use super::class::Class;
 use super::record::Buffered;
 use super::{Dropped, LinkBuffer};
 
-/// Byte limit of one fetch. Fetched messages stay in memory, however slowly the remote reads.
+/// Maximum number of bytes that a connection takes from the buffer at once. It is small because
+/// these messages stay in memory for as long as the remote takes to read them.
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
 
-/// The limits of one fetch. The last message may exceed the byte limits.
+/// Limits on how much a connection takes from the link's buffer in one call. The last message may
+/// exceed the byte limits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FetchLimits {
     pub(crate) count: usize,
     /// Byte limit for each priority.
     pub(crate) bytes: [usize; PRIORITIES],
-    /// Bytes left under the volume cap. Does not apply to exempt classes.
+    /// Bytes that may still be sent under the link's volume cap. Classes with the `exempt` option
+    /// ignore this limit.
     pub(crate) volume: usize,
 }
 
@@ -41,14 +44,16 @@ struct Fetch {
     now_ms: u64,
     items: Vec<Item>,
     bytes: usize,
-    /// Whether a message was held back by the count limit, the byte limit or the replay rate.
+    /// Whether a queued message was left in the buffer because of the count limit, the byte limit
+    /// or the link's `replay_rate` setting.
     is_waiting: bool,
 }
 
 impl LinkBuffer {
-    /// Returns the next unfetched messages for `connection`, or an empty list if `generation` is
-    /// outdated. `None` means that messages are queued but throttled, so the caller should retry
-    /// soon. If only the volume cap blocks them, the result is an empty list.
+    /// Returns the next messages for `connection` to send, or an empty list if the caller's
+    /// `generation` is not the buffer's current one. `None` means that messages are queued but
+    /// throttled, so the caller should retry soon. If only the volume cap blocks them, the result
+    /// is an empty list.
     pub(crate) fn fetch(
         &mut self,
         generation: u64,
@@ -80,7 +85,8 @@ impl LinkBuffer {
         Some(fetch.items).filter(|items| !(items.is_empty() && fetch.is_waiting))
     }
 
-    /// Fetches from one log. Returns whether it has no more messages for this connection.
+    /// Adds the next messages of one log to `fetch`. Returns true if the log has no more for this
+    /// connection, or false if a limit was reached first.
     fn fetch_from(&mut self, class: usize, log: usize, fetch: &mut Fetch) -> bool {
         let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
         let class = &mut self.classes[class];
@@ -88,7 +94,8 @@ impl LinkBuffer {
         let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
         let log = &mut class.logs[log];
-        // Expired messages are never sent, so they bypass the replay rate and delay no others.
+        // Apply `replay_rate` only to old messages that have not expired. Expired ones are never
+        // sent, so they must not delay the others.
         let is_paced =
             |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_expired(max_age, now_ms);
         while let Some(seq) = log.queue.next_unsent(fetch.connection) {
@@ -129,8 +136,9 @@ impl LinkBuffer {
         true
     }
 
-    /// Requeues messages that a connection fetched but will not send. `sequences` must list all of
-    /// its unsettled messages, in fetch order.
+    /// Requeues messages that a connection took from the buffer but will not send. `sequences` must
+    /// list all messages that it took and has not yet reported as finished, in the order it took
+    /// them.
     pub(crate) fn give_back(&mut self, generation: u64, sequences: &[u64]) {
         for &sequence in sequences.iter().rev().filter(|_| generation == self.generation) {
             self.dropped_in_flight.remove(&sequence);

@@ -14,15 +14,17 @@ use super::latest::Latest;
 use super::log_name::{self, LogName};
 use super::record::Buffered;
 
-/// Number of settled on-disk messages after which the send position is saved. At most this many are
-/// resent after a kill -9, which the remote's deduplication window covers (W-44).
+/// The send position is saved after this many on-disk messages have been settled (acknowledged,
+/// refused or dropped). At most this many are resent after a kill -9, which the remote's
+/// deduplication window covers (W-44).
 const SETTLED_PER_MARK: u32 = 64;
 /// Minimum interval between saves of the send position when the log becomes empty. Without it, a
 /// link that keeps up would cause an extra disk write every few messages.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
 /// Bit position of the log's ID within a message's sequence number; the lower bits are a counter.
 const ID_SHIFT: u32 = 48;
-/// With `latest`, compaction starts when the files exceed twice the live data plus this many bytes.
+/// In a class with the `latest` option (only the newest message per topic is kept), compaction
+/// starts when the files exceed twice the size of the queued records plus this many bytes.
 const SLACK_BYTES: u64 = 3 << 20;
 /// On-disk overhead per record, rounded up.
 const RECORD_BYTES: usize = 32;
@@ -40,19 +42,21 @@ pub struct CopiedBatch {
     pub end: u64,
     /// The records, each prefixed with its length.
     pub bytes: Bytes,
-    /// A guard that the caller must hold until the batch is replicated.
+    /// The caller must keep this until the batch is replicated. Meanwhile the mirrors keep their
+    /// older records, which compaction may have rewritten into this batch.
     pub pending: Arc<()>,
 }
 
 #[derive(Debug)]
 pub(super) struct Log {
     pub(super) id: u16,
-    /// `None` for the log of the default class.
+    /// The log's name; `None` for the log of the default class.
     pub(super) name: Option<LogName>,
     dir: PathBuf,
     fsync: bool,
     spool: Option<Spool>,
-    /// Random ID of this opening of the log. `inherited` is the log's end position at that time.
+    /// `run` is a random ID that changes each time the log is opened. `inherited` is the number
+    /// that followed the last record on disk when it was opened.
     pub(super) run: u64,
     pub(super) inherited: u64,
     pub(super) queue: Queue<Buffered>,
@@ -68,9 +72,10 @@ pub(super) struct Log {
 
 /// The result of inserting a message into a log.
 pub(super) struct Inserted {
-    /// The connection that has a new message to fetch, if any.
+    /// The index of the link connection that can now fetch the inserted message, if any.
     pub(super) connection: Option<usize>,
-    /// The sequence number and size of the message that was replaced, if any.
+    /// The sequence number and size of the older message on the same topic that the new one
+    /// replaced because of the `latest` option, if any.
     pub(super) replaced: Option<(u64, usize)>,
 }
 
@@ -100,7 +105,8 @@ impl Log {
         }
     }
 
-    /// Opens or creates the log's files, and loads their unsettled messages into the queue.
+    /// Opens or creates the log's files, and queues the messages in them that are still to be
+    /// delivered.
     pub(super) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
         let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
             Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into()) {
@@ -138,7 +144,9 @@ impl Log {
         self.cached_bytes
     }
 
-    /// With `latest`, the queued message that a new one with this lane (topic hash) would replace.
+    /// Returns the queued message that a new one on the same topic would replace, if the class
+    /// keeps only the newest message per topic (`latest`). `lane` is the topic's hash in such a
+    /// class.
     pub(super) fn replaced_by(&self, lane: u64) -> Option<&Buffered> {
         self.queue.get(self.latest.as_ref()?.of_topic(lane)?)
     }
@@ -180,9 +188,10 @@ impl Log {
         Ok(())
     }
 
-    /// Selects the records to rewrite for compaction. With `latest`, one value that is never
-    /// replaced would prevent the deletion of all later files. So when the files are mostly
-    /// garbage, the oldest records are rewritten, at twice the rate of new ones.
+    /// Selects the records that compaction appends to the log again. If only the newest message per
+    /// topic is kept (`latest`), one that is never replaced would prevent the deletion of all later
+    /// files. So when the files are mostly garbage, the oldest records are selected, about twice as
+    /// many bytes as `new` has.
     fn to_move(&self, new: &[Buffered]) -> Vec<(u64, Bytes)> {
         let (Some(latest), Some(spool)) = (&self.latest, &self.spool) else { return Vec::new() };
         let live = self.queue.usage(Tier::Disk);
@@ -245,7 +254,7 @@ impl Log {
         }
         let mut replaced = None;
         if let Some(latest) = &mut self.latest {
-            // Copy the bytes: this value may long outlive the messages that share its allocation.
+            // Copy the bytes, so that a long-queued message does not pin a shared allocation.
             entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
             match latest.of_topic(entry.head.lane) {
                 Some(sequence) if !self.queue.is_sent(sequence) => {
@@ -287,8 +296,8 @@ impl Log {
         entry.size
     }
 
-    /// Saves the send position to disk if enough messages were settled since the last save, or if
-    /// no on-disk message is left and `MARK_PAUSE` has passed.
+    /// Saves the send position to disk if enough messages have left the queue since the last save,
+    /// or if no on-disk message is left and `MARK_PAUSE` has passed.
     pub(super) fn mark(&mut self) {
         let is_due =
             || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
@@ -298,7 +307,8 @@ impl Log {
         }
     }
 
-    /// Saves the send position to disk, and deletes the files that contain only settled records.
+    /// Saves the send position to disk, and deletes the files whose messages have all left the
+    /// queue.
     pub(super) fn checkpoint(&mut self) {
         if self.settled_since_mark > 0 {
             (self.settled_since_mark, self.marked_at) = (0, Instant::now());
@@ -320,7 +330,8 @@ impl Log {
         self.name
     }
 
-    /// The lowest unsettled record number, and the sequence number of its message.
+    /// The record number and the sequence number of the oldest on-disk message that is still
+    /// queued.
     fn oldest_on_disk(&mut self) -> Option<(u64, u64)> {
         match &self.latest {
             Some(latest) => latest.by_record.first_key_value().map(|(record, at)| (*record, *at)),
@@ -328,7 +339,8 @@ impl Log {
         }
     }
 
-    /// The lowest unsettled record number, or the end of the log if all records are settled.
+    /// The lowest record number of a message that is still queued, or the end of the log if there
+    /// is none.
     fn oldest_record(&mut self) -> u64 {
         let oldest = self.oldest_on_disk().map(|(record, _)| record);
         oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))

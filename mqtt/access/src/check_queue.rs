@@ -25,8 +25,9 @@ pub enum Requester {
     Operator,
 }
 
-/// Request classes, highest priority first. An empty class passes its turn to the first non-empty
-/// one. When the queue is full, the newest request of the lowest class is evicted.
+/// The priority classes of password checks, highest first. The classes take turns, and an empty one
+/// passes its turn to the first non-empty one. When the queue is full, the newest request of the
+/// lowest class is evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Operators,
@@ -36,7 +37,7 @@ enum Class {
 
 const CLASSES: [Class; 3] = [Class::Operators, Class::Clients, Class::Suspects];
 
-/// The weighted round robin over the classes.
+/// The repeating order in which the priority classes get to run a password check.
 const SCHEDULE: [Class; 8] = [
     Class::Clients,
     Class::Operators,
@@ -90,7 +91,8 @@ pub enum EnqueueResult<J> {
 pub struct CheckQueue<J> {
     classes: [BTreeMap<Ticket, (LoginIdentity, J)>; 3],
     waiting_max: usize,
-    /// The start of the wait of each client that left the queue before its check.
+    /// For each client that disconnected before its password was checked, the time when it began to
+    /// wait. It restores the client's position if the client returns.
     absent: Recent<u64, Instant>,
     hasher: RandomState,
     throttle: Throttle,

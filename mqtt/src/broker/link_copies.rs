@@ -20,14 +20,15 @@ impl BrokerHandle {
         }
     }
 
-    /// The link buffers that have batches in the journal, each with the end position of its oldest
-    /// batch.
+    /// The link buffers that have batches of messages in the journal. Each comes with the record
+    /// number, in the buffer, at which its oldest batch ends.
     #[must_use]
     pub fn link_buffers(&self) -> Vec<(BufferId, u64)> {
         self.shared().store.as_ref().map(StoreHandle::link_buffers).unwrap_or_default()
     }
 
-    /// Loads, in order, the next batches of a buffer whose end position is greater than `after`.
+    /// Loads from the journal, in order, a link buffer's next batches of messages that end after
+    /// the record number `after`.
     pub async fn link_batches(&self, buffer: &BufferId, after: u64) -> Vec<LinkBatch> {
         match &self.shared().store {
             Some(store) => store.load_link_batches(buffer.run, after).await,
@@ -35,7 +36,8 @@ impl BrokerHandle {
         }
     }
 
-    /// Marks the batches whose end positions are in `ends` as no longer needed in the journal.
+    /// Records in the journal that a link buffer no longer needs the batches of messages that end
+    /// at a record number in `ends`.
     pub fn release_link_batches(&self, buffer: &BufferId, ends: RangeInclusive<u64>) {
         if let Some(store) = &self.shared().store {
             let mut records = Records::default();

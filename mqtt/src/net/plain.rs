@@ -14,7 +14,8 @@ use super::socket::SocketState;
 pub(crate) struct PlainSocket(pub(super) Rc<SocketState>);
 
 impl PlainSocket {
-    /// Installs the callback that receives input while the read buffer is bypassed.
+    /// Installs the callback that gets bytes straight from the socket while ntex-io's read buffer
+    /// is bypassed.
     pub(crate) fn reading(&self, reader: PacketReader) -> Reading {
         self.0.bypass.reader.set(Some(reader));
         Reading(self.clone())
@@ -32,8 +33,9 @@ impl PlainSocket {
 pub(crate) struct Reading(PlainSocket);
 
 impl Reading {
-    /// Switches the read buffer bypass on or off. It may be switched on only while the read buffer
-    /// is empty. The socket switches it off when input is left unconsumed.
+    /// Sets whether received bytes go straight to the packet reader instead of into ntex-io's read
+    /// buffer. This may be switched on only while that buffer is empty. The socket switches it off
+    /// when the reader leaves bytes unconsumed.
     pub(crate) fn bypass_buffer(&self, is_bypassed: bool) {
         self.0.0.bypass.is_on.set(is_bypassed);
     }

@@ -10,15 +10,16 @@ use super::node_routes::Applied;
 use super::visibility::Turn;
 use crate::mailbox::Mailbox;
 
-/// Maximum wait for the previous proposal, which can take seconds when a node has died.
+/// How long new route changes wait at most for the previous Raft proposal to finish, which can take
+/// seconds when a node has died.
 const GATHER_MAX: Duration = Duration::from_millis(30);
 
 /// Reads the workers' route changes and merges them into batches.
 pub(super) struct Gatherer {
     changes: Mailbox<Applied>,
     pending: Vec<Applied>,
-    /// While a proposal is outstanding: the deadline for waiting, and the signal that it has
-    /// finished.
+    /// Set while a proposal of route changes is outstanding: the time until which later changes
+    /// wait for it, and a channel that signals its end.
     turn: Option<(Instant, oneshot::Receiver<()>)>,
 }
 

@@ -1,4 +1,4 @@
-//! Holds SUBACKs and session moves back until a batch of route changes is visible to publishers.
+//! Delays SUBACKs and session moves until the route changes they need are visible to publishers.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,11 @@ use tokio::sync::oneshot;
 
 use crate::routing::visibility::RouteOutcome;
 
-/// Everything that waits for one worker's route changes. `S` is a pending SUBACK.
+/// The SUBACKs (type `S`) and tasks that wait until one worker's route changes are visible to
+/// publishers.
 pub(super) struct RouteWaits<S> {
-    /// All batches up to this number are visible, or have been reported as failed.
+    /// All batches of route changes up to this number are visible to publishers, or were reported
+    /// as failed.
     visible: u64,
     subacks: BTreeMap<u64, Vec<S>>,
     waiters: Vec<(u64, oneshot::Sender<bool>)>,
@@ -27,7 +29,8 @@ impl<S> RouteWaits<S> {
         self.subacks.entry(batch).or_default().push(suback);
     }
 
-    /// Returns a receiver that completes when a batch is visible, or with false if it has failed.
+    /// Returns a receiver that yields true when this batch of route changes is visible to
+    /// publishers, or false if the batch has failed.
     pub(super) fn when_visible(&mut self, batch: u64) -> oneshot::Receiver<bool> {
         let (sender, visible) = oneshot::channel();
         if self.is_visible(batch) {
@@ -38,8 +41,9 @@ impl<S> RouteWaits<S> {
         visible
     }
 
-    /// Records the outcome of `batch`, which implies that all earlier batches are visible. The caller
-    /// must then take everything from [`Self::next_subacks`].
+    /// Records whether the route changes of `batch` became visible to publishers or failed. All
+    /// earlier batches count as visible. The caller must then call [`Self::next_subacks`] until it
+    /// returns `None`.
     pub(super) fn advance(&mut self, batch: u64, outcome: RouteOutcome) {
         self.visible = self.visible.max(batch);
         for (of, reply) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
@@ -48,7 +52,9 @@ impl<S> RouteWaits<S> {
         }
     }
 
-    /// Takes the SUBACKs of the oldest batch up to `batch`, with the outcome of their own batch.
+    /// Removes the waiting SUBACKs of the oldest batch of route changes, if its number is at most
+    /// `batch`. Returns them with `outcome` if it is `batch` itself; an earlier batch counts as
+    /// visible.
     pub(super) fn next_subacks(
         &mut self,
         batch: u64,

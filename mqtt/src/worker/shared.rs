@@ -164,7 +164,7 @@ impl Shared {
 
     /// Waits until the broker begins to stop.
     pub(crate) async fn stopped(&self) {
-        // Cannot fail, because `self` owns the sender.
+        // Ignore the result: waiting fails only if the sender is dropped, and `self` owns it.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
@@ -196,8 +196,8 @@ impl Shared {
 /// The state of a drain, which redirects clients to other servers.
 #[derive(Debug, Default)]
 pub(crate) struct Drain {
-    /// The number of the current drain, or 0 if there is none. It is set before clients are
-    /// disconnected, so that load balancers can react first.
+    /// The sequence number of the node drain in progress, or 0 if there is none. It is set before
+    /// clients are disconnected, so that load balancers can stop sending new ones first.
     pub(crate) announced: AtomicU64,
     pub(crate) count: AtomicU64,
     pub(crate) on: AtomicBool,

@@ -135,16 +135,17 @@ fn burst_to_a_shared_group_across_workers_is_acked_and_spread_evenly() {
     }
 }
 
-// Two publishes arrive in one read, and the second waits for a full shared group. If the first
-// PUBACK waited too, the test would drain the group only after that message had been dropped.
+// Two publishes arrive in one read, and the second must wait because a shared group's queue is
+// full. The subscriber makes room only after the first PUBACK, so if that PUBACK waited too, the
+// second message would be dropped.
 #[test]
-fn message_blocked_by_a_full_group_does_not_delay_the_previous_puback() {
+fn publish_waiting_for_a_full_shared_group_queue_does_not_delay_an_earlier_puback() {
     let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 1);
     let mut member = client::dial(broker.address(), V5);
     let one_in_flight = client::clean("member").property(Property::Two(0x21, 1));
     assert_eq!(member.handshake(&one_in_flight).unwrap().code, 0);
     member.try_subscribe("$share/g/t", 1).unwrap();
-    // The publisher lands on a different worker than the group member.
+    // Connect the publisher second, so that it is on a different worker than the group member.
     let mut publisher = client::v3(broker.address(), "publisher");
     for id in 1..=2 {
         publisher.send(&numbered(id, 1)).unwrap();

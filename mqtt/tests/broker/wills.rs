@@ -114,7 +114,7 @@ fn connect_with_an_unauthorized_will_topic_is_refused() {
 
 // Access rule A6: only the identity that created a session can take it over.
 #[test]
-fn a_session_is_taken_over_by_its_own_principal_only() {
+fn session_can_be_taken_over_only_by_the_identity_that_created_it() {
     let broker = TestBroker::start();
     let mut owner = client::dial(broker.address(), V5);
     owner.handshake(&client::resume("c", 600).user("alice")).unwrap();
@@ -187,7 +187,7 @@ fn will_left_by_a_dead_node_precedes_the_clients_new_messages() {
     eventually("the will's removal", || !broker.node.keeps_will("c"));
 }
 
-// The directory keeps a will until it has been delivered to all subscribers.
+// Also checks that the will is removed from the directory in the end, once it is no longer needed.
 #[test]
 fn will_of_the_previous_connection_precedes_messages_after_reconnect() {
     let broker = TestBroker::with(|config| config.workers = 3);

@@ -15,7 +15,7 @@ use spanmq_api::ports::{HashWork, PasswordsView};
 use spanmq_mqtt::ports::BoxFuture;
 use tokio::sync::oneshot;
 
-/// Maximum number of concurrent checks, given enough cores. Each takes 19 MiB.
+/// Maximum number of concurrent password checks, given enough cores. Each takes 19 MiB of memory.
 const THREADS_MAX: usize = 8;
 /// Maximum number of queued checks. In a longer queue, clients would time out many times before
 /// their turn.
@@ -95,7 +95,8 @@ impl Passwords {
         let (sender, receiver) = oneshot::channel();
         let inner = self.0.clone();
         let work = move |scratch: &mut Scratch| {
-            // Another connection of this user may have been verified while this check was queued.
+            // Check the cache again: the same password may have been verified while this was
+            // queued.
             let known = !is_decoy && inner.verified.lock().knows(&user_id, &hash, &password);
             let right = known || hash.verify(&password, scratch) && !is_decoy;
             if right && !known {
@@ -161,7 +162,7 @@ impl Passwords {
                 .spawn(move || inner.serve());
             match started {
                 Ok(_) => pool.threads += 1,
-                // Existing threads will run the job. If there are none, the next job starts one.
+                // Only log it: an existing thread runs the job, or the next job starts a thread.
                 Err(error) => tracing::error!(%error, "cannot start a thread for password checks"),
             }
         }
@@ -194,7 +195,7 @@ impl Inner {
         loop {
             if let Some((who, work)) = pool.queue.next(Instant::now()) {
                 drop(pool);
-                // A panic drops the job's result channel, which wakes the waiting caller.
+                // Catch a panic so that the thread survives. The caller sees its channel close.
                 let done = catch_unwind(AssertUnwindSafe(|| work(&mut scratch)));
                 pool = self.pool.lock();
                 if let Ok(Some(right)) = done {
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn started_check_is_cached_even_if_the_client_disconnects() {
+    async fn result_of_a_started_password_check_is_cached_even_if_the_client_disconnects() {
         let (passwords, stored) = (Passwords::with(1, 10), hashed("secret"));
         let begun = passwords.check(check("ann", "secret", Some(&stored)));
         // Wait until the thread has taken the check; it may already have finished it.
@@ -285,7 +286,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         drop(begun);
-        // This job runs after the check on the only thread, so it waits for the check to finish.
+        // Wait for the check to finish, by queueing an empty job behind it on the only thread.
         passwords.hash(Box::new(|_| {})).await;
         assert!(passwords.check(check("ann", "secret", Some(&stored))).await.unwrap());
         assert_eq!((passwords.view().right, passwords.view().remembered), (1, 1));

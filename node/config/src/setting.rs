@@ -20,7 +20,8 @@ pub(crate) trait Setting: Sized {
     fn show(&self) -> Value;
     /// JSON Schema of the setting.
     fn schema() -> Value;
-    /// The default for a list element or a named section.
+    /// The default value where no field declares one: for an element of a list, or an entry in a
+    /// map of named sections.
     fn blank() -> Self;
     /// Whether this is a scalar, so that a list of it may be written as the string `a, b`.
     const IS_SCALAR: bool = false;
@@ -73,7 +74,7 @@ pub(crate) struct Reader<'a> {
     pub(crate) errors: Vec<ConfigError>,
     pub(crate) warnings: Vec<Warning>,
     pub(crate) effective: Vec<Effective>,
-    /// Keys that substitutions refer to. They are not reported as unknown.
+    /// The keys that `${…}` substitutions in the file refer to. They are not reported as unknown.
     pub(crate) variables: &'a Variables,
 }
 
@@ -380,7 +381,8 @@ pub(crate) fn described(
             fields.insert("default".into(), default);
         }
         if let Some((min, max)) = range {
-            // `minimum` and `maximum` must be numbers, so bounds like `10s` use `x-` keywords.
+            // Write bounds like `10s` as `x-minimum` and `x-maximum`: JSON Schema allows only
+            // numbers.
             let prefix = if min.is_number() && max.is_number() { "" } else { "x-" };
             fields.insert(format!("{prefix}minimum"), min);
             fields.insert(format!("{prefix}maximum"), max);

@@ -17,7 +17,8 @@ use super::feed::Feeds;
 use super::preparation::Preparation;
 use super::wire::{Hello, MirrorReply, json};
 
-/// File beside the segments that holds the [`History`].
+/// Name of the file, next to the journal's segment files, that records where each epoch begins
+/// ([`History`]).
 const HISTORY: &str = "epochs.json";
 /// Name of an empty marker file that exists while a copy is being rebuilt from scratch.
 const FILLING: &str = "filling";
@@ -43,19 +44,19 @@ pub(super) struct JournalCopy {
 
 #[derive(Default)]
 struct Files {
-    /// `None` until the files are opened, and while a broker instance owns them.
+    /// The open journal files. `None` until they are opened, and while a broker instance owns them.
     log: Option<SegmentLog>,
     /// The journal index, built in advance to speed up a failover. Dropped when the log is
     /// truncated or reset.
     journal: Option<Arc<HomeJournal>>,
-    /// Set while a broker instance writes the files, and when the node stops. Mirroring is refused
-    /// then.
+    /// True while a broker instance writes the files, and once the node is stopping. This copy then
+    /// accepts no records from a primary.
     is_lent: bool,
     history: History,
     /// The ID of the newest replication stream from a primary. Only that stream may append.
     stream: u64,
-    /// The record number at which the current stream has caught up, and the [`FILLING`] marker can
-    /// be removed.
+    /// The record number that this copy must reach to have caught up with the primary. The
+    /// [`FILLING`] marker file is removed then.
     complete_at: Option<u64>,
 }
 
@@ -82,8 +83,8 @@ impl JournalCopy {
         *self.status.lock()
     }
 
-    /// Returns the copy's status, or `None` until its files have been read at startup. An earlier
-    /// status would understate a copy that may have more records than any other.
+    /// Returns the copy's status, or `None` until its files have been read at startup. Before that,
+    /// the status would show too few records, although this copy may have more than any other.
     pub(super) fn known_status(&self) -> Option<CopyStatus> {
         self.is_read.load(Ordering::Acquire).then(|| self.status())
     }
@@ -121,8 +122,8 @@ impl JournalCopy {
             Some(log) => log,
             None => {
                 let log = HomeJournal::open_files(&self.dir)?;
-                // Without a history, as after `spanmq repair`, this copy ranks below every other
-                // copy.
+                // Treat a missing epoch history, as after `spanmq repair`, as empty. This copy then
+                // counts as less up to date than every other copy.
                 let stored = std::fs::read(self.dir.join(HISTORY)).unwrap_or_default();
                 files.history = serde_json::from_slice(&stored).unwrap_or_default();
                 self.status.lock().position = files.history.position(log.next());
@@ -133,7 +134,8 @@ impl JournalCopy {
     }
 
     /// Closes the files after a failed write, because their content is unknown until they are read
-    /// again. Also picks a new run ID, so that the copy counts as restarted.
+    /// again. Also changes the copy's random run ID, so that other nodes treat it as if its node
+    /// had restarted.
     fn distrust(&self, files: &mut Files) {
         (files.log, files.journal) = (None, None);
         self.status.lock().copy.run = rand::random();
@@ -266,7 +268,7 @@ impl JournalCopy {
             log.next()
         );
         let next = write(log, append, fsync).inspect_err(|error| {
-            // A write that failed for lack of space leaves the files unchanged.
+            // Close the files, unless the disk was merely full: that leaves them unchanged.
             if !error.is_no_space() {
                 self.distrust(&mut files);
             }

@@ -18,7 +18,8 @@ const VERSION: u8 = 1;
 /// Timeout for asking a node about its session expiry and will delay timers. A node that does not
 /// answer is presumed dead, so its timers count as expired.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// Maximum number of clients per query. A client ID has at most 64 KiB, and a frame holds 16 MiB.
+/// Maximum number of clients in one query about their timers, so that it fits in a 16 MiB frame
+/// even if each client ID has the maximum of 64 KiB.
 const AT_ONCE: usize = 200;
 
 const SESSION: u8 = 1;
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn query_round_trips_and_truncated_input_is_rejected() {
+    fn session_timer_query_round_trips_and_is_rejected_if_truncated() {
         let clients = vec![("a".into(), 7), ("".into(), 1)];
         let question = encode(&clients);
         assert_eq!(decode(&question), Some(clients));

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 
 use super::home_router::{Channel, HomeRouter, RelayedPipe};
 
-/// Delay before reconnecting to a node that is not a cluster member.
+/// How long a relay wire waits before it tries again, if its target node is not currently a cluster
+/// member.
 const MEMBER_PAUSE: Duration = Duration::from_secs(1);
 /// Delay before reconnecting after a wire closes, because a starting node does not accept wires
 /// yet.
@@ -69,7 +70,8 @@ impl Relays {
         wire.clone()
     }
 
-    /// Opens a pipe for one relayed client to a node, waiting until a wire is available.
+    /// Opens a byte stream to `node` for one relayed client, waiting until a wire to that node is
+    /// available.
     pub(super) fn open_pipe(
         &self,
         node: NodeId,

@@ -39,8 +39,8 @@ impl From<std::io::Error> for HandshakeError {
     }
 }
 
-/// Runs the dialler's side of the handshake. `sought` is the member that we expect to reach;
-/// `extra` performs additional checks.
+/// Runs the dialler's side of the handshake. `sought` is the member that this node expects to
+/// reach; `extra` may refuse the peer after inspecting its `Hello`.
 pub(crate) async fn initiate(
     io: &mut FrameIo,
     context: &PortContext,

@@ -30,8 +30,8 @@ pub(crate) struct Joiner {
     client: Arc<LeaderClient>,
     lifecycle: Arc<Lifecycle>,
     announcer: Arc<Announcer>,
-    /// Serialises join and bootstrap. Both contact the same seeds, a join without a cluster ID and
-    /// a bootstrap with a new one.
+    /// Prevents a join and a bootstrap from running at the same time. Both contact the same seed
+    /// nodes, but a join presents no cluster ID and a bootstrap presents a new one.
     join_lock: Mutex<()>,
 }
 
@@ -107,8 +107,8 @@ impl Joiner {
         Ok(())
     }
 
-    /// Enters the member phase and starts the announcement task. `asked` holds the seeds if the
-    /// node has just joined through them.
+    /// Marks this node as a member, and starts the task that announces it to the cluster. `asked`
+    /// holds the seed addresses if the node has just joined through them.
     fn become_member(self: &Arc<Self>, asked: Vec<String>) {
         self.lifecycle.enter(Phase::Member);
         tokio::spawn(self.clone().announce(asked));

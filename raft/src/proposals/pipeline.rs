@@ -24,19 +24,19 @@ use crate::requests::{LeaderAnswer, LeaderClient, LeaderRequest};
 
 /// Capacity of the channel that passes proposals to the batcher task.
 const PROPOSAL_CHANNEL_SIZE: usize = 16_384;
-/// Maximum number of batches in flight to a remote leader. With two, the second batch arrives while
-/// the leader syncs the first, in time for the next sync.
+/// Maximum number of batches in flight to the leader, if that is another node. With two, the second
+/// arrives while the leader syncs the first to disk, in time for the next sync.
 const FORWARDED_MAX: usize = 2;
 
 /// A submitted batch, with the reply channels of its proposals.
 struct Sent {
-    /// The batch number. `None` while some member does not support numbered batches; such a batch
-    /// is never retried.
+    /// The number by which a retry of this batch is recognised as a duplicate. `None` while some
+    /// member does not support such numbers; the batch is then never retried.
     number: Option<u64>,
     batch: Batch,
     shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
     deadline: tokio::time::Instant,
-    /// Whether an earlier attempt may already have written the batch to a log.
+    /// Whether an earlier attempt may already have written the batch to a leader's Raft log.
     maybe_written: bool,
 }
 
@@ -142,7 +142,8 @@ impl Pipeline {
         }
     }
 
-    /// Combines proposals into one batch, which is numbered if all members support that.
+    /// Combines proposals into one batch. If all members support it, the batch gets a sequence
+    /// number, so that a retry is not applied twice.
     fn number(&self, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sent {
         // Allocate the exact capacity, because the log cache keeps this vector.
         let count = 1 + proposals.iter().map(|it| it.commands.len()).sum::<usize>();
@@ -186,8 +187,8 @@ impl Pipeline {
     ) {
         let result = match tokio::time::timeout_at(sent.deadline, written).await {
             Ok(Ok(Ok(applied))) => Ok(applied),
-            // Leadership was lost, but another leader may still commit the entry. A numbered batch
-            // is safe to retry.
+            // Leadership was lost, but another leader may still commit the entry. Retry the batch,
+            // because its sequence number prevents it from being applied twice.
             Ok(Ok(Err(_))) if sent.number.is_some() => {
                 sent.maybe_written = true;
                 let _ = done.send(Ended { number: sent.number, lost: Some(sent) });
@@ -212,8 +213,9 @@ impl Pipeline {
         self.end(sent, result, &done).await;
     }
 
-    /// Before a retry, updates the lowest batch number that this node still waits for in the
-    /// batch's header, because an earlier batch may have been abandoned since the last attempt.
+    /// Before a retry, updates the field in the batch's header that names the oldest batch whose
+    /// result this node still awaits. An earlier batch may have been abandoned since the last
+    /// attempt.
     fn refresh_awaited(&self, request: &mut LeaderRequest) {
         let awaited = self.awaited.load(Ordering::Relaxed);
         if let LeaderRequest::Propose(batch) = request
@@ -231,7 +233,7 @@ impl Pipeline {
         result: Result<Applied, ProposeError>,
         done: &mpsc::UnboundedSender<Ended>,
     ) {
-        // Let the next batch be sent before this one is applied locally.
+        // Report the batch as done now, so that the next need not wait until it is applied here.
         let _ = done.send(Ended { number: sent.number, lost: None });
         let result = match result.and_then(|applied| answered(sent.number, applied)) {
             Ok(applied) => self.applied_here(applied).await,
@@ -259,13 +261,14 @@ fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
             Rejection::TooLarge { bytes, limit } => ProposeError::TooLarge { bytes, limit },
             Rejection::Full => ProposeError::Busy,
         };
-        // The caller may have stopped waiting.
+        // Ignore a send error: the proposer may have stopped waiting for the reply.
         let _ = proposal.reply.send(Err(error));
     }
 }
 
-/// Removes the reply to a numbered batch's header from `applied`, and sets the log index to the one
-/// at which the batch was first applied.
+/// For a batch with a sequence number, removes the first reply, which answers the header and not a
+/// caller's command. Also sets the log index to the one at which the batch was first applied,
+/// because this attempt may be a retry.
 fn answered(number: Option<u64>, mut applied: Applied) -> Result<Applied, ProposeError> {
     if number.is_none() {
         return Ok(applied);
@@ -290,7 +293,7 @@ fn resolve(
             }
             Err(error) => Err(error.clone()),
         };
-        // The caller may have stopped waiting.
+        // Ignore a send error: the proposer may have stopped waiting for the reply.
         let _ = reply.send(mine);
     }
 }

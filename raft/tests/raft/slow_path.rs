@@ -37,7 +37,7 @@ async fn throttled_proxy(port: u16, slice_bytes: usize) -> u16 {
 
 /// At 2 MB/s, sending each entry takes longer than the heartbeat interval.
 #[tokio::test]
-async fn entries_slower_than_the_heartbeat_interval_are_replicated() {
+async fn entries_that_take_longer_than_a_heartbeat_interval_to_send_are_replicated() {
     let (first, second) = (Site::new("n1"), Site::new("n2"));
     let leader = first.init();
     ready(&[&leader]).await;
@@ -71,7 +71,7 @@ async fn with_slow_voter(sites: &[Site; 3]) -> ([RaftNode; 3], String) {
 }
 
 #[tokio::test]
-async fn entry_slower_than_the_election_timeout_is_replicated() {
+async fn entry_that_takes_longer_than_the_election_timeout_to_send_is_replicated() {
     let sites = ["n1", "n2", "n3"].map(Site::new);
     let ([first, _second, third], _) = with_slow_voter(&sites).await;
     let text = "x".repeat(300_000);

@@ -109,9 +109,9 @@ async fn one(
     Ok(response)
 }
 
-/// Catches up with the leader, unless `?consistency=local` is set, and returns true if that failed.
-/// The response then shows the local state and is marked stale, so status and metrics never need a
-/// quorum.
+/// Waits until this node has caught up with the Raft leader. Returns true if that failed, and false
+/// if it succeeded or `?consistency=local` skipped it. After a failure, the response shows the
+/// local state and is marked stale, so status and metrics never need a quorum.
 async fn catch_up_failed(shared: &Shared, options: &LinkOptions) -> bool {
     !is_local(options) && shared.node.barrier().await.is_err()
 }

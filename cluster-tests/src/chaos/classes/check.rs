@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-/// Maximum number of messages in flight or in socket buffers, which newer ones cannot overtake.
+/// How many messages may already be in flight or in socket buffers. The checker accepts that newer
+/// messages do not overtake this many, whatever their priority.
 const IN_FLIGHT_MAX: usize = 40;
 
 /// The traffic classes of a run, from highest to lowest priority.
@@ -16,7 +17,7 @@ pub(super) enum Class {
     Plain,
     /// A class with the `live_first` option. Its messages are published as retained.
     LiveFirst,
-    /// A class whose `buffer_share` is too small for its backlog.
+    /// A class whose `buffer_share` is too small for the messages published during the outage.
     Small,
 }
 
@@ -42,7 +43,8 @@ pub(super) struct Published {
     pub(super) round: usize,
     /// Whether the message was published after the outage.
     pub(super) is_new: bool,
-    /// Size of the `live_first` backlog just after the last post-outage message was published.
+    /// How many messages of the `live_first` class were still in the link's buffer just after the
+    /// last post-outage message was published.
     pub(super) waiting: usize,
 }
 
@@ -174,8 +176,8 @@ mod tests {
     use super::Class::*;
     use super::*;
 
-    /// Checks a run with one topic and one round, and returns the violations. The messages from
-    /// index `new` on are published after the outage.
+    /// Runs the checker on a made-up history with one topic and one outage, and returns the
+    /// violations. The messages from index `new` on are published after the outage.
     fn broken(classes: &[Class], new: usize, received: &[usize]) -> String {
         let message = |(number, class): (usize, &Class)| {
             let waiting = if number >= new { classes.len() } else { 0 };
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn message_loss_passes_only_where_the_options_of_its_class_permit_it() {
+    fn checker_accepts_a_lost_message_only_if_the_options_of_its_class_permit_it() {
         let classes = [Small, Small, Small, Latest, Latest, Aging, Plain];
         assert_eq!(broken(&classes, 7, &[4, 6, 6, 1, 2]), "");
         for (received, fault) in [
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn live_first_message_must_overtake_the_backlog_and_stay_retained() {
+    fn checker_requires_new_live_first_messages_to_overtake_old_ones_and_stay_retained() {
         let (classes, backlog) = ([LiveFirst; 100], Vec::from_iter(0..99));
         assert_eq!(broken(&classes, 99, &[&[99], &backlog[..]].concat()), "");
         assert!(

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn plan_is_deterministic_and_round_trips_through_json() {
+fn same_seed_gives_the_same_fault_schedule_which_round_trips_through_json() {
     for seed in 0..200 {
         for mode in [Mode::Short, Mode::Long] {
             let plan = Plan::of_seed(seed, mode);
@@ -16,7 +16,7 @@ fn plan_is_deterministic_and_round_trips_through_json() {
 }
 
 #[test]
-fn long_seeds_cover_every_fault_group() {
+fn seeds_of_the_long_chaos_runs_together_inject_every_kind_of_fault() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 1..=LONG_SEEDS {
         let plan = Plan::of_seed(seed, Mode::Long);
@@ -30,7 +30,7 @@ fn long_seeds_cover_every_fault_group() {
 }
 
 #[test]
-fn a_stored_plan_without_a_link_kind_has_cluster_links() {
+fn saved_fault_schedule_without_a_link_kind_defaults_to_cluster_links() {
     let plan = Plan::of_seed(1, Mode::Short);
     let mut stored = serde_json::to_value(&plan).expect("a plan is JSON");
     stored.as_object_mut().and_then(|fields| fields.remove("link")).expect("it has the field");
@@ -38,7 +38,7 @@ fn a_stored_plan_without_a_link_kind_has_cluster_links() {
 }
 
 #[test]
-fn each_link_kind_has_its_own_output_folder() {
+fn chaos_runs_with_different_link_kinds_write_to_different_folders() {
     assert_eq!(Plan::of_seed(7, Mode::Long).folder(), "7");
     assert_eq!(Plan { link: LinkKind::Mqtt, ..Plan::of_seed(7, Mode::Short) }.folder(), "7-mqtt");
     assert_eq!(Plan { link: LinkKind::Site, ..Plan::slow_line(1) }.folder(), "slow-line-site");

@@ -60,6 +60,6 @@ pub(super) fn a_queue_fills_up(grid: &Grid) -> anyhow::Result<()> {
         Ok(())
     })?;
     client.disconnect()?;
-    // A clean start ends the session.
+    // Remove the abandoned session by connecting with its client ID and a clean start.
     Client::simple(grid.mqtt_port(2), "abandoned")?.disconnect()
 }

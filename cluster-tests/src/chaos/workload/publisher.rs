@@ -106,8 +106,8 @@ impl Publisher {
         }
     }
 
-    /// Publishes on one connection. Returns true when the drain phase begins, or false if the
-    /// connection is lost.
+    /// Publishes on one connection. Returns true when the run reaches its final phase, in which
+    /// publishers stop, or false if the connection is lost.
     fn publish_all(&mut self, arena: &Arena, client: &mut Client, present: bool) -> bool {
         if self.open.is_some() {
             if !(self.persistent && present) {

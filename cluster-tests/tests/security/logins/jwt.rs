@@ -170,7 +170,7 @@ fn jwt_is_verified_with_a_public_key_file_that_can_be_reloaded() -> Result<()> {
 }
 
 #[test]
-fn deny_after_expire_keeps_the_client_connected_without_permissions() -> Result<()> {
+fn client_with_expired_jwt_stays_connected_without_rights_if_so_configured() -> Result<()> {
     let config = format!(
         "authentication = [{{ mechanism = jwt, algorithm = hmac-based, secret = {SECRET:?}
            disconnect_after_expire = false, deny_after_expire = true }}]"

@@ -13,7 +13,7 @@ use super::server::{Server, respond};
 use super::{connack, connect, jwt, start, user};
 
 #[test]
-fn http_auth_form_encodes_post_bodies_and_keeps_the_get_query() -> Result<()> {
+fn http_auth_url_encodes_post_forms_and_appends_get_fields_to_the_existing_query() -> Result<()> {
     let form = Server::start(|_, out| respond(out, 200, json!({ "result": "allow" })))?;
     let get = Server::start(|_, out| respond(out, 200, json!({ "result": "ignore" })))?;
     let posted = format!(

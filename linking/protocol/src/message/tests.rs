@@ -28,14 +28,14 @@ fn record() -> MessageRecord {
 }
 
 #[test]
-fn forwarding_publish_uses_at_most_qos_1() {
+fn message_is_forwarded_over_a_link_with_at_most_qos_1() {
     assert_eq!(Qos::ExactlyOnce.on_carrier(), Qos::AtLeastOnce);
     assert_eq!(Qos::AtLeastOnce.on_carrier(), Qos::AtLeastOnce);
     assert_eq!(Qos::AtMostOnce.on_carrier(), Qos::AtMostOnce);
 }
 
 #[test]
-fn a_record_of_nine_or_eleven_fields_is_refused() {
+fn erlang_message_record_with_a_field_too_few_or_too_many_is_refused() {
     let whole = record().encode(true);
     assert!(MessageRecord::decode(whole.clone(), LIMITS).is_ok());
     for arity in [9, 11] {
@@ -51,7 +51,7 @@ fn a_record_of_nine_or_eleven_fields_is_refused() {
 }
 
 #[test]
-fn payload_in_nested_lists_is_flattened() {
+fn payload_encoded_as_a_nested_erlang_iolist_decodes_to_flat_bytes() {
     let whole = record().encode(true);
     let binary = [&[109, 0, 0, 0, 5][..], b"hello"].concat();
     // The Erlang iolist [<<"h">>, [101, "ll"], <<"o">>].
@@ -69,14 +69,14 @@ fn payload_in_nested_lists_is_flattened() {
 }
 
 #[test]
-fn internal_sender_is_encoded_as_text_not_as_an_atom() {
+fn sender_name_of_a_broker_generated_message_decodes_as_a_client_id() {
     let internal = MessageRecord { from: Sender::Internal("sys".into()), ..record() };
     let decoded = MessageRecord::decode(internal.encode(true), LIMITS).unwrap().message;
     assert_eq!(decoded.from, Sender::Client("sys".into()));
 }
 
 #[test]
-fn trailing_bytes_are_counted_for_records_and_control_operations() {
+fn decoder_reports_extra_bytes_after_a_forwarded_message_or_a_heartbeat() {
     let mut bytes = record().encode(true).to_vec();
     bytes.push(0);
     assert_eq!(MessageRecord::decode(bytes.into(), LIMITS).unwrap().trailing_bytes, 1);
@@ -126,7 +126,7 @@ fn route_batches_split_at_4000_entries_or_the_packet_size_limit() {
 }
 
 #[test]
-fn entry_bytes_matches_the_encoded_size() {
+fn predicted_size_of_a_route_operation_equals_its_encoded_size() {
     for op in [RouteOp::add("t/1", "$s/g/t/1"), RouteOp::delete("", "x")] {
         let with = encode_batch("a", 1, [op.clone(), op.clone()].iter()).len();
         let without = encode_batch("a", 1, [op.clone()].iter()).len();

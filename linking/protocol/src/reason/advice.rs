@@ -1,4 +1,5 @@
-//! The advice shown with each reason, including configuration lines that users can paste.
+//! The advice shown to users with each reason for a link problem, including configuration lines
+//! that they can paste.
 
 use super::{CLOSED_EARLY, Reason, ReasonWord as W};
 use serde_json::json;
@@ -13,9 +14,11 @@ pub struct AdviceContext<'a> {
     /// Client id prefix of the link.
     pub clientid: &'a str,
     pub server: &'a str,
-    /// The principal that currently acts as the remote, for [`super::ReasonWord::PeerNotBound`].
+    /// The authenticated identity that this cluster currently accepts as the remote cluster. Used
+    /// in the advice for [`super::ReasonWord::PeerNotBound`].
     pub holder: Option<&'a crate::binding::Principal>,
-    /// The client ID prefix of the connections that currently act as the remote.
+    /// The client ID prefix of the connections that this cluster currently accepts as coming from
+    /// the remote cluster.
     pub holder_prefix: Option<&'a str>,
 }
 
@@ -75,7 +78,8 @@ impl Reason {
     }
 }
 
-/// Advice for the reasons of links with `protocol = mqtt`, and of retained sync.
+/// Advice for problems of links with `protocol = mqtt`, and for problems with synchronising
+/// retained messages.
 fn about_any_broker(word: W, clientid: &str) -> String {
     match word {
         W::NotMqtt => "Check the port, mqtt.version, and whether the listener expects TLS (ssl.enable) or WebSocket (mqtt.websocket_path).".to_owned(),
@@ -100,7 +104,7 @@ fn about_any_broker(word: W, clientid: &str) -> String {
     }
 }
 
-/// Advice for the reasons of links with `protocol = http` or `kafka`.
+/// Advice for problems of links with `protocol = http` or `kafka`.
 fn about_sinks(word: W) -> &'static str {
     match word {
         W::NotHttp => "Check the port, and whether the URL must begin with https://.",
@@ -143,8 +147,8 @@ fn about_sinks(word: W) -> &'static str {
     }
 }
 
-/// The rule for the remote's `acl.conf`. The prefix is escaped for the regular expression
-/// and for the quoted text around it.
+/// The rule that the remote's `acl.conf` needs for this link's clients. The client ID prefix
+/// is escaped for the regular expression and for the quoted text around it.
 pub(super) fn acl_rule(clientid: &str) -> String {
     let mut pattern = String::with_capacity(clientid.len());
     for character in clientid.chars() {

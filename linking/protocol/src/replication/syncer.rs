@@ -3,9 +3,9 @@
 use crate::message::{BatchLimits, RouteAction, RouteKey, RouteOp, entry_bytes};
 use std::collections::BTreeSet;
 
-/// The pending route changes of one actor. A newer operation replaces the older one for the same
-/// route rather than cancelling it, because the remote may or may not have seen the older one.
-/// Sorted, so that simulations are deterministic.
+/// The route changes that one node has yet to deliver to the remote. A newer operation replaces the
+/// older one for the same route rather than cancelling it, because the remote may or may not have
+/// seen the older one. Sorted, so that simulations are deterministic.
 #[derive(Debug, Default)]
 pub struct Syncer {
     adds: BTreeSet<RouteKey>,
@@ -41,7 +41,8 @@ impl Syncer {
         self.len() == 0
     }
 
-    /// Whether the remote has yet to acknowledge this route.
+    /// Whether the addition of this route is queued, or sent but not yet acknowledged by the
+    /// remote.
     pub fn is_adding(&self, key: &RouteKey) -> bool {
         // A batch starts with its adds, sorted by key, so binary search works.
         let adds = self.outstanding.partition_point(|op| op.action == RouteAction::Add);
@@ -58,13 +59,14 @@ impl Syncer {
         *self = Syncer::default();
     }
 
-    /// Discards the unsent adds, because a snapshot taken now includes them.
+    /// Discards the unsent route additions, because a full set of routes taken now includes them.
     pub fn forget_adds(&mut self) {
         self.adds.clear();
     }
 
-    /// Takes the next batch: all adds before any delete, so that a route that moves from one id to
-    /// another is never missing in between. Empty while one is outstanding.
+    /// Takes the next batch of route operations, or an empty one while the previous batch is
+    /// unacknowledged. All adds go before any delete, so that a filter whose route ID changes
+    /// always has a route at the remote.
     pub fn next_batch(&mut self, actor_bytes: usize, limits: BatchLimits) -> &[RouteOp] {
         if !self.outstanding.is_empty() {
             return &[];

@@ -1,4 +1,5 @@
-//! Plans which filters a retained-message comparison reads from the remote, and how many at once.
+//! Plans which filters a link subscribes to, and how many at once, to read the remote's retained
+//! messages and compare them with the local ones.
 //!
 //! The plan survives a reconnect, so an interrupted comparison continues where it stopped. MQTT
 //! cannot resume the retained messages of a single filter, so a filter whose results are truncated
@@ -11,12 +12,15 @@ use spanmq_topic::{is_subset, matches};
 
 use crate::reason::ReasonWord;
 
-/// With at most this many distinct topic suffixes, a filter is split by suffix (`d/+/state`); with
-/// more, by the next level (`d/1/#`).
+/// Decides how a filter such as `d/#` is split into narrower ones. If the topics received have at
+/// most this many distinct endings, there is one filter per ending (`d/+/state`); otherwise one per
+/// value of the next level (`d/1/#`).
 const ENDINGS_MAX: usize = 64;
-/// Maximum number of narrower filters that splitting may add in one comparison.
+/// Maximum number of narrower filters that may be added, in place of filters with too many results,
+/// during one read of the remote's retained messages.
 const NARROWER_MAX: usize = 10_000;
-/// A filter is split after this many connections were lost while it was being read.
+/// A filter is replaced by narrower ones after the connection was lost this many times while its
+/// retained messages were being read.
 const INTERRUPTIONS_MAX: u32 = 2;
 
 /// What a refusal in SUBACK means.
@@ -27,8 +31,8 @@ pub enum Refusal {
     Denied,
 }
 
-/// The filters that a comparison still has to read. Topics and filters are in the remote's
-/// namespace.
+/// The filters whose retained messages must still be read from the remote, to compare them with the
+/// local ones. Topics and filters are in the remote's namespace.
 #[derive(Debug, Default)]
 pub struct ReadPlan {
     pending: VecDeque<String>,
@@ -40,7 +44,8 @@ pub struct ReadPlan {
     /// Subscriptions that the remote allows on one connection, as far as is known.
     pub at_once: usize,
     narrower: usize,
-    /// The filter that was being read at the last disconnects, and the number of those disconnects.
+    /// The filter whose retained messages were being read when the connection was last lost, and
+    /// how many times in a row that happened with this filter.
     interrupted: Option<(String, u32)>,
 }
 
@@ -53,7 +58,8 @@ impl ReadPlan {
         self.pending.extend(filters);
     }
 
-    /// The next filters to read; they stay pending until [`Self::done`] is called for them.
+    /// The next filters to read retained messages from. They stay pending until [`Self::done`] is
+    /// called for them.
     pub fn next(&self, count: usize) -> Vec<String> {
         self.pending.iter().take(count.min(self.at_once)).cloned().collect()
     }
@@ -106,7 +112,8 @@ impl ReadPlan {
         true
     }
 
-    /// Records that the remote dropped some retained messages of `filter`, and splits the filter.
+    /// Records that the remote dropped some retained messages of `filter`, and adds narrower
+    /// filters to read them with.
     pub fn cut_short(&mut self, filter: &str) {
         self.truncated.get_or_insert_with(|| filter.to_owned());
         self.split(filter);
@@ -144,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_filter_is_split_by_suffix_or_else_by_next_level() {
+    fn filter_with_incomplete_retained_results_is_split_by_topic_suffix_or_next_level() {
         let narrower = |seen: Vec<String>| {
             let mut plan = plan(&[], seen);
             plan.cut_short("d/#");
@@ -159,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_resumes_after_a_disconnect_and_splits_the_filter_after_two() {
+    fn retained_read_resumes_after_one_disconnect_and_uses_narrower_filters_after_two() {
         let mut plan = plan(&["a/#", "b/#"], ["b/1/state".to_owned()]);
         plan.done("a/#");
         assert!(!plan.interrupted(ReasonWord::ConnectionLost, 1, false));

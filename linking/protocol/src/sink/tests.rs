@@ -150,7 +150,7 @@ fn url_placeholders_are_escaped_and_path_traversal_is_refused() {
 }
 
 #[test]
-fn http_status_codes_map_to_the_expected_verdicts() {
+fn http_status_decides_if_a_message_is_delivered_or_which_error_is_reported() {
     let verdict = |status, body: &str| {
         let answer = HttpResponse {
             status,
@@ -198,7 +198,7 @@ fn http_status_codes_map_to_the_expected_verdicts() {
 }
 
 #[test]
-fn kafka_record_keeps_repeated_properties_and_drops_a_forged_id() {
+fn kafka_headers_keep_repeated_user_properties_but_drop_one_named_spanmq_id() {
     let mut message = record("c", "plant 7/ä/temp", b"");
     let pairs = [("k", "1"), ("spanmq-id", "forged"), ("k", "2")];
     message.properties.user_properties = pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
@@ -216,7 +216,7 @@ fn kafka_record_keeps_repeated_properties_and_drops_a_forged_id() {
 }
 
 #[test]
-fn client_event_omits_peername_when_the_address_is_hidden() {
+fn client_connected_event_omits_peername_if_the_link_hides_client_addresses() {
     let event =
         record("c", "$events/client_connected", br#"{"peername":"10.0.0.1:5","keepalive":9}"#);
     let body: Value = serde_json::from_slice(&request(json!({}), &event).unwrap().2).unwrap();
@@ -247,7 +247,7 @@ proptest! {
     /// The simulated receiver refuses batches that are too large or contain a bad message, and has
     /// outages.
     #[test]
-    fn only_bad_messages_are_dropped_and_the_rest_arrive_in_order(
+    fn sink_drops_only_messages_the_receiver_rejects_and_delivers_the_rest_in_order(
         is_bad in prop::collection::vec(prop::bool::weighted(0.05), 0..400),
         outages in prop::collection::vec(any::<bool>(), 0..50),
         (batch_max, receiver_max) in (1..200usize, 1..200usize),

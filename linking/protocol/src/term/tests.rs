@@ -84,7 +84,7 @@ fn term_nested_beyond_the_depth_limit_is_refused() {
 }
 
 #[test]
-fn the_number_of_terms_is_bounded_whatever_their_size() {
+fn list_with_too_many_terms_is_refused_even_if_each_is_tiny() {
     let mut list = vec![131, 108, 0, 0, 8, 0];
     list.extend([106; 0x800]);
     list.push(106);
@@ -104,13 +104,13 @@ fn last_duplicate_map_key_wins() {
 }
 
 #[test]
-fn trailing_bytes_are_counted_and_do_not_fail() {
+fn bytes_after_a_complete_term_are_accepted_and_their_number_is_reported() {
     let decoded = decode(&[131, 97, 1, 9, 9, 9], LIMITS).unwrap();
     assert_eq!((decoded.term, decoded.trailing_bytes), (Term::Int(1), 3));
 }
 
 #[test]
-fn empty_non_term_and_truncated_payloads_have_distinct_errors() {
+fn decoder_has_distinct_errors_for_empty_input_foreign_formats_and_truncation() {
     assert_eq!(fails(&[]), TermError::Empty);
     assert_eq!(fails(b"{}"), TermError::BadVersion);
     assert_eq!(fails(&[131]), TermError::Truncated);
@@ -179,7 +179,7 @@ fn short_or_incompressible_payloads_stay_uncompressed() {
 }
 
 #[test]
-fn outgoing_atoms_match_the_names_known_to_the_remote() {
+fn encoder_uses_only_the_fixed_list_of_erlang_atoms_that_the_remote_knows() {
     let texts: Vec<_> =
         <Atom as strum::VariantArray>::VARIANTS.iter().map(|atom| atom.as_str()).collect();
     let known = "message dup retain true false undefined ok error mqtt properties client_attrs \

@@ -17,8 +17,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Normalizes `text`, using the delimiter that finds all `columns` in the header, or else a
-    /// comma.
+    /// Normalizes the CSV `text`. The delimiter is the one that splits the header line into names
+    /// that include all `columns`, or a comma if none does.
     pub(super) fn of(text: &str, columns: &[&str]) -> Self {
         let text = text.trim_start_matches('\u{feff}');
         // Turn Excel's `sep=` line into a comment.

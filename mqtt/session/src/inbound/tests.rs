@@ -7,7 +7,7 @@ fn publish(inbound: &mut Inbound, packet_id: u16, qos: QoS) -> InboundDecision {
 }
 
 #[test]
-fn ascending_packet_ids_are_found_without_a_scan_across_wraparound() {
+fn lookup_of_ascending_packet_ids_needs_no_linear_scan_even_when_they_wrap_around() {
     let mut inbound = Inbound::default();
     let ids = || (65_000..=u16::MAX).chain(1..500).step_by(3);
     for id in ids() {
@@ -20,9 +20,10 @@ fn ascending_packet_ids_are_found_without_a_scan_across_wraparound() {
 }
 
 proptest! {
-    /// Holds for any packet IDs that the client chooses, and any order in which its flows end.
+    /// The property must hold for any packet IDs that the client chooses, and any order in which
+    /// their QoS exchanges complete.
     #[test]
-    fn packet_id_counts_as_duplicate_exactly_while_its_flow_is_open(
+    fn packet_id_counts_as_duplicate_exactly_until_its_qos_exchange_completes(
         first in any::<u16>(),
         steps in prop::collection::vec(
             (

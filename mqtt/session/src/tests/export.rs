@@ -13,7 +13,7 @@ fn import(export: SessionExport, epoch: u64) -> Result<Session, ImportError> {
 
 // [MQTT-3.1.2-5]
 #[test]
-fn export_and_import_preserve_all_messages_in_order() {
+fn session_hand_over_preserves_all_messages_in_order() {
     let mut rig = Rig::persistent();
     for (number, qos) in [(1, QOS1), (2, QOS2)] {
         rig.deliver(number, qos);
@@ -35,7 +35,7 @@ fn export_and_import_preserve_all_messages_in_order() {
 }
 
 #[test]
-fn exported_session_neither_accepts_nor_sends_messages() {
+fn session_frozen_for_a_hand_over_neither_accepts_nor_sends_messages() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     rig.session.export();
@@ -45,7 +45,7 @@ fn exported_session_neither_accepts_nor_sends_messages() {
 }
 
 #[test]
-fn import_requires_a_newer_epoch() {
+fn handed_over_session_can_be_imported_only_with_a_newer_epoch() {
     let mut rig = Rig::persistent();
     let export = rig.session.export();
     let refused = import(export.clone(), 1).unwrap_err();
@@ -54,7 +54,7 @@ fn import_requires_a_newer_epoch() {
 }
 
 #[test]
-fn export_lists_spilled_messages_for_separate_transfer() {
+fn hand_over_data_lists_messages_that_are_only_on_disk_without_including_them() {
     let limits = Limits { inbox_messages_max: 2, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
     (0..5).for_each(|number| {
@@ -67,7 +67,7 @@ fn export_lists_spilled_messages_for_separate_transfer() {
 }
 
 #[test]
-fn import_rejects_a_damaged_export() {
+fn import_rejects_a_handed_over_session_that_lacks_its_metadata() {
     let mut export = Rig::persistent().session.export();
     export.ops.retain(|op| !matches!(op, JournalOp::Meta(_)));
     assert_eq!(import(export, 2).unwrap_err(), ImportError::Damaged(ReplayError::NoMeta));

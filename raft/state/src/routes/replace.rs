@@ -22,8 +22,8 @@ pub struct NodeRun {
     pub(crate) replacing: Option<Arc<Replacing>>,
 }
 
-/// The routes listed so far in a replacement. The node's other routes are removed with the last
-/// part.
+/// The routes received so far while a node resends its full route set in several parts. When the
+/// last part arrives, the node's routes that were not listed are removed.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Replacing {
     pub(crate) next_part: u32,

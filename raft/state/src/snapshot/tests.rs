@@ -53,7 +53,8 @@ fn large_state_is_split_into_chunks_of_the_target_size() {
 #[test]
 fn route_record_larger_than_a_frame_round_trips() {
     let mut state = state(0);
-    // Three huge group names exceed a frame, and apply faster than 300 of the maximum MQTT length.
+    // Exceed the frame size with three 6 MiB group names. That runs faster than using 300 names of
+    // 64 KiB, the longest that MQTT allows.
     let shared = |name: &str| RouteChange::Shared {
         group: name.repeat(6 << 20).into(),
         filter: "t".into(),
@@ -68,7 +69,7 @@ fn route_record_larger_than_a_frame_round_trips() {
 }
 
 #[test]
-fn truncated_corrupt_or_unrelated_stream_is_refused() {
+fn snapshot_reader_refuses_truncated_corrupt_or_non_snapshot_data() {
     let mut all = chunks(&state(10));
     let last = all.pop().unwrap();
     assert!(matches!(read(all.clone()), Err(SnapshotError::CutOff { chunks: 2 })));

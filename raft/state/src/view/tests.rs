@@ -81,7 +81,7 @@ fn create(name: &str) -> LinkCommand {
 }
 
 #[test]
-fn node_is_returned_once_when_several_filters_match() {
+fn topic_lookup_returns_a_node_once_even_if_several_of_its_filters_match() {
     let mut rig = Rig::new();
     rig.route(2, RouteChange::Add("a/+".into()));
     rig.route(1, RouteChange::Add("a/b".into()));
@@ -95,7 +95,7 @@ fn node_is_returned_once_when_several_filters_match() {
 }
 
 #[test]
-fn shared_group_is_returned_per_filter_with_its_members() {
+fn topic_lookup_returns_a_shared_group_with_its_members_once_per_matching_filter() {
     let mut rig = Rig::new();
     let shared = |filter: &str, members| RouteChange::Shared {
         group: "g".into(),
@@ -133,7 +133,7 @@ fn routes_of_disabled_or_deleted_links_are_not_matched_link_spec_1_6() {
     assert_eq!(rig.links("t/1"), ["eu", "ap"], "paused = buffer, do not send");
     rig.link(LinkCommand::Delete { name: "eu".into(), expected: None });
     assert_eq!(rig.links("t/1"), ["ap"]);
-    // The new link reuses the slot number, and must not inherit any routes of the deleted link.
+    // The new link reuses the deleted link's internal number, and must not inherit its routes.
     rig.link(create("sa"));
     rig.learn("sa", "x");
     assert_eq!((rig.links("t/1"), rig.links("x")), (vec!["ap".into()], vec!["sa".into()]));
@@ -158,7 +158,7 @@ fn rebuilt_view_equals_an_incrementally_updated_view() {
 }
 
 #[test]
-fn matching_fails_after_the_view_writer_is_dropped() {
+fn topic_lookup_in_the_view_fails_after_its_writer_is_dropped() {
     let writer = ViewWriter::new();
     let mut reader = writer.factory().reader();
     drop(writer);
@@ -175,7 +175,7 @@ fn concurrent_reader_never_sees_the_view_index_decrease() {
         let mut last = 0;
         while reader.targets("a", &mut targets) && last < 2000 {
             assert!(targets.index >= last);
-            // The route exists at even indexes and not at odd ones.
+            // The writer adds the route at even Raft indexes and removes it at odd ones.
             assert_eq!(targets.nodes.is_empty(), targets.index % 2 == 1 || targets.index == 0);
             last = targets.index;
         }

@@ -43,7 +43,7 @@ fn claims(state: &mut State, by: NodeId, home: NodeId, clean_start: bool) -> boo
 }
 
 #[test]
-fn home_update_with_a_stale_version_or_duplicate_number_is_a_conflict() {
+fn home_update_is_refused_if_its_version_is_stale_or_another_home_has_its_number() {
     let mut state = State::default();
     let lost = [put(1, 1, 1), put(1, 2, 2), put(1, 2, 3), put(2, 1, 2)]
         .map(|command| apply(&mut state, 1, command) == Reply::Cluster(ClusterReply::Conflict));
@@ -61,7 +61,7 @@ fn only_the_primary_resumes_a_session_but_any_node_can_clean_start() {
 }
 
 #[test]
-fn node_gone_keeps_the_routes_of_a_home_with_sessions() {
+fn routes_of_a_home_with_sessions_are_kept_when_its_node_is_declared_gone() {
     let mut state = State::default();
     assert!(claims(&mut state, 1, 1, false));
     let routes = vec![RouteChange::Add("t".into())];

@@ -15,8 +15,8 @@ pub(super) const SECURITY: &str = "allow_anonymous password_file acl_file";
 pub(super) const OF_BRIDGE: &str = "address* bridge_* cleansession local_* remote_* keepalive_interval idle_timeout \
     notification* restart_timeout round_robin start_type threshold topic try_private clientid username password";
 
-/// The report note for each option. These options do not restrict access, unless they are also in a
-/// list above.
+/// What the import report says about each of these mosquitto options. The import assumes that they
+/// do not restrict access, unless they are also in one of the lists above.
 pub(super) const ADVICE: &[(&str, Level, &str)] = &[
     ("clientid_prefixes", Level::Action, "write rules for {clientid, {re, \"^PREFIX\"}}"),
     (

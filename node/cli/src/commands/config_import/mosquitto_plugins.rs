@@ -50,13 +50,14 @@ impl Plugins {
         Self(all)
     }
 
-    /// Applies the plugin that is loaded by the option at index `place`, or else the one called
-    /// `name`.
+    /// Adds the option that is equivalent to a plugin to `security`, or marks the plugin as not
+    /// convertible. The plugin is the one loaded by the option at index `place`, or else the one
+    /// called `name`.
     pub(super) fn apply(&self, place: usize, name: &str, security: &mut BTreeMap<String, String>) {
         let found = self.0.get(&place).or_else(|| self.0.values().find(|(known, _)| known == name));
         let lost = || (LOST.to_owned(), name.to_owned());
         match found.map_or_else(|| Some(lost()), |(_, option)| option.clone()) {
-            // Two different password or ACL files cannot be merged.
+            // Mark the plugin as not convertible: two password or ACL files cannot be merged.
             Some((key, value)) if security.get(&key).is_some_and(|other| *other != value) => {
                 security.extend([lost()])
             }
