@@ -35,7 +35,8 @@ struct Client {
     logged_in: bool,
 }
 
-/// Runs the uncached and the cached login storm against one node.
+/// Connects all clients to one node at once, first with an empty password cache and then with a
+/// warm one.
 pub(crate) fn run(recipe: &Recipe) -> anyhow::Result<Numbers> {
     let dir = tempfile::tempdir()?;
     let users = dir.path().join("users.csv");

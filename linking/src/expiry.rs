@@ -15,10 +15,12 @@ use spanmq_state::command::{ActorRef, RemoteCommand};
 use crate::heartbeats::Heartbeat;
 use crate::ports::Ports;
 
-/// Maximum delay until the state machine learns of actors that other nodes have accepted.
+/// Maximum interval between scans of the replicated state for remote actors that have connected to
+/// other nodes, which the expiry state machine must learn of.
 const SCAN_PERIOD_MAX: Duration = Duration::from_secs(1);
 
-/// The expiry state machine, with the last known leadership and set of remote actors.
+/// The state machine that expires silent remote actors, with what it was last told: whether this
+/// node is the Raft leader, and which remote actors exist.
 pub(crate) struct ExpiryWatch {
     state: Mutex<State>,
     period: Duration,
@@ -78,7 +80,8 @@ impl ExpiryWatch {
             return;
         }
         let commands = commands.into_iter().map(state_command).collect();
-        // Without a quorum nothing expires; the state machine decides again at its next tick.
+        // Ignore a failed proposal, such as without a quorum: no remote actor expires then, and the
+        // expiry state machine decides again at its next tick.
         let _ = self.ports.learnt.propose(commands).await;
     }
 }
@@ -94,8 +97,9 @@ impl State {
         self.machine.handle(now, Event::Lead { actors, held })
     }
 
-    /// Reports to the state machine which actors were accepted by other nodes or removed. Heartbeat
-    /// reports reach the leader seconds later, and a reconnected actor must not expire in between.
+    /// Tells the expiry state machine which remote actors have connected to any node, or were
+    /// removed, since the last scan of the replicated state. Heartbeat reports alone reach the
+    /// leader seconds later, and a reconnected actor must not expire in between.
     fn scan(&mut self, now: Instant, stored: Vec<StoredActor>) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut gone = std::mem::take(&mut self.known);
@@ -116,8 +120,9 @@ impl State {
     }
 }
 
-/// Converts a heartbeat report to state machine events. A route batch that is still being applied
-/// counts as just applied: its node keeps reporting it, and withholds heartbeats until then.
+/// Converts a node's report on a remote actor to events for the expiry state machine. A route batch
+/// that the node is still applying is treated as applied just now, which keeps the actor alive:
+/// until the batch is applied, the node keeps reporting it instead of heartbeats.
 fn events_of(heartbeat: Heartbeat) -> Vec<Event> {
     let Heartbeat { cluster, actor, incarnation, handshake, batches, heartbeat } = heartbeat;
     let actor = ActorKey { cluster, actor };
@@ -165,8 +170,8 @@ fn state_command(command: Command) -> StateCommand {
 mod tests {
     use super::*;
 
-    // W-14: a heartbeat report reaches the leader up to 5 s after the connection's node received
-    // it.
+    // W-14: the leader learns of a remote actor's heartbeat up to 5 s after another node received
+    // it, and must not expire the actor in the meantime.
     #[test]
     fn reconnected_actor_does_not_expire_before_its_first_heartbeat() {
         let settings = ExpirySettings { ttl: Duration::from_secs(4), ..Default::default() };

@@ -36,8 +36,8 @@ impl Up for ConnectionState {
     }
 }
 
-/// Returns the updated state, and whether the state or its reason word changed. An unchanged state
-/// keeps its start time.
+/// Returns the updated state, and whether the state or the code of its reason (ignoring the detail
+/// text) changed. An unchanged state keeps its start time.
 pub(crate) fn follow<S: PartialEq + Copy + Up>(
     old: Option<TimedState<S>>,
     state: S,

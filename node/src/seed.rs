@@ -107,7 +107,8 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
             .context("the links of the configuration cannot be stored")?;
         let is_refused = |reply: &&Reply| {
             use LinkReply::{AlreadyExists, Done, Unchanged};
-            // An earlier attempt may have been committed although its response was lost.
+            // Count an existing or unchanged link as success, because an earlier attempt may have
+            // been committed although its response was lost.
             let done =
                 matches!(reply, Reply::Link(Done { .. } | Unchanged { .. } | AlreadyExists { .. }));
             matches!(reply, Reply::Link(_)) && !done

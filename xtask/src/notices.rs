@@ -142,14 +142,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crates_of_the_workspace_are_left_out() {
+    fn licence_notices_leave_out_the_workspace_crates() {
         let lines = ["spanmq v0.3.0 (/w/node)", "syn v2.0.1 (*)", "fail v0.5.1 (proc-macro)", ""];
         let found: Vec<_> = lines.into_iter().filter_map(foreign_crate).collect();
         assert_eq!(found, ["syn 2.0.1", "fail 0.5.1"]);
     }
 
     #[test]
-    fn the_web_ui_bundles_its_dependencies_but_not_its_build_tools() -> anyhow::Result<()> {
+    fn licence_notices_cover_web_ui_dependencies_but_not_its_build_tools() -> anyhow::Result<()> {
         let packages = web_packages()?;
         let has = |name: &str| packages.iter().any(|package| package.starts_with(name));
         assert!(has("preact ") && has("@preact/signals-core ") && !has("vite "), "{packages:?}");

@@ -28,7 +28,7 @@ pub(crate) async fn record(node: Weak<dyn Node>) {
             history.coarse.lock().note(&reading);
             names
         });
-        // A failed sample only leaves a gap in the charts.
+        // Continue if sampling panicked, because that only leaves a gap in the charts.
         names = sampled.await.unwrap_or_default();
         tokio::time::sleep(Duration::from_millis(FINE_STEP_MS - now_ms() % FINE_STEP_MS)).await;
     }

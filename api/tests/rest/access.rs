@@ -150,8 +150,8 @@ fn failed_logins_are_throttled_a2() {
     // An unknown user is throttled too, so that the response does not reveal which users exist.
     for name in ["admin", "nobody"] {
         assert_eq!(wrong(name).status, 401);
-        // Each failure doubles the lockout, so it soon exceeds the response time of even a slow
-        // machine.
+        // Repeat the wrong login until it is throttled. Each failure doubles the lockout, so it
+        // soon outlasts the time between two requests even on a slow machine.
         let slowed = (0..20).map(|_| wrong(name)).find(|answer| answer.status == 429).unwrap();
         assert_eq!(slowed.code(), "TOO_MANY_REQUESTS");
         assert!(slowed.header("retry-after").unwrap().parse::<u64>().unwrap() >= 1);
@@ -181,7 +181,7 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
-fn password_change_is_limited_to_the_own_user_and_ends_its_logins() {
+fn user_can_change_only_their_own_password_and_is_then_logged_out() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     admin
@@ -375,7 +375,7 @@ fn access_rules_of_all_nodes_are_listed() {
 }
 
 #[test]
-fn backup_is_restored_only_by_a_logged_in_admin_and_all_or_nothing() {
+fn backup_restore_needs_a_logged_in_admin_and_is_atomic() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let bob = json!({ "username": "bob", "password": "bobs secret", "role": "viewer" });

@@ -144,9 +144,9 @@ pub fn run(target: &Target, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> any
     Ok(done)
 }
 
-/// Adds inferred faults to the history, because the user's faults are unknown. A node counts as
-/// down from the first unanswered connect to the next successful one. The exemptions for a killed
-/// node apply in that interval.
+/// Adds inferred node outages to the history, because the suite does not know which faults the user
+/// injected. A node counts as down from the first unanswered connect to the next successful one. In
+/// that interval, the checkers tolerate what they tolerate for a killed node.
 fn with_outages(mut history: Vec<Event>) -> Vec<Event> {
     let mut away: BTreeMap<String, Event> = BTreeMap::new();
     let mut found = Vec::new();

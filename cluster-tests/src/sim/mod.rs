@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 /// A summary of the events and states of one simulated schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Trace {
-    /// A hash of all events. Identical schedules have the same hash.
+    /// A hash of all events of the simulated run. Identical runs have the same hash.
     pub fold: u64,
     pub events: u64,
-    /// The distinct abstract states that the schedule reached, as a measure of coverage.
+    /// Hashes of the distinct states that the simulated run reached, as a measure of coverage.
     pub states: BTreeSet<u64>,
 }
 
@@ -59,17 +59,17 @@ pub static MACHINES: [Machine; 7] = [
     Machine { name: "messages of a link", schedule: link_messages::schedule },
 ];
 
-/// Number of failed schedules after which a simulation thread stops.
+/// A simulation thread stops after this many of its runs have violated a property.
 const BROKEN_MAX: usize = 5;
 
-/// The totals over all schedules of one simulation.
+/// The totals over all runs (one per seed) of one simulation.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
     pub name: &'static str,
     pub schedules: u64,
     pub events: u64,
     pub states: BTreeSet<u64>,
-    /// The seed and the violated property of each failed schedule.
+    /// The seed and the violated property of each failed run.
     pub broken: Vec<(u64, String)>,
 }
 

@@ -9,7 +9,7 @@ use cluster_tests::harness::links::{
 use serde_json::json;
 
 #[test]
-fn topic_change_blocks_removed_filters_at_once_and_keeps_the_others() -> anyhow::Result<()> {
+fn changing_link_topics_stops_removed_filters_at_once_and_keeps_the_others() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["keep/#", "old/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("#", 1)?;
@@ -20,7 +20,8 @@ fn topic_change_blocks_removed_filters_at_once_and_keeps_the_others() -> anyhow:
     assert_eq!(subscriber.payload()?, b"0");
 
     change_link(&b, "a", &json!({"topics": ["keep/#", "new/#"]}))?;
-    // The inbound filter drops this topic at once, although the sender still has its route (W-41).
+    // The receiving cluster must drop this message, because its topic was just removed from the
+    // link, although the sending cluster still has a route for it (W-41).
     publisher.publish("old/x", b"unwanted", 1)?;
     let (mut sent, mut seen) = (0_u16, Vec::new());
     let start = Instant::now();
@@ -64,9 +65,10 @@ fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals() -> anyhow::Re
     subscriber.expect_silence()
 }
 
-// C-15, R-7: the forwarding counters must still add up after the pool is resized.
+// C-15, R-7: the forwarding counters must stay consistent with each other after the link's number
+// of connections (`pool_size`) changes.
 #[test]
-fn backlog_and_counters_survive_a_pool_size_change() -> anyhow::Result<()> {
+fn buffered_messages_and_counters_survive_a_change_of_the_link_connection_count() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;

@@ -66,7 +66,7 @@ fn oversized_inbound_message_does_not_block_the_next() -> Result<()> {
 }
 
 #[test]
-fn backlog_respects_the_receive_maximum_and_skips_expired_messages() -> Result<()> {
+fn link_sends_buffered_messages_within_the_receive_maximum_and_skips_expired_ones() -> Result<()> {
     let hub = Setup::default().config("mqtt.max_inflight = 2").start(HUB, 1)?;
     let site = site(port(&hub), json!({}))?;
     let (mut there, mut here, rest) =
@@ -87,7 +87,7 @@ fn backlog_respects_the_receive_maximum_and_skips_expired_messages() -> Result<(
 }
 
 #[test]
-fn link_takes_over_a_bridge_session_with_unfinished_qos_2_flows() -> Result<()> {
+fn link_resumes_a_remote_session_in_which_another_client_left_qos_2_flows_unfinished() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (mut former, _) = Client::connect(broker.port, &Connect::new("site").persistent())?;
     former.subscribe("down/#", 2)?;

@@ -185,13 +185,14 @@ fn keepalive_detects_a_network_partition() -> Result<()> {
 }
 
 #[test]
-fn mqtt_link_fails_over_from_a_frozen_node_and_survives_its_return() -> Result<()> {
+fn mqtt_link_moves_off_a_suspended_node_and_keeps_working_when_that_node_resumes() -> Result<()> {
     let (hub, mut site, mut up) =
         (single(HUB)?, Setup::default().start("site", 3)?, Flow::default());
     keeper(port(&hub))?.subscribe("up/#", 1)?;
     keeper(port(&site))?.subscribe("down/#", 1)?;
     link(&site, port(&hub), json!({}))?;
-    // The helpers query the first node, so move the node to be frozen to the last position.
+    // Move the node that will be stopped with SIGSTOP to the end of the list, because the test
+    // helpers query the first node.
     let frozen = connected_node(&site)?;
     site.nodes.swap(frozen, 2);
     up.send(port(&site), "up/0")?;

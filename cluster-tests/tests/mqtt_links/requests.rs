@@ -32,7 +32,8 @@ fn requester(local: &Cluster, name: &str, number: usize) -> Result<Client> {
     Ok(Client::connect(port(number + number % 2), &connect)?.0)
 }
 
-/// Checks 1,000 requests without added latency, and 1,000 with a round trip of 150 ms.
+/// Checks that each request over the link gets its response: 1,000 requests without added latency,
+/// and 1,000 with a round trip of 150 ms.
 fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
     let mut responder = client(remote_port)?;
     responder.subscribe("up/request", 0)?;

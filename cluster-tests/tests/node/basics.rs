@@ -113,7 +113,8 @@ fn acknowledged_messages_of_a_persistent_session_survive_kill_9() -> anyhow::Res
     for _ in 0..50 {
         got.extend(keeper.payload()?);
     }
-    // Order is guaranteed only per topic and QoS.
+    // Check the even and the odd messages separately, because they differ in QoS, and order is
+    // guaranteed only per topic and QoS.
     for parity in 0..2 {
         let of_qos: Vec<_> = got.iter().copied().filter(|n| n % 2 == parity).collect();
         assert_eq!(of_qos, (0..50).filter(|n| n % 2 == parity).collect::<Vec<_>>());
@@ -280,8 +281,8 @@ fn protocol_violation_is_logged_with_the_client_id() -> anyhow::Result<()> {
     })
 }
 
-/// In a connection storm, the workers accept most connections themselves. Each time the kernel grew
-/// the file descriptor table, they would stall for an RCU grace period.
+/// The node must size its file descriptor table at startup. Each time the kernel grows that table,
+/// the workers that are accepting connections stall (for an RCU grace period).
 #[test]
 fn connection_storm_is_served_without_growing_the_fd_table() -> anyhow::Result<()> {
     let cluster = Cluster::start("storm", 1)?;

@@ -198,7 +198,7 @@ fn expect_disk_full_status(node: &Node) -> anyhow::Result<()> {
 }
 
 fn works_again(node: &mut Node, publisher: &mut Client, keeper: &mut Client) -> anyhow::Result<()> {
-    // A refused message may still have been delivered; it just was not stored.
+    // Skip earlier messages: one that was refused for lack of space may still have been delivered.
     while keeper.payload()? != b"again" {}
     let mut late = Client::simple(node.mqtt_port(), "late")?;
     late.subscribe("late", 1)?;
@@ -244,12 +244,12 @@ fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Resul
     publisher.publish("t", b"qos 0 flows", 0)?;
     assert_eq!(listener.payload()?, b"qos 0 flows");
     assert_eq!(node.rest().get("/nodes")?.status, 200, "reads continue");
-    // The Raft log preallocates space too. The first entry that does not fit waits for space, and
-    // later entries are refused.
+    // Retain messages until the Raft log's preallocated space is used up. The first entry that does
+    // not fit waits for space, and later entries are refused.
     let mut stored = 0;
     let refused = until_refused(|| {
         stored += 1;
-        // The write that waits for space gets 0x80 (outcome unknown), which is not the refusal.
+        // Continue after 0x80 (outcome unknown), which the write that waits for space gets.
         let code = publisher.publish_retained(&format!("kept/{stored}"), &body, 1)?;
         Ok(if matches!(code, 0x10 | 0x80) { 0 } else { code })
     })?;
@@ -309,7 +309,7 @@ fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
     }
     // Change the membership to reach the `raft::members` fail point.
     on_node(&cluster.nodes[2], &["cluster", "leave", "--yes"], 0)?;
-    // Arm both remaining nodes, because either may be the leader.
+    // Set the fail point on both remaining nodes, because either may be the leader.
     let others = &cluster.nodes[..2];
     others.iter().try_for_each(|node| panic_at(node, "raft::entries", 1))?;
     let try_it = || -> anyhow::Result<()> {
@@ -317,7 +317,8 @@ fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
         client.subscribe("t", 1)
     };
     eventually(Duration::from_secs(40), || {
-        // A client that hits a panic is refused, which this test ignores.
+        // Connect and subscribe to trigger the fail points. Ignore errors: a panic refuses the
+        // client.
         let _ = try_it();
         let counts = PARTS.map(|point| panics_at(node, point));
         anyhow::ensure!(counts == [2; PARTS.len()], "{PARTS:?}: {counts:?}");
@@ -393,7 +394,7 @@ fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()>
             publisher.publish(&format!("q/{qos}"), &[number, qos], qos)?;
         }
     }
-    // The sending node retries every 500 ms.
+    // Keep the disk full for several retries of the sending node, which come every 500 ms.
     std::thread::sleep(Duration::from_secs(2));
     disk(full, "off")?;
     let mut away = eventually(Duration::from_secs(20), || {

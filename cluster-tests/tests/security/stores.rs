@@ -200,7 +200,7 @@ fn secrets_never_appear_in_logs_responses_or_errors() -> anyhow::Result<()> {
         "username": "link", "password": PLANTED[1],
     });
     keep(rest.post("/cluster/links", &link)?);
-    // An invalid request, whose error message quotes the input.
+    // Send an invalid request with a password, because error messages may quote the input.
     keep(rest.post(
         "/cluster/links",
         &json!({"name": "bad/name", "server": 7, "topics": 1,

@@ -41,7 +41,8 @@ use crate::line::Progress;
 use crate::message::MessageRecord;
 use crate::reason::Reason;
 
-/// User property in the CONNECT of an MQTT link. A SpanMQ remote then allows it a larger window.
+/// User property that marks a CONNECT as coming from an MQTT link. A SpanMQ remote then allows that
+/// client more unacknowledged messages in flight.
 pub const LINK_PROPERTY: &str = "spanmq-link";
 /// CONNACK user property for any link. Its value is `ID/COUNT`: the node's ID and the cluster's
 /// size.
@@ -57,8 +58,8 @@ pub enum Event {
     /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
     Progress(Progress),
-    /// The socket can accept `send_capacity` more bytes, and TCP has acknowledged `departed` more
-    /// of the tracked QoS 0 messages.
+    /// The socket can accept `send_capacity` more bytes. Since the last such event, TCP has
+    /// acknowledged `departed` of the QoS 0 messages that were sent with `is_tracked`.
     Line {
         send_capacity: usize,
         departed: usize,
@@ -67,7 +68,8 @@ pub enum Event {
     /// The filters that this cluster wants from the remote as of the given time; `None` if
     /// unchanged.
     Wanted(Instant, Option<Vec<TopicFilter>>),
-    /// A [`Command::Record`] has completed, and these filters are stored.
+    /// A [`Command::Record`] has completed: the replicated state now lists these filters as
+    /// possibly subscribed at the remote.
     Recorded(Filters),
     /// A SUBACK with its reason codes, or an UNSUBACK, has arrived.
     Answered {

@@ -24,12 +24,12 @@ fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> LoginDec
 }
 
 #[test]
-fn first_login_before_expiry_binds_the_invitation_permanently() {
+fn first_site_to_log_in_before_expiry_becomes_the_only_user_of_the_invitation() {
     let open = Site::new(&invitation(0), 100, None);
     assert_eq!(log_in(1, Some(&open), 7, 100), LoginDecision::Refuse(Refusal::Expired));
     let LoginDecision::Bind(bound) = log_in(1, Some(&open), 7, 99) else { panic!("not bound") };
     assert_eq!(log_in(1, Some(&bound), 8, 99), LoginDecision::Refuse(Refusal::Used));
-    // Hub 2 was restored from a backup of hub 1.
+    // The site must also be admitted by hub 2, which stands for a hub restored from hub 1's backup.
     for hub in [1, 2] {
         assert_eq!(log_in(hub, Some(&bound), 7, u64::MAX), LoginDecision::Admit(bound.clone()));
     }
@@ -44,7 +44,7 @@ fn a_wrong_secret_does_not_reveal_whether_the_site_exists() {
 }
 
 #[test]
-fn token_is_extracted_from_pasted_text() {
+fn invitation_token_is_extracted_from_pasted_text() {
     let token = invitation(0).reveal();
     let (head, tail) = token.split_at(70);
     for text in [
@@ -59,7 +59,7 @@ fn token_is_extracted_from_pasted_text() {
 }
 
 #[test]
-fn wrapped_token_parses_but_a_missing_character_is_detected() {
+fn invitation_token_with_line_breaks_parses_but_a_missing_character_is_detected() {
     let token = invitation(0).reveal();
     let wrapped = format!("\u{feff}\"{}\r\n  {}\"\n", &token[..70], &token[70..]);
     assert_eq!(Invitation::parse(&wrapped), Ok(invitation(0)));

@@ -11,21 +11,24 @@ use super::log::CopiedBatch;
 use super::log_name::LogName;
 use super::record::{Append, Head};
 
-/// The send progress of one buffer log, which determines the copies that are still needed.
+/// How far one log of a link's buffer has been sent. It determines which replicas of the log's
+/// batches other nodes must still keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BufferProgress {
     run: u64,
     /// Records before this number were sent to the remote, or dropped by the buffer's limits.
     done: u64,
-    /// The log's end position at the time it was opened. `None` if its earlier contents were
-    /// dropped on purpose.
+    /// The record number at which the log ended when it was opened. `None` if the link's earlier
+    /// buffer was deleted on purpose, so that none of its messages must be recovered.
     inherited: Option<u64>,
 }
 
 impl BufferProgress {
-    /// Progress of a disabled or deleted link: no copy is needed any more.
+    /// The progress reported for a disabled or deleted link: other nodes may delete all replicas of
+    /// its buffered messages.
     pub const DROPPED: Self = Self { run: 0, done: u64::MAX, inherited: None };
-    /// Progress of a log on a lost node: all copied batches have to be recovered.
+    /// The progress assumed for a log whose node was lost: all its batches must be recovered from
+    /// their replicas on other nodes.
     pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0) };
 
     /// Returns two thresholds for the replicated batches written during `run` (one opening of the
@@ -95,8 +98,9 @@ impl LinkBuffer {
         (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
     }
 
-    /// Returns the log for recovered messages. With `live_first` this is the oldest log, so that
-    /// they do not delay new messages.
+    /// Chooses the log to which messages recovered from a lost node's buffer are appended. If the
+    /// class sends new messages first (`live_first`), this is its oldest log, so that the recovered
+    /// messages do not delay new ones.
     fn backlog_for(&mut self, name: &LogName) -> Place {
         let at = self.class_named(&name.class);
         let class = &self.classes[at];
@@ -114,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reused_record_numbers_do_not_release_copies_of_lost_records() {
+    fn replicas_of_lost_buffer_records_are_kept_when_their_record_numbers_are_reused() {
         let restored = BufferProgress { run: 2, done: 50, inherited: Some(10) };
         assert_eq!((restored.of(2), restored.of(1)), ((50, None), (10, Some(10))));
         assert_eq!(BufferProgress { inherited: None, ..restored }.of(1), (u64::MAX, None));

@@ -23,19 +23,22 @@ use crate::buffer::{FetchLimits, LinkBuffer};
 use crate::context::LinkContext;
 use crate::registry::{Wake, Waker};
 
-/// Maximum number of messages in one offer (a batch sent to the runner).
+/// Maximum number of buffered messages in one batch to the node that holds the link's connection.
 const OFFER_MESSAGES_MAX: usize = 4_096;
-/// Size limit of the first batch sent to the node with the connection: [default, with classes or a
-/// cap].
+/// Size limit, in bytes, of the first batch of messages sent to the node that holds the link's
+/// connection. The second value applies to links with classes or a cap, the first to all others.
 const FIRST_BYTES: [usize; 2] = [64 * 1024, 1024];
-/// How long the remaining volume reported by the connection's node overrides our lagging count.
+/// The node that holds the link's connection reports how many bytes the link's cap still allows.
+/// That report limits fetching for this long, because this node's own count of the volume lags.
 const VOLUME_LAG: Duration = Duration::from_secs(1);
 /// Initial delay between polls for results. It doubles up to [`TICK`] while there is no progress.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The pause while the replay rate holds messages back.
+/// The pause before fetching again when the rate limit for draining the link's buffer allows no
+/// message yet.
 const PACED_PAUSE: Duration = Duration::from_millis(10);
 
-/// State shared between the feeder task and the link's actor.
+/// State shared between the link's actor and the task that sends this node's buffered messages to
+/// the node that holds the link's connection.
 #[derive(Default)]
 pub(super) struct Feed {
     pub(super) woken: Arc<AtomicBool>,
@@ -49,9 +52,11 @@ struct Feeder {
     generation: u64,
     stream: u64,
     next: u64,
-    /// Limits for the next batch, as set by the node with the connection, and when they arrived.
+    /// Count and size limits for the next batch of messages, as set by the node that holds the
+    /// link's connection, and the time at which these limits arrived.
     room: (FetchLimits, Instant),
-    /// Messages passed to the connection's node that await a result, by number, with the send time.
+    /// Messages that were sent to the node that holds the link's connection and have no delivery
+    /// result yet, by sequence number, each with its send time.
     offered: BTreeMap<u64, (Item, Instant)>,
 }
 
@@ -89,7 +94,8 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         let has_moved = has_offered || !receipt.results.is_empty();
         pause = if has_moved { PAUSE_MIN } else { TICK.min(pause * 2) };
         let (is_open, unsent) = (receipt.is_open, receipt.unsent);
-        // The connection's node may report the end of an outage before our link status shows it.
+        // Tell the buffer that sending has resumed as soon as the node that holds the connection
+        // reports it open again, because this node's link status may show that only later.
         if !std::mem::replace(&mut was_open, is_open) && is_open {
             feeder.buffer.lock().resumed();
         }
@@ -113,7 +119,8 @@ fn first_limits(context: &LinkContext) -> (FetchLimits, Instant) {
 }
 
 impl Feeder {
-    /// Fetches the next messages to offer. `None` means that the caller should retry shortly.
+    /// Fetches from the buffer the next messages for the node that holds the link's connection.
+    /// `None` means that the caller should retry shortly.
     fn fetch(&mut self) -> Option<Vec<Item>> {
         let (mut room, received_at) = self.room;
         let now = Instant::now();

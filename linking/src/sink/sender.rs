@@ -47,8 +47,8 @@ impl Sender {
         }
     }
 
-    /// Sends as many events as fit in one batch. Returns a verdict for each of those, and the
-    /// number of bytes sent.
+    /// Sends as many events as fit in one batch to the HTTP or Kafka receiver. Returns the delivery
+    /// result of each event in that batch, and the number of bytes sent.
     pub(super) async fn send(&mut self, events: &[Event<'_>]) -> (Vec<Verdict>, usize) {
         let sent = match self {
             Self::Http(http) => http.send(events).await,

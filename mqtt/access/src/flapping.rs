@@ -10,11 +10,13 @@ const IDS_MAX: usize = 1_000_000;
 /// The client's flapping state after a connect is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flap {
-    /// The client is below the limit.
+    /// The client has connected fewer times in the current window than the flapping limit.
     BelowLimit,
-    /// The client has just reached the limit and must be banned.
+    /// With this connect, the client has reached the limit of connects per window, and must be
+    /// banned.
     Detected,
-    /// The client is above the limit, and its ban is not stored yet.
+    /// The client had already reached the limit of connects per window, but its ban is not stored
+    /// yet.
     AboveLimit,
 }
 

@@ -22,13 +22,14 @@ pub(super) async fn identify(
     tokio::select! {
         biased;
         client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
-        // Skip the login if the client has disconnected: it may be queued behind thousands of
-        // others.
+        // Abandon the login as soon as the client disconnects, because its check may be queued
+        // behind thousands of other logins.
         () = gone(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
     }
 }
 
-/// Returns the client's principal, including the mountpoint expanded from `template`.
+/// Returns the client's authenticated identity, including its mountpoint (topic prefix), which is
+/// expanded from `template`.
 fn mount(
     shared: &Shared,
     template: &str,

@@ -344,7 +344,7 @@ fn head(source: &[u8]) -> io::Result<Option<Head>> {
         return Err(protocol_error("a client must mask its frames"));
     }
     let mut cursor = io::Cursor::new(source);
-    // Parsing from a slice can fail only on a reserved opcode.
+    // Report any parse error as a non-binary frame, because only a reserved opcode can cause one.
     let parsed = FrameHeader::parse(&mut cursor)
         .map_err(|_| protocol_error("only binary frames carry MQTT"))?;
     let Some((header, len)) = parsed else { return Ok(None) };

@@ -47,8 +47,8 @@ struct Deferred {
     late: Vec<Applied>,
     /// Waiters for batches that were rejected because the cluster had dropped this node's routes.
     rejected: Vec<oneshot::Sender<()>>,
-    /// Blocks the task that asked for the routes which a single-node cluster had not proposed.
-    /// Dropped once they are announced.
+    /// Blocks the task that needs this node's routes in the replicated state, after the node had
+    /// left them out while it was the only member. Dropped once the full route set is committed.
     waiter: Option<Waiter>,
 }
 
@@ -60,12 +60,13 @@ pub(crate) struct Announcer {
     propose: Arc<dyn Propose>,
     visibility: Visibility,
     workers: Vec<Recipient<(u64, RouteOutcome)>>,
-    /// The route batches of recovered sessions, as (worker, batch number). They are acknowledged
-    /// when the full route set has first been announced.
+    /// The batches of route changes that the workers reported for sessions recovered from the
+    /// journal, as (worker, batch number). They are acknowledged to the workers after the first
+    /// proposal of the full route set.
     recovered: Vec<(u16, u64)>,
-    /// Number of route changes in the recovered batches.
+    /// Number of route changes that the workers reported for sessions recovered from the journal.
     recovered_changes: usize,
-    /// Number of successful announcements of the full route set.
+    /// How many times the proposal of this node's full route set has succeeded.
     announced: u64,
 }
 
@@ -136,15 +137,17 @@ impl Announcer {
                     self.routes.set_sharing(RouteSharing::Announcing);
                     (waiting.waiter, announcing) = (Some(waiter), self.announce());
                 }
-                // Announce all routes anew: a running attempt may predate their loss.
+                // The cluster has dropped this node's routes. Propose them all again, even if such
+                // a proposal is running, because that one may have started before the loss.
                 () = self.routes.forgotten.notified() => announcing = self.announce(),
                 Some(()) = failures.recv() => {
                     if matches!(announcing, Announcing::Done) {
                         announcing = self.announce();
                     }
                 }
-                // The cluster rejected a batch because it had dropped this node's routes. A running
-                // announcement is newer than that batch and includes it, so need not restart.
+                // The cluster rejected a batch of route changes because it had dropped this node's
+                // routes. Propose the full route set, unless that is already running: the running
+                // proposal is newer than the batch and includes its changes.
                 Some(reply_tx) = rejections.recv() => {
                     waiting.rejected.push(reply_tx);
                     if matches!(announcing, Announcing::Done) {
@@ -166,7 +169,8 @@ impl Announcer {
         needed.fuse()
     }
 
-    /// Notifies all waiters of an announcement's outcome, and returns the next state.
+    /// Completes the work that waited for the proposal of the full route set, according to whether
+    /// that proposal succeeded. Returns the next state, which may be another attempt.
     fn settle(
         &mut self,
         announced: Announced,
@@ -200,8 +204,8 @@ impl Announcer {
         }
     }
 
-    /// Proposes route changes in portions that fit into a log entry. Subscribers wait for the last
-    /// portion, which fails if an earlier one does.
+    /// Proposes route changes in portions that fit into a log entry. The SUBACKs wait only for the
+    /// last portion, which is enough because it fails if an earlier one does.
     fn propose_applied(
         &mut self,
         Applied { changes, keeps_order, waiting }: Applied,

@@ -71,7 +71,7 @@ pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session
     }
 }
 
-/// A session that writes its ops as the broker does.
+/// A test session that writes its changes to the journal as the broker does.
 struct Client {
     session: Session,
     records: Records,
@@ -220,7 +220,8 @@ fn acks_from_before_a_restart_do_not_remove_messages_queued_after_it() {
     }
     client.take_and_ack(&mut journal);
     drop(journal);
-    // The client does not reconnect before the next crash.
+    // Reopen the journal without reconnecting the client, so that it stays offline until the next
+    // crash.
     let (mut journal, mut sessions) = open(dir.path());
     let mut client = Client { session: sessions.remove(0), records: Records::default() };
     for id in 4..=6 {
@@ -255,7 +256,7 @@ fn a_session_that_fills_several_records_is_read_back_whole() {
 }
 
 #[test]
-fn cleaning_frees_delivered_messages_and_keeps_queued_ones() {
+fn journal_cleanup_frees_delivered_messages_and_keeps_queued_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut quiet = Client::new("quiet");
@@ -287,7 +288,8 @@ fn resent_message_is_kept_if_another_session_acks_it_in_the_same_write() {
     let (mut journal, _) = open(dir.path());
     let (mut one, mut late) = (Client::new("one"), Client::new("late"));
     late.write(&mut journal);
-    // A crash prevented another worker from writing this message for the session `late`.
+    // Queue the message only for `one`, as if a crash had prevented another worker from journaling
+    // it for `late`.
     one.deliver(7);
     one.write(&mut journal);
     let repeated = message(7);
@@ -304,12 +306,12 @@ fn resent_message_is_kept_if_another_session_acks_it_in_the_same_write() {
 }
 
 #[test]
-fn recovery_does_not_expire_sessions_by_the_clock() {
+fn reading_the_journal_keeps_a_session_whose_expiry_time_has_passed() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new("away");
     let terms = ConnectTerms::plain(ProtocolVersion::V5, SessionExpiry::After(600));
     client.act(|session, ops| session.connect(&terms, ops));
-    // Offline since 1970, as if the clock had been wrong in this run or the previous one.
+    // Disconnect at time 0 (1970), as if the clock had been wrong before or after the restart.
     client.act(|session, ops| session.disconnect(0, ops));
     client.deliver(1);
     let (mut journal, _) = open(dir.path());

@@ -7,7 +7,8 @@
 use spanmq_queue::FifoSet;
 use spanmq_session::{JournalOp, MessageId, QoS};
 
-/// Maximum remembered deliveries; the oldest is evicted first. They take 2 MiB in the journal.
+/// Maximum number of remembered (QoS 2 message, session) pairs, which detect duplicates after a
+/// failover. The oldest is evicted first. A full set takes 2 MiB in the journal.
 const DELIVERIES_MAX: usize = 131_072;
 
 /// A message ID combined with a hash of the client ID. Part of the stored format.
@@ -32,7 +33,8 @@ impl Received {
         self.keys.contains(&key(message, client_id))
     }
 
-    /// Remembers the QoS 2 deliveries among a session's ops in one record.
+    /// Remembers each QoS 2 message that `ops` add to the session's inbox. `record` is the number
+    /// of the journal record that contains `ops`.
     pub(super) fn note(&mut self, record: u64, client_id: &str, ops: &[JournalOp]) {
         for op in ops {
             if let JournalOp::Enqueued(entry) = op
@@ -44,13 +46,14 @@ impl Received {
         }
     }
 
-    /// Returns all remembered deliveries, to be written to the journal again, if purging the
-    /// records before `keep` would lose any of them.
+    /// Returns all remembered (QoS 2 message, session) pairs if purging the journal records before
+    /// `keep` would lose any of them. The caller must then write them to the journal again.
     pub(super) fn to_rewrite(&self, keep: u64) -> Option<Vec<Key>> {
         (self.since? < keep).then(|| self.keys.keys().collect())
     }
 
-    /// Notes that all remembered deliveries have been written again, into record number `record`.
+    /// Notes that all remembered (QoS 2 message, session) pairs have been written again, into the
+    /// journal record number `record`.
     pub(super) fn rewritten(&mut self, record: u64) {
         self.since = Some(record);
     }

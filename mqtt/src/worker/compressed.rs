@@ -6,9 +6,11 @@ use super::mail::SlotKey;
 use super::slot::{Conn, Inflow};
 use super::{Close, Step, Worker};
 
-/// Decompressed bytes after which a connection yields to others. One read may expand to megabytes.
+/// After this many decompressed bytes, a connection lets the worker serve other connections,
+/// because one socket read may expand to megabytes.
 const TURN_BYTES: usize = 256 * 1024;
-/// The minimum that one compressed packet counts towards `TURN_BYTES`.
+/// Each compressed packet counts as at least this many bytes towards `TURN_BYTES`, the amount that
+/// a connection may process before it yields.
 const CARRIER_WEIGHT: usize = 256;
 
 impl Conn {
@@ -20,7 +22,8 @@ impl Conn {
 }
 
 impl Worker {
-    /// Used instead of [`Self::on_packets`] while the connection has an [`Inflow`].
+    /// Handles bytes read from a link connection that may use compression, which is one with an
+    /// [`Inflow`]. Other connections use [`Self::on_packets`].
     pub(super) fn on_link_bytes(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
         self.begin();
         let now = self.now;

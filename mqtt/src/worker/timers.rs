@@ -154,7 +154,8 @@ impl Worker {
             if conn.sampler.is_some() || conn.is_suspect(now) {
                 suspects.push(key);
             }
-            // Skip stalled connections: their PUBREL is not read while the write buffer is full.
+            // Expire QoS 2 packet IDs only if the connection's write buffer is not full, because
+            // the client's PUBREL is not read while it is.
             if conn.stalled_since.is_none() && slot.session.awaits_release() {
                 unreleased.push(key);
             }
@@ -221,7 +222,8 @@ impl Conn {
             return Some(Close::keep_alive());
         }
         let stall = self.stalled_since.map(|since| now.saturating_duration_since(since));
-        // Ignore a stall while throttled: the paused task cannot notice that its output drained.
+        // Do not close a throttled connection as a slow reader: its task is paused, and cannot
+        // notice that the write buffer has drained.
         let stall = stall.filter(|_| self.resume.is_none());
         if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
             return Some(Close::slow());
@@ -236,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worker_pause_is_reported_only_once() {
+    fn time_that_a_worker_was_suspended_is_reported_by_only_one_housekeeping_pass() {
         let (mut timers, start) = (Timers::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(timers.missed(start), Duration::ZERO);

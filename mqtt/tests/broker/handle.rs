@@ -8,7 +8,7 @@ use spanmq_test_client::Version::V5;
 use crate::support::{TestBroker, block_on, client};
 
 #[test]
-fn handle_lists_and_kicks_clients() {
+fn broker_handle_lists_and_disconnects_clients() {
     let broker = TestBroker::start();
     let mut one = client::v5(broker.address(), "one");
     one.try_subscribe("a/#", 1).unwrap();
@@ -34,7 +34,8 @@ fn session_can_be_handed_over_to_another_node() {
     assert!(block_on(broker.handle.freeze("c".into(), newer)).is_some());
     assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
     let left = block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap();
-    // The requesting node may have failed, so the session is kept until the hand-over is final.
+    // A repeated request returns the same session: the broker keeps it until the hand-over is
+    // final, because the requesting node may fail before then.
     assert_eq!(block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap(), left);
     assert!(block_on(broker.handle.freeze("c".into(), 0)).is_none(), "a claim that is too old");
     block_on(broker.handle.forget_session("c".into(), newer, true));

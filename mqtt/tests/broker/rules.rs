@@ -146,7 +146,8 @@ fn idle_timeout_is_the_keep_alive_times_the_configured_factor() {
         client.handshake(&Connect { keep_alive_s, ..client::clean(id) }).unwrap();
         client
     };
-    // Start the timer first, because the broker's keep-alive timer starts at CONNECT.
+    // Take the start time before connecting, because the broker's keep-alive timer starts at
+    // CONNECT.
     let begun = std::time::Instant::now();
     let mut patient = dial("patient", 1);
     assert_eq!(patient.read_until_closed().unwrap(), Some(0x8D));
@@ -167,7 +168,7 @@ fn publish_retained(broker: &TestBroker, payload: &[u8]) {
 }
 
 #[test]
-fn disabled_retainer_delivers_live_but_stores_nothing() {
+fn retained_publish_is_delivered_but_not_stored_when_the_retainer_is_disabled() {
     let broker = broker(|rules| rules.retainer.keeps = false);
     let mut live = client::v5(broker.address(), "live");
     live.try_subscribe("kept", 0).unwrap();
@@ -273,7 +274,7 @@ fn link_clients_are_exempt_from_the_maximum_qos() {
 
 // MQTT-4.3.3-10: MQTT 3.1.1 cannot report a refusal, so the client is disconnected and resends.
 #[test]
-fn qos_2_retry_after_a_partial_refusal_is_not_duplicated_to_other_sessions() {
+fn qos_2_publish_resent_after_one_session_refused_it_reaches_the_others_only_once() {
     let broker = TestBroker::with(|config| {
         config.limits.overflow = Overflow::DropNewest;
         config.limits.inbox_messages_max = 1;

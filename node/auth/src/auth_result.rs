@@ -18,7 +18,8 @@ impl AuthResult {
     pub(crate) fn failed(service: &str, failure: &Failure) -> Self {
         let why = format!("{service}: {failure}");
         match failure {
-            // Deny instead of trying the next authenticator: a client can provoke these failures.
+            // Deny the login instead of trying the next authenticator, because a client could
+            // provoke these two failures to bypass this one.
             Failure::Unsendable(_) => Self::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why),
             Failure::Busy => Self::Denied(ReasonCode::SERVER_BUSY, why),
             _ => Self::Failed(ReasonCode::SERVER_UNAVAILABLE, why),

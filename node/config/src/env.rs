@@ -173,8 +173,8 @@ fn find(schema: &Value, path: &[String]) -> Result<(), Option<KeyPath>> {
         } else if let Some(item) = at.get("additionalProperties").filter(|item| item.is_object()) {
             item
         } else {
-            // An object that is validated elsewhere, such as a link, accepts any key. A scalar
-            // accepts none.
+            // The schema lists no keys below this point. Accept any key if the value is an object
+            // (such as a link, which is validated elsewhere), and none if it is a scalar.
             return if at.get("type") == Some(&"object".into()) { Ok(()) } else { Err(None) };
         };
         at = next;

@@ -62,7 +62,8 @@ struct Common {
     limits: Limits,
     refused: Counter,
     broker: BrokerSlot,
-    /// The peers whose queue is full, each with its sessions that lose messages.
+    /// The peers whose outbound queue on this node is full. Each comes with the sessions on that
+    /// peer whose messages are being dropped.
     full: Mutex<BTreeMap<NodeId, FullQueues>>,
     /// Spools left by the node's previous run, held here until their queues take them.
     opened: Mutex<HashMap<NodeId, Opened>>,
@@ -116,7 +117,8 @@ impl PeerPort {
         Ok(port)
     }
 
-    /// Queues one tick's messages for the home `node`, or refuses them if its task is behind.
+    /// Passes one tick's messages to the task of the outbound queue for the home `node`. Refuses
+    /// them if too many batches are already waiting for that task.
     pub fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
         let refused = self.queue(node).try_send(Batch::encode(batch, done));
         if let Err(refused) = refused {
@@ -136,7 +138,8 @@ impl PeerPort {
         self.common.refused.get()
     }
 
-    /// Returns the peers whose queue is full, each with its sessions that lose messages.
+    /// Returns the peers whose outbound queue on this node is full. Each comes with the sessions on
+    /// that peer whose messages are being dropped.
     pub fn full(&self) -> Vec<(NodeId, FullQueues)> {
         self.common.full.lock().iter().map(|(node, queues)| (*node, queues.clone())).collect()
     }
@@ -174,7 +177,8 @@ struct PeerQueue {
     /// Channel for the sequence numbers of messages that were reassigned to other shared group
     /// members.
     chosen: (mpsc::Sender<Vec<u64>>, mpsc::Receiver<Vec<u64>>),
-    /// The running selection of messages to evict, if any.
+    /// Receives the result of the background job that selects which messages to evict from the full
+    /// queue. `None` if no such job is running.
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
     /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
@@ -187,11 +191,13 @@ impl PeerQueue {
         next: Arc<AtomicU64>,
         files: Arc<tokio::sync::Mutex<()>>,
     ) -> Self {
-        // A previous run of this task may still have the spool files open.
+        // Wait for the file lock, because a previous run of this task may still have the spool
+        // open.
         let lock = files.lock_owned().await;
         let Opened { spool, stream, held } = open_spool(&common, node).await;
         let spool = SpoolWork::new(spool, lock);
-        // A previous run of this task may have used higher sequence numbers than the spool holds.
+        // Continue after the last sequence number that a previous run of this task used, because it
+        // may be higher than any in the spool.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
         let mut machine = Sender::new(common.limits, first);
         machine.restore(Instant::now(), held);
@@ -265,7 +271,9 @@ impl PeerQueue {
         fail::fail_point!("peers::queue");
         let (messages, Batch { entries, done }) = (batch.messages(), batch);
         let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
-        // Count one extra part, answered below, so a batch that awaits no outcome completes too.
+        // The batch is answered once `parts` outcomes have arrived. Count one extra, supplied at
+        // the end of this function, so that a batch of only unacknowledged messages is answered
+        // too.
         let parts = awaited.map(Item::messages).sum::<usize>() + 1;
         let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
         let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
@@ -280,7 +288,8 @@ impl PeerQueue {
             }
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
-            // Appending yields no frames to send. Pass on refusals; trimming the spool can wait.
+            // Execute only the commands that report a message's outcome, such as a refusal.
+            // Appending yields no frames to send, and trimming the spool can wait.
             for command in commands {
                 if let Command::Done(token, outcome) = command {
                     token.answer(outcome);
@@ -320,7 +329,8 @@ impl PeerQueue {
         let Some(session) = &self.session else { return };
         let last = items.last().map_or(0, |item| item.sequence);
         let frame = Frame::Items { stream: self.stream, items }.encode(self.machine.version());
-        // A closed wire is detected when reading acks, and the items are resent on the next wire.
+        // Ignore a send error: the queue notices a closed wire when it reads acknowledgements, and
+        // resends the items on the next wire.
         let _ = session.tx().send(last, frame.into()).await;
     }
 
@@ -353,7 +363,7 @@ impl PeerQueue {
                 session = router.dial(location, Channel::Messages) => session,
                 () = sender.closed() => None,
             };
-            // The queue may have stopped in the meantime.
+            // Ignore a send error, because the queue may have stopped while this task connected.
             let _ = session.map(|session| sender.send(session));
         });
     }
@@ -426,7 +436,7 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
     match opening.await {
         Ok(opened) => opened,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The task was cancelled because the node is shutting down.
+        // Wait forever: opening the spool was cancelled because the node is shutting down.
         Err(_) => std::future::pending().await,
     }
 }

@@ -12,10 +12,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerSlot;
 
-/// Delay between attempts to find another group member.
+/// Delay between attempts to reassign a message to another member of its shared subscription group.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A message is dropped after this many consecutive attempts find no group member in the cluster.
-/// Retries cover a session that is moving between nodes.
+/// A message is dropped after this many consecutive attempts find no member of its shared group in
+/// the cluster. One attempt is not enough, because a member is not found while its session moves
+/// between nodes.
 const EMPTY_ROUNDS_MAX: u32 = 10;
 
 /// Finds other shared group members for `items`, and sends the sequence numbers of reassigned or
@@ -51,7 +52,7 @@ pub(super) async fn choose_again(
     }
 }
 
-/// A message that is waiting to be assigned to a group member.
+/// A spooled message that is waiting to be reassigned to another member of its shared group.
 struct Held<F> {
     sequence: u64,
     forward: F,

@@ -31,7 +31,8 @@ counters! {
     frames_in,
     /// Connections that passed the handshake.
     connected,
-    /// Successful dials after the first one, for the raft and query connections.
+    /// Successful reconnections of the two connections to a peer that carry Raft traffic and
+    /// queries.
     reconnects,
     /// Handshakes refused by either side.
     refused,

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_fuzz_corpus_passes() {
+    fn frame_decoder_handles_all_saved_fuzzer_inputs() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/raft_frame");
         for entry in std::fs::read_dir(corpus).unwrap() {
             super::raft_frame(&std::fs::read(entry.unwrap().path()).unwrap());

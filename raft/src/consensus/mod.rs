@@ -107,7 +107,8 @@ impl Consensus {
 
     /// Waits until a node other than `leader` is the leader.
     pub(crate) async fn led_by_another(&self, leader: NodeId) {
-        // Read the metrics, because the watched value may lag and still name an earlier leader.
+        // Take the leader from the Raft metrics, not from the watched `Topology`, which may lag and
+        // still name an earlier leader.
         let other = |_: &Topology| self.leader().is_some_and(|now| now != leader);
         if self.topology.clone().wait_for(other).await.is_err() {
             std::future::pending().await

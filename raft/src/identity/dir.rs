@@ -181,7 +181,7 @@ impl DataDir {
         match decoded {
             Some(Ok(identity)) => Ok(Some(identity)),
             None | Some(Err(codec::CodecError::Empty)) => Err(IdentityError::Damaged(self.file())),
-            // The checksum is valid, so the file is intact but in a newer format.
+            // Report a newer format rather than damage, because the checksum is valid.
             Some(Err(_)) => Err(IdentityError::Newer(self.file())),
         }
     }

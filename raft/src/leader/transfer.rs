@@ -9,7 +9,8 @@ use super::{Leadership, refused};
 use crate::kinds;
 use crate::types::{Metrics, NodeId};
 
-/// How often a leadership transfer asks the target to start an election before it gives up.
+/// How many times a leadership transfer asks the target node to start an election before it gives
+/// up.
 const TRANSFER_ATTEMPTS: usize = 3;
 /// Time for in-flight entries to commit after a leadership transfer has stopped new writes.
 const SETTLE: Duration = Duration::from_millis(100);

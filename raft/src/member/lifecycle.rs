@@ -20,7 +20,8 @@ pub enum Phase {
     Member,
     /// The node was removed from its cluster, or has left it.
     Removed,
-    /// The node gave up. The message gives the reason and the remedy.
+    /// The node has given up creating, joining or rejoining a cluster. The message gives the reason
+    /// and the remedy.
     Failed(String),
 }
 

@@ -47,8 +47,8 @@ impl Reconfigurer {
     pub(super) async fn former_holder(&self, request: &JoinRequest) -> Option<NodeId> {
         let (mut members, wanted) = (self.consensus.members(), request.info.addr.as_str());
         members.remove(&request.node)?;
-        // If the dial map redirects the address, the member would be unreachable after moving
-        // there.
+        // Do not treat the address as vacated if the dial map (the configured address redirections)
+        // redirects it, because the member would be unreachable after moving there.
         if self.options.dial_map.rewrite(None, None, wanted) != wanted {
             return None;
         }

@@ -140,7 +140,8 @@ impl LeaderClient {
             peer.query(kinds::LEADER, codec::encode(request).into(), limit)
         };
         let answer = match (ask(request).await, request) {
-            // An older leader does not know `Move`, and handles address changes through `Admit`.
+            // If the leader runs an older version that cannot decode `Move`, resend the address
+            // change as `Admit`.
             (
                 Err(RequestError::Failed { code: kinds::BAD_BODY, .. }),
                 LeaderRequest::Move(moved),

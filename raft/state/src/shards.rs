@@ -80,7 +80,8 @@ where
     found
 }
 
-/// The entries of a map sorted by key, for uses where the order is observable.
+/// The entries of a map sorted by key, for results that must not depend on the hash map's iteration
+/// order.
 pub(crate) fn sorted<K: Ord + Hash + Eq, V>(map: &HashMap<K, V>) -> Vec<(&K, &V)> {
     let mut all: Vec<_> = map.iter().collect();
     all.sort_unstable_by(|a, b| a.0.cmp(b.0));

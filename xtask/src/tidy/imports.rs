@@ -82,7 +82,7 @@ impl Reader<'_> {
 
     fn note(&mut self, path: &[syn::Ident]) {
         let Some(last) = path.last() else { return };
-        // A single lower-case name is usually a variable.
+        // Skip a path that is a single lower-case name, because it is usually a variable.
         if path.len() > 1 || last.to_string().starts_with(char::is_uppercase) {
             let place = format!("{}:{}", self.file, last.span().start().line);
             self.module().paths.push((segments(path), place));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_path_to_a_sibling_module_is_an_edge() {
+    fn import_graph_has_an_edge_for_every_kind_of_path_to_a_sibling_module() {
         for a in [
             "use crate::b::B;",
             "use super::{b::{self}};",
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_comments_ancestors_and_other_crates_are_not_edges() {
+    fn import_graph_ignores_tests_comments_ancestor_modules_and_other_crates() {
         for a in [
             "#[cfg(test)] mod tests { use crate::b; }",
             "impl A { #[cfg(test)] fn g(_: crate::B) {} }",

@@ -29,13 +29,13 @@ pub enum BootstrapError {
     /// The configured password cannot be used.
     #[error("dashboard.default_password cannot be used: {why}")]
     BadPassword {
-        /// The cause.
+        /// Why the password is not acceptable.
         why: String,
     },
     /// The replicated state rejected the user.
     #[error("the first user could not be stored: {why}")]
     Refused {
-        /// The cause.
+        /// The error message of the rejection.
         why: String,
     },
 }
@@ -72,7 +72,8 @@ pub async fn bootstrap_admin(
         match super::create(node, AccessKind::User, name.clone(), record.clone()).await {
             Ok(()) => break,
             Err(ApiError { status: 409, .. }) => {
-                // The existing user may be ours, from an earlier attempt whose reply was lost.
+                // A user already exists. Check whether an earlier attempt of this call, whose reply
+                // was lost, created it; that counts as success.
                 wait_until_current(node).await;
                 if is_stored(node, &name, &record) {
                     break;

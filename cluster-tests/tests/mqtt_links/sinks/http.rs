@@ -197,7 +197,7 @@ fn refused_message_in_a_batch_is_dead_lettered_and_the_rest_arrive_in_order() ->
 }
 
 #[test]
-fn traffic_classes_prioritize_and_expire_the_backlog_after_an_http_outage() -> Result<()> {
+fn messages_buffered_in_an_http_outage_follow_the_priority_and_expiry_of_their_class() -> Result<()> {
     let classes = json!([
         { "name": "alarms", "topics": ["up/alarm"], "priority": 9 },
         { "name": "state", "topics": ["up/state"], "priority": 7, "latest": true },
@@ -237,7 +237,7 @@ fn slow_upload_does_not_time_out_while_it_makes_progress() -> Result<()> {
 }
 
 #[test]
-fn link_changed_from_mqtt_to_http_keeps_its_backlog() -> Result<()> {
+fn link_changed_from_mqtt_to_http_keeps_its_buffered_messages() -> Result<()> {
     let (receiver, site) = (Receiver::start()?, single("site")?);
     create_link(&site, &body(cluster_tests::harness::free_port()?.port(), json!({})))?;
     publish_numbers(&site, 0..3)?;

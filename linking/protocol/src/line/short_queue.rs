@@ -9,9 +9,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Unread bytes allowed above the amount that the remote read recently, so that the rate can grow.
+/// A connection may have as many unread bytes as the remote has read recently, plus this many, so
+/// that the sending rate can grow.
 const FLOOR_BYTES: u64 = 4 * 1024;
-/// Extra time in the window over which the remote's reads are counted, to cover sender pauses.
+/// Lengthens the period over which the bytes that the remote has read are counted, so that a short
+/// pause of the sender does not lower the limit on unread bytes.
 const SLACK: Duration = Duration::from_millis(250);
 /// Minimum interval between round-trip probes. A probe pauses sending until the line is empty, to
 /// detect an increased round-trip time.
@@ -43,7 +45,8 @@ struct Ping {
 }
 
 impl ShortQueue {
-    /// Starts with `written` bytes, which the remote has read and responded to within `round_trip`.
+    /// Creates the limiter for a connection on which `written` bytes were already written, and read
+    /// by the remote. `round_trip` is the first estimate of the round-trip time.
     pub fn new(written: u64, round_trip: Duration) -> Self {
         let (unanswered, answers, probed_at, is_probing) = Default::default();
         let (pinged, read) = (written, written);
@@ -65,8 +68,8 @@ impl ShortQueue {
     pub fn answered(&mut self, now: Instant) {
         let Some(ping) = self.unanswered.pop_front() else { return };
         let took = now.saturating_duration_since(ping.at);
-        // Only a ping on an idle line may raise the estimate; others include our own queueing
-        // delay.
+        // Let only a ping that was sent on an idle line raise the round-trip estimate, because
+        // other pings also waited behind this connection's queued data.
         self.round_trip = if ping.is_on_idle_line { took } else { took.min(self.round_trip) };
         if took > self.horizon() * 2 && self.probed_at.is_none_or(|at| at + PROBE_PERIOD < now) {
             (self.probed_at, self.is_probing) = (Some(now), true);
@@ -82,7 +85,8 @@ impl ShortQueue {
         written - self.pinged >= self.portion() || (self.is_probing && self.unanswered.is_empty())
     }
 
-    /// How many bytes may be written before the next call. The last message may exceed that.
+    /// How many bytes the caller may write before it must call this again. The last message that it
+    /// writes may go beyond that number.
     pub fn room(&mut self, now: Instant, written: u64) -> usize {
         self.forget_old_answers(now);
         let has_room = !self.is_probing && written - self.read + self.portion() <= self.limit();
@@ -146,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_saturates_the_line_with_short_queueing_delay() {
+    fn continuous_sending_uses_the_full_bandwidth_with_a_short_queueing_delay() {
         for (bytes_per_s, round_trip_ms, longest_ms) in
             [(20_000, 600, 1_100), (20_000, 20, 800), (1_250_000, 100, 500), (2_500, 1_500, 6_000)]
         {

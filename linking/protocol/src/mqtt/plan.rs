@@ -4,8 +4,8 @@ use spanmq_topic::{TopicFilter, intersect, is_subset, union};
 
 use super::Filters;
 
-/// A longer filter is replaced by the filter in `topics` that covers it, which keeps the stored
-/// list of subscriptions small.
+/// Maximum length of a filter that the link subscribes to. A longer one is replaced by the link's
+/// configured `topics` filter that covers it, which keeps the stored list of subscriptions small.
 const FILTER_BYTES_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -16,15 +16,17 @@ pub(super) struct Plan {
     pub(super) is_widened: bool,
 }
 
-/// Chooses filters within `topics` that cover `wanted`. Their number is at most `limit` or the
-/// number of `topics`, whichever is larger.
+/// Chooses the filters to subscribe to at the remote: they cover `wanted`, and stay within the
+/// link's configured `topics`. Their number is at most `limit` or the number of `topics`, whichever
+/// is larger.
 pub(super) fn plan(
     wanted: &[TopicFilter],
     topics: &[TopicFilter],
     limit: usize,
     is_denied: impl Fn(&str) -> bool,
 ) -> Plan {
-    // Replace a refused filter with its covering `topics` filter, which the remote may allow.
+    // Replace a filter that is too long, or that the remote refused, with the configured `topics`
+    // filter that covers it, which the remote may allow.
     let allowed = wanted.iter().filter_map(|filter| {
         match filter.len() > FILTER_BYTES_MAX || is_denied(filter) {
             true => topics.iter().find(|topic| is_subset(filter, topic) && !is_denied(topic)),
@@ -48,8 +50,8 @@ pub(super) fn plan(
             filters.insert(0, topic.clone());
             is_widened = true;
         }
-        // Filters are cut off here only if the remote refused the broad filter that would replace
-        // them. The link's status reports that refusal.
+        // Drop the filters that still exceed the limit. That happens only if the remote refused the
+        // broad filter that would replace them, which the link's status reports.
         filters.truncate(limit.max(topics.len()));
     }
     let may_use =
@@ -57,7 +59,8 @@ pub(super) fn plan(
     Plan { filters: disjoint(&filters, may_use), is_widened }
 }
 
-/// Merges filters that overlap: a broker may send one copy for each that matches (MQTT 5.0 §3.3.4).
+/// Merges filters that overlap, because a broker may deliver a message once for each matching
+/// filter (MQTT 5.0 §3.3.4).
 fn disjoint(filters: &[TopicFilter], may_use: impl Fn(&str) -> bool) -> Filters {
     let mut done = Filters::new();
     for filter in filters.iter().filter(|filter| filter.has_wildcard()) {
@@ -79,7 +82,7 @@ fn disjoint(filters: &[TopicFilter], may_use: impl Fn(&str) -> bool) -> Filters 
     done
 }
 
-/// The narrowest filter that covers both.
+/// The narrowest filter that matches all topics of the filters `a` and `b`.
 fn covering(a: &str, b: &str) -> String {
     let (mut a, mut b, mut levels) = (a.split('/'), b.split('/'), Vec::new());
     while levels.last() != Some(&"#") {

@@ -212,7 +212,8 @@ impl<'a> Event<'a> {
                 &serde_json::from_slice(&record.payload).unwrap_or(json!({})),
             );
             if record.publisher.address.is_none() {
-                // The link hides client addresses (`share_client_address = false`).
+                // Set `peername` to null, because the link hides client addresses
+                // (`share_client_address = false`).
                 crate::config::merge(&mut all, &json!({ "peername": null }));
             }
             return write(out, &all);

@@ -141,7 +141,7 @@ mod tests {
     type Target = fn(&[u8]);
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn saved_fuzzer_inputs_violate_no_session_guarantee() {
         let targets: [(&str, Target); 3] = [
             ("session_ops", super::session_ops),
             ("session_hostile", super::session_hostile),

@@ -12,7 +12,8 @@ fn small() -> Limits {
     Limits { inbox_messages_max: 4, spill_messages_max: 6, overflow, ..Limits::default() }
 }
 
-/// Runs one refill from a store that contains these messages. Returns how many were requested.
+/// Lets the session load one batch of its on-disk messages from `store` into its inbox. Returns how
+/// many messages it requested.
 fn refill(rig: &mut Rig, store: &HashMap<u8, Arc<Message>>) -> usize {
     let mut ids = Vec::new();
     rig.session.refill(&mut ids);
@@ -58,7 +59,7 @@ fn empty_inbox_accepts_a_message_above_its_byte_limit() {
 }
 
 #[test]
-fn a_persistent_session_spills_and_gets_everything_back_in_order() {
+fn messages_that_overflow_a_persistent_inbox_to_disk_are_all_delivered_in_order() {
     let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
     rig.disconnect();
     let mut store = HashMap::new();
@@ -82,7 +83,7 @@ fn a_persistent_session_spills_and_gets_everything_back_in_order() {
 }
 
 #[test]
-fn new_message_queues_behind_spilled_ones() {
+fn new_qos_1_message_goes_to_disk_while_older_messages_are_still_on_disk() {
     let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
     (0..5).for_each(|number| {
         rig.deliver(number, QOS1);
@@ -118,7 +119,7 @@ fn unrequested_message_from_the_store_is_ignored() {
 }
 
 #[test]
-fn byte_limit_also_bounds_in_flight_messages() {
+fn inbox_byte_limit_also_bounds_in_flight_messages() {
     let limits = Limits { inbox_bytes_max: 500, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
     for number in 0..6 {
@@ -158,7 +159,7 @@ fn drop_oldest_policy_evicts_the_oldest_messages() {
 }
 
 #[test]
-fn drop_oldest_evicts_spilled_messages_and_journals_the_drops() {
+fn drop_oldest_evicts_messages_queued_on_disk_and_journals_the_drops() {
     let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::Never));
     rig.disconnect();
     let mut store = HashMap::new();

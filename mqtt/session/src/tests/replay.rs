@@ -82,7 +82,7 @@ fn reused_packet_id_without_dup_gets_a_new_message_id() {
 
 // [MQTT-4.3.3-10]
 #[test]
-fn qos_2_publish_resent_after_a_silent_refusal_keeps_its_message_id() {
+fn resent_qos_2_publish_keeps_its_message_id_if_the_client_was_not_told_of_its_refusal() {
     let mut rig = Rig::persistent();
     let flow = rig.route(7, QOS2);
     let first = message(1, QOS2).id;
@@ -115,7 +115,7 @@ fn refusing_a_resent_qos_2_publish_discards_its_journaled_message_id() {
 }
 
 #[test]
-fn stored_ids_of_refused_messages_are_limited_to_the_receive_maximum() {
+fn session_remembers_at_most_receive_maximum_refused_qos_2_publishes() {
     let mut rig = Rig::persistent();
     let max = Limits::default().receive_max.max(Limits::default().receive_v3_max);
     for packet_id in 1..=max + 1 {
@@ -141,7 +141,7 @@ fn message_received_before_a_restart_is_not_queued_again() {
 
 // [MQTT-4.1.0-1]
 #[test]
-fn replayed_session_has_the_same_state_and_behaviour() {
+fn session_restored_from_its_journal_has_the_same_state_and_behaviour() {
     let mut rig = busy();
     let mut session = replay(&rig.ops).unwrap();
     assert_eq!(session.snapshot(), rig.session.snapshot());
@@ -166,7 +166,7 @@ fn every_prefix_of_a_journal_can_be_replayed() {
 }
 
 #[test]
-fn replay_needs_only_in_flight_messages_to_be_loaded() {
+fn restoring_a_session_from_the_journal_loads_only_its_in_flight_messages() {
     let rig = busy();
     let needed = in_flight_messages(&rig.ops);
     assert_eq!(needed.len(), 2);
@@ -180,7 +180,7 @@ fn replay_needs_only_in_flight_messages_to_be_loaded() {
 }
 
 #[test]
-fn in_flight_message_missing_at_replay_is_counted_as_lost() {
+fn in_flight_message_missing_when_a_session_is_restored_is_counted_as_lost() {
     let limits = Arc::new(Limits::default());
     let mut session = Session::replay("client".into(), limits, busy().ops, |_| None).unwrap();
     assert_eq!(session.take_drops().get(DropReason::Lost), 2);
@@ -215,7 +215,7 @@ fn session_that_becomes_persistent_journals_a_full_snapshot() {
 }
 
 #[test]
-fn exactly_once_ops_must_be_stored_before_their_packet_is_sent() {
+fn qos_2_state_changes_must_be_journaled_before_their_packet_is_sent() {
     let before = [
         JournalOp::InFlight { seq: 1, packet_id: 1 },
         JournalOp::Released { seq: 1, packet_id: 1 },

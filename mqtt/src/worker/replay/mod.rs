@@ -36,7 +36,8 @@ impl Replayer {
         self.subscribes
     }
 
-    /// Records a live retained message before it goes to this worker's plain subscribers.
+    /// Remembers a newly published retained message, so that replays can stay in order with it.
+    /// Call this before delivering it to this worker's non-shared subscriptions.
     #[inline]
     pub(super) fn note_live(&mut self, now: Instant, message: &Message) {
         if message.retain {
@@ -44,7 +45,7 @@ impl Replayer {
         }
     }
 
-    /// Forgets the live messages that are too old to affect a replay.
+    /// Forgets the recently published retained messages that are now too old to affect a replay.
     pub(super) fn expire(&mut self, now: Instant) {
         self.recent.expire(now);
     }

@@ -45,7 +45,8 @@ pub(crate) fn treatment(path: &KeyPath) -> Option<Treatment> {
         let segments = path.segments();
         matches(pattern.0, segments) && pattern.0.split('.').count() <= segments.len()
     };
-    // Among entries of equal length the first wins, because explicit names are listed before `*`.
+    // Among patterns of equal length, take the one listed first, because `KEYS` lists explicit
+    // names before `*`.
     KEYS.iter()
         .filter(covers)
         .rev()
@@ -100,7 +101,8 @@ pub(crate) fn explain(
     if let NodeValue::Map(fields) = &node.value
         && has_parts(path)
     {
-        // `count` visits all fields, so an unknown one does not hide the messages for the others.
+        // Use `count` rather than `all`, which would stop at the first unknown field and leave the
+        // later fields unreported.
         let known = fields
             .iter()
             .filter(|(key, node)| explain(&path.child(key.as_str()), node, errors, warnings));
@@ -126,7 +128,8 @@ pub(crate) fn explain(
     true
 }
 
-/// Merges messages with the same explanation into one, at the position of the first.
+/// Merges configuration errors, or warnings, that have the same explanation into one, at the
+/// position of the first.
 pub(crate) fn group(errors: &mut Vec<ConfigError>, warnings: &mut Vec<Warning>) {
     gather(errors, |error| match &mut error.problem {
         Problem::Absent { keys, reason } => Some((keys, reason)),
@@ -216,7 +219,7 @@ pub(crate) fn explain_kinds(
             let Some((name, _)) = kinds.iter().find(|kind| is_other(kind)) else { continue };
             let is_known = |kind: String| !kind.is_empty() && KNOWN_KINDS.contains(&kind.as_str());
             if !field(name).is_some_and(is_known) {
-                // EMQX has no such type either, so it is reported later as an invalid value.
+                // Skip a type that EMQX does not have either: it is reported later as invalid.
                 continue;
             }
             let key = list.child((index + 1).to_string()).child(*name);

@@ -79,7 +79,7 @@ fn frequently_replaced_retained_payload_is_never_written_to_disk() {
 }
 
 #[test]
-fn rewriting_all_topics_reuses_the_space_in_the_file() {
+fn replacing_all_retained_payloads_reuses_the_space_in_the_payload_file() {
     let mut rig = Rig::new(0);
     let sizes = Vec::from_iter((0..12).map(|round| {
         (0..500).for_each(|topic| rig.set(topic, round));
@@ -90,7 +90,7 @@ fn rewriting_all_topics_reuses_the_space_in_the_file() {
 }
 
 #[test]
-fn payloads_stay_in_memory_while_space_is_short_and_move_afterwards() {
+fn retained_payloads_stay_in_memory_until_the_disk_has_enough_free_space() {
     let mut rig = Rig::new(0);
     rig.store.free_bytes_min.store(u64::MAX, Ordering::Relaxed);
     (0..5 * PRUNE_FROM).for_each(|value| rig.set(1, value as u8));
@@ -140,7 +140,8 @@ fn disk_that_fills_during_a_transaction_loses_no_payload() {
     (TOPICS - 500..TOPICS).for_each(|topic| rig.set(topic, topic as u8));
     rig.store.write_excess();
     assert!(!backend.flush().unwrap());
-    // More than redb's cache, so the unwritten pages are read through the backend.
+    // Read all payloads. They exceed redb's cache, so the pages that could not be written to the
+    // full disk must come from the storage backend.
     read_all(&rig);
     backend.set_full(false);
     rig.store.write_excess();

@@ -23,7 +23,8 @@ use table::{Table, TableOp};
 /// The destinations of a message. Reuse this value, so that matching does not allocate.
 #[derive(Debug, Default)]
 pub struct Targets {
-    /// Nodes with a plain subscriber, ascending, each once.
+    /// The nodes that have a matching non-shared subscription, in ascending order and without
+    /// duplicates.
     pub nodes: Vec<NodeId>,
     /// The matching shared groups. The caller picks one member of each.
     pub groups: Vec<Arc<SharedGroup>>,
@@ -117,7 +118,8 @@ impl ViewWriter {
         let table = Table::new(ops_of(state), state.applied());
         self.handle.append(TableOp::Whole(Box::new(table)));
         self.handle.publish();
-        // Publish again to update the second copy now and free the old table's memory.
+        // Call `publish` again, so that `left-right` replaces its second copy of the table now and
+        // frees the old table's memory.
         self.handle.publish();
     }
 

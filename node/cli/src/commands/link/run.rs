@@ -117,8 +117,8 @@ fn change_link(remote: &RemoteArgs, name: &str, changes: &[Value]) -> Result<Exi
     for change in changes {
         edit(&mut link, change);
     }
-    // The revision check protects concurrent changes. If the file names a revision, it also
-    // protects changes made since the file was written.
+    // Write the link only if its revision is unchanged, so that concurrent changes are not
+    // overwritten. If the settings file names a revision, that one is checked instead.
     let path = link_path(name);
     let revision = link["revision"].as_u64().ok_or_else(|| Failure::unexpected(&path))?;
     Ok(shown(&client.put_if(&path, &link, revision)?, remote))
