@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_file_key_gets_a_default_name_and_no_expiry() {
+    fn api_key_from_the_bootstrap_file_gets_a_default_name_and_no_expiry() {
         let key = ApiKey {
             key: "k".into(),
             secret: ApiSecretHash::new(&"s".into(), [0; 16]),

@@ -17,7 +17,8 @@ use crate::stale::Freshness;
 #[derive(Default)]
 pub(crate) struct LocalLogins(pub(crate) Mutex<HashMap<String, Login>>);
 
-/// Maximum number of concurrent catch-up requests to the leader.
+/// Maximum number of API requests that may ask the leader at the same time to bring this node's
+/// replicated state up to date.
 const CATCHING_UP_MAX: usize = 4;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 

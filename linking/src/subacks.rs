@@ -12,14 +12,16 @@ use spanmq_link_protocol::interest::LocalSubscription;
 use spanmq_topic::{TopicFilter, intersect};
 use tokio::sync::{Notify, mpsc};
 
-/// The longest that a SUBACK is held.
+/// The longest that a SUBACK is delayed while waiting for the remotes to learn the subscription.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
-/// Minimum and maximum delay between confirmation polls. It doubles while nothing is confirmed.
+/// Minimum and maximum pause between checks whether the remote knows the new subscriptions. The
+/// pause doubles while none is confirmed.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
-/// The pause between confirmation polls is at least this multiple of a poll's duration.
+/// The pause between checks whether the remote knows the new subscriptions is at least this
+/// multiple of a check's duration.
 const PAUSE_FACTOR: u32 = 2;
 
-/// The subscriptions on this node whose SUBACK waits for confirmation by one link.
+/// The subscriptions on this node whose SUBACK is delayed until one link's remote knows them.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     waiters: Mutex<Vec<Waiter>>,
@@ -52,7 +54,8 @@ fn first_level(filter: &str) -> &str {
 impl Coverage {
     pub(crate) fn replace(&self, links: impl Iterator<Item = (Arc<LinkConfig>, Arc<Waiting>)>) {
         let mut all = HashMap::<_, Vec<_>>::new();
-        // A link with retained sync always subscribes to all its topics, so no SUBACK waits for it.
+        // Skip links that sync retained messages: they always subscribe to all their topics on the
+        // remote, so no SUBACK needs to wait for them.
         for (link, waiting) in links.filter(|(link, _)| link.enable && !link.syncs_retained) {
             for filter in link.prefixes.here(&link.topics) {
                 all.entry(first_level(&filter).to_owned())
@@ -63,8 +66,9 @@ impl Coverage {
         *self.0.write() = all;
     }
 
-    /// Registers `subscription` with each online link that covers `filter`. The `suback` channel is
-    /// created for the first such link.
+    /// Delays the SUBACK of `subscription` for each online link whose topics overlap `filter`. The
+    /// `suback` channel, which closes when no link delays it any more, is created for the first
+    /// such link.
     pub(crate) fn hold(
         &self,
         filter: &str,

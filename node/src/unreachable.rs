@@ -37,7 +37,8 @@ const COPIES_MISSING: Cause = Cause {
               status` says which are missing, and why",
 };
 
-/// Tracks since when each member has been affected, as seen by this leader.
+/// Tracks since when an alarm's condition, such as being unreachable, has applied to each member,
+/// as seen by this leader.
 #[derive(Debug, Default)]
 struct Unreachable {
     since: BTreeMap<NodeId, Instant>,
@@ -62,7 +63,8 @@ impl Unreachable {
     }
 }
 
-/// Starts the tasks that raise and clear both alarms until the node stops.
+/// Starts the tasks that raise and clear the alarms about unreachable members and missing session
+/// copies, until the node stops.
 pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
     supervisor.spawn("members away", move || monitor(node.clone(), UNREACHABLE, silent));
@@ -92,7 +94,8 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
             .chain(end.into_iter().map(|node| deactivate(node, cause)))
             .collect();
         if !commands.is_empty() {
-            // Without a quorum the proposal fails, and the next check retries.
+            // Ignore a failure, such as a missing quorum: the next check proposes the alarm changes
+            // again.
             let _ = raft.propose(commands).await;
         }
     }

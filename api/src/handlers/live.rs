@@ -64,7 +64,7 @@ impl Default for Live {
 }
 
 impl Live {
-    /// The current values, cached for at most `PERIOD`.
+    /// The current JSON value of each event type, cached for at most `PERIOD`.
     async fn topics(&self, node: &dyn Node) -> Arc<Topics> {
         let mut gathered = self.gathered.lock().await;
         if let Some((at, topics)) = &*gathered
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changed_values_are_sent() {
+    fn event_stream_sends_only_values_that_have_changed() {
         let mut sent = Topics::new();
         let mut topics: Topics = [("alarms", "[]".to_owned()), ("links", "[1]".to_owned())].into();
         let first = "event: alarms\ndata: []\n\nevent: links\ndata: [1]\n\n";

@@ -17,7 +17,8 @@ pub struct Mutant {
     pub name: &'static str,
     /// A description of the bug.
     pub bug: &'static str,
-    /// The index of the only node of cluster `a` that has the bug, or `None` for all nodes.
+    /// The index of the only node of cluster `a` on which the planted bug is enabled, or `None` to
+    /// enable it on all nodes.
     on: Option<usize>,
     /// The fail point's actions, in the syntax of the `fail` crate.
     actions: &'static str,
@@ -29,7 +30,7 @@ pub(super) enum FoundBy {
     /// A chaos run whose fault schedule is set up by the function must violate one of these
     /// guarantees.
     Plan(&'static [Promise], fn(&mut Plan)),
-    /// The fixed scenario of this name must fail.
+    /// The hand-written chaos scenario with this name must fail when the bug is enabled.
     Scenario(&'static str),
 }
 
@@ -96,7 +97,8 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P6], |plan| {
-            // Delay the followers instead of partitioning them: a partition would be detected.
+            // Make the followers lag instead of partitioning them, because a partitioned follower
+            // would notice that its state is stale.
             plan.workloads.push(Workload::Config);
             plan.faults_ms = 9_000;
             for (at_ms, follower) in [(0, 0), (4_500, 1)] {
@@ -201,7 +203,8 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P3], |plan| {
-            // The reset makes messages queue up, so that several are sent in one frame afterwards.
+            // Reset a follower's connections, so that messages queue up and several are then sent
+            // in one frame.
             fault(plan, 2_500, Fault::Reset { target: Target::Follower(0) })
         }),
     },

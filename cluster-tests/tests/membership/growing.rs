@@ -61,7 +61,7 @@ fn single_node_lists_and_counts_routes_without_raft_entries() -> Result<()> {
 }
 
 #[test]
-fn cluster_link_announces_and_lists_routes_kept_out_of_raft() -> Result<()> {
+fn single_node_announces_and_lists_link_routes_without_storing_them_in_raft() -> Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     create_link(&a, &link_body("a", &b, &[]))?;

@@ -59,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn random_compressed_input_inflates_to_at_most_one_chunk(payload in prop::collection::vec(any::<u8>(), 0..120)) {
+    fn decompressing_a_random_packet_never_exceeds_the_chunk_size_limit(payload in prop::collection::vec(any::<u8>(), 0..120)) {
         let wire = [&[FIRST, 5 + payload.len() as u8][..], &HEAD, &payload].concat();
         prop_assert!(read_all(&wire, 7).unwrap_or_default().len() <= CHUNK_BYTES);
     }
@@ -111,7 +111,7 @@ fn rate_limited_mode_compresses_256_kib_per_second_after_an_initial_burst() {
 }
 
 #[test]
-fn only_the_acceptance_packet_accepts_the_compression_offer() {
+fn compression_counts_as_agreed_only_after_a_complete_acceptance_packet() {
     let accepted = [&Effort::Unlimited.acceptance()[..], &[0xc0, 0]].concat();
     let mut input = &accepted[..];
     assert_eq!(

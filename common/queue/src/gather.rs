@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_part_returns_all_results_once_in_batch_order() {
+    fn adding_the_last_part_of_a_batch_returns_all_results_once_in_batch_order() {
         let mut gather = Gather::new(vec![0; 4], 2, "waiter");
         assert_eq!(gather.add([(3, 30), (1, 10)]), None);
         assert_eq!(gather.add([(2, 20)]), Some(("waiter", vec![0, 10, 20, 30])));

@@ -99,7 +99,8 @@ fn walk_intersection<'a>(
     loop {
         let piece = match (a, b) {
             (None, None) => return true,
-            // `#` intersects to the other filter's remaining levels; if none, to the parent level.
+            // `#` matches everything, so emit the other filter's remaining levels. If it has none,
+            // the intersection ends at the parent level.
             (Some("#"), rest) | (rest, Some("#")) => {
                 return rest.is_none_or(|rest| emit(rest).is_continue());
             }

@@ -33,7 +33,8 @@ pub fn leave<'r>(
     own: &str,
 ) -> Result<Cow<'r, MessageRecord>, DropCause> {
     if link.sink.is_some() {
-        // A sink never sends messages back, so no loop detection is needed.
+        // Return the message unchanged: a sink never sends messages back, so it needs no loop
+        // detection.
         return Ok(Cow::Borrowed(record));
     }
     let trail = Trail::of(record);
@@ -47,8 +48,8 @@ pub fn leave<'r>(
     let last = trail.clusters.last().map(|last| trail::name_in(last));
     let unsigned = came_over.filter(|link| last != Some(link));
     trail.clusters.extend(unsigned.map(str::to_owned));
-    // A link's name is guaranteed to be the remote cluster's name only with the cluster link
-    // protocol, so MQTT links skip the name check.
+    // Drop the message as a loop if it has passed too many clusters, or the remote itself. MQTT
+    // links skip the second check, because their name need not be the remote cluster's name.
     if trail.clusters.len() >= CLUSTERS_MAX
         || (link.mqtt.is_none() && trail.clusters.contains(&link.name))
     {

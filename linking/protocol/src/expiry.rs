@@ -24,7 +24,8 @@ pub const GC_INTERVAL: Duration = Duration::from_secs(1);
 pub const BOOTSTRAP_QUIET: Duration = Duration::from_secs(10);
 /// A received route batch that has not been applied after this long is assumed lost.
 pub(crate) const SWEEP_WAIT_MAX: Duration = Duration::from_secs(30);
-/// A heartbeat at least this long after the last route batch ends a bootstrap early.
+/// A remote actor's initial full set of routes counts as complete early if the actor sends a
+/// heartbeat at least this long after its last route batch.
 pub const BATCH_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,14 +55,16 @@ pub enum Event {
     },
     /// Another node is the leader, so this node expires nothing.
     Follow,
-    /// A handshake was applied. `replaced`: routes of the actor's previous incarnation were marked
-    /// for removal after its bootstrap.
+    /// A remote actor's handshake was applied to the replicated state. `replaced` is true if the
+    /// routes of its previous incarnation were marked for removal once it has sent its full set of
+    /// routes.
     Init {
         actor: ActorKey,
         incarnation: u64,
         replaced: bool,
     },
-    /// A route batch of this actor was received. Report `BatchApplied` too (see [`Expiry`]).
+    /// A route batch of this remote actor was received. The caller must also report `BatchApplied`
+    /// once the batch is applied (see [`Expiry`]).
     BatchReceived {
         actor: ActorKey,
         incarnation: u64,
@@ -86,13 +89,15 @@ pub struct StoredActor {
     pub actor: ActorKey,
     pub incarnation: u64,
     pub sweeping: bool,
-    /// Timestamp that changes with every handshake, even of the same incarnation.
+    /// Timestamp of the remote actor's latest handshake. It changes even if the incarnation stays
+    /// the same.
     pub seen_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Remove the actor and only its routes, if this incarnation is still the stored one.
+    /// Remove the remote actor and its routes, but not those of other actors, if `incarnation` is
+    /// still the stored one.
     Expire { actor: ActorKey, incarnation: u64 },
     /// Remove the routes that older incarnations of this actor added and this one did not.
     Sweep { actor: ActorKey, incarnation: u64 },

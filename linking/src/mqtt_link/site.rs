@@ -18,7 +18,8 @@ use crate::registry::LinkState;
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 
-/// The link's backlog on this node. It is zero if the buffer holds only recent messages.
+/// The number, size and age of the messages in the link's buffer on this node. All are zero if the
+/// buffer holds only recent messages.
 pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
     let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
     let backlog = |at_ms: u64| SiteBacklog {
@@ -29,7 +30,8 @@ pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
     stats.oldest_at_ms.filter(|at_ms| is_late(*at_ms, now_ms)).map(backlog).unwrap_or_default()
 }
 
-/// Yields the topic and payload of each backlog report for one connection, the first immediately.
+/// Yields the topic and payload of each report that tells the hub how many messages wait in this
+/// site's buffers. Runs for one connection, and yields the first report immediately.
 pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, Vec<u8>)> {
     stream::unfold((context, Reporting::default()), |(context, mut reporting)| async {
         let LinkContext { common, link, state } = &*context;
@@ -47,8 +49,8 @@ pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, 
     })
 }
 
-/// Loads the hub's stored demand on this node if its revision differs from `known`. Returns the
-/// current revision.
+/// Loads the filters that the hub wants (its demand) from the replicated state, if their revision
+/// differs from `known`. Returns the current revision.
 pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option<u64> {
     let key = context.link.sends_on_demand().then(|| SiteDemand::key(&context.link))?;
     let stored = context.common.ports.cluster.get(|state| state.cluster().setting(&key).cloned());
@@ -60,8 +62,8 @@ pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option
     revision
 }
 
-/// Stores the demand received from the hub. A malformed demand clears the stored one, so that the
-/// site sends all messages.
+/// Stores the filters that the hub wants (its demand) in the replicated state. A malformed demand
+/// clears the stored one, so that the site sends all messages.
 ///
 /// # Errors
 /// There is no quorum. The hub resends its demand on the next connection.
@@ -71,8 +73,8 @@ pub(super) async fn store_demand(context: &LinkContext, payload: &[u8]) -> Resul
     if is_stored { Ok(()) } else { Err(ReasonWord::NoQuorum.into()) }
 }
 
-/// Makes one attempt to delete the stored demand. If that fails, a later link with the same name
-/// uses the old demand until it connects.
+/// Makes one attempt to delete the stored filters that the hub wants. If that fails, a later link
+/// with the same name uses the old filters until it connects.
 pub(super) async fn forget_demand(context: Arc<LinkContext>) {
     context.common.put_setting(&SiteDemand::key(&context.link), None).await;
 }

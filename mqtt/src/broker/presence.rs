@@ -57,7 +57,7 @@ impl BrokerHandle {
         sync_presence(shared, client_id, epoch).await;
     }
 
-    /// Whether this instance has a session of the client.
+    /// Whether this broker instance, which serves one home, has a session for `client_id`.
     #[must_use]
     pub fn has_session(&self, client_id: &str) -> bool {
         self.shared().clients.place(client_id).is_some()
@@ -114,7 +114,8 @@ impl BrokerHandle {
         all
     }
 
-    /// When this instance began to serve its home, in milliseconds on the session expiry clock.
+    /// When this broker instance began to serve its home's sessions, in milliseconds on the clock
+    /// that measures session expiry.
     #[must_use]
     pub fn serves_since_ms(&self) -> u64 {
         self.shared().serves_since_ms.load(std::sync::atomic::Ordering::Relaxed)

@@ -63,7 +63,8 @@ fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
         }
         // These packets decode to no fields, so there is nothing to round-trip.
         Packet::PingReq | Packet::Auth => return Some(()),
-        // ntex-mqtt supports neither MQTT 3.1 nor the bridge bit.
+        // Skip the round trip, because ntex-mqtt, which re-encodes the packet, supports neither
+        // MQTT 3.1 nor the bridge bit.
         Packet::Connect(connect) if version == Version::V31 || connect.is_bridge => {
             return Some(());
         }
@@ -211,14 +212,14 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_do_not_panic(data in vec(any::<u8>(), 0..300)) {
+        fn decoding_random_bytes_does_not_panic(data in vec(any::<u8>(), 0..300)) {
             mqtt_v3_packet(&data);
             mqtt_v5_packet(&data);
         }
     }
 
     #[test]
-    fn fuzz_corpus_passes() {
+    fn codec_passes_its_fuzz_checks_on_the_stored_corpus() {
         type Target = (&'static str, fn(&[u8]));
         let targets: [Target; 2] =
             [("mqtt_v3_packet", mqtt_v3_packet), ("mqtt_v5_packet", mqtt_v5_packet)];

@@ -45,7 +45,7 @@ impl<'a> PublishProperties<'a> {
     pub(crate) fn user_properties(&self) -> Vec<(&'a str, &'a str)> {
         let mut pairs = Vec::new();
         if let Some(list) = self.list_with_user {
-            // The list was checked when the packet was parsed, so this never fails.
+            // Ignore the result: the property list was validated when the packet was parsed.
             let _ = properties(&mut Reader::new(list), Place::PUBLISH, |_, value| {
                 if let Value::Pair(key, value) = value {
                     pairs.push((key, value));

@@ -46,7 +46,8 @@ pub(crate) async fn accept(
     state: Arc<ListenerState>,
     socket: TcpListener,
 ) {
-    // Only plain TCP is accepted in batches: TLS handshakes are slow and need all workers at once.
+    // Let workers accept batches of connections themselves only for plain TCP, because TLS
+    // handshakes are slow and must be spread over all workers.
     let has_runs = matches!(state.config.transport, Transport::Tcp);
     let mut storm = Storm::new(shared.workers.len(), Instant::now());
     let acceptor = Acceptor { shared: shared.clone(), gate, state, socket: Arc::new(socket) };
@@ -90,7 +91,8 @@ impl Acceptor {
             let Ok(Ok((stream, peer))) =
                 tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
             else {
-                // After an error, the accept thread hits the same error and logs it.
+                // Stop after a timeout or an error. Do not log the error: the listener's own accept
+                // loop hits it too, and logs it.
                 break;
             };
             count += 1;
@@ -124,8 +126,9 @@ impl Acceptor {
         let limits = &shared.config.connections;
         shared.metrics.accepted.inc();
         state.count_accepted();
-        // With an external auth service, a connection counts as pending only until its CONNECT is
-        // read. So wait at the limit of pending connections instead of refusing this one.
+        // With an external auth service, wait until the number of pending connections is below its
+        // limit instead of refusing this one. The wait is short, because a connection then counts
+        // as pending only until its CONNECT is read.
         if shared.ports.authenticate.uses_services() {
             gate.wait_for_capacity(limits, &shared.metrics).await;
         }

@@ -17,25 +17,27 @@ use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Propose, ProposeError};
 
-/// Maximum concurrent visibility checks. With two, a change need not wait for a check that started
-/// just before the change was applied.
+/// Maximum number of concurrent checks that the other nodes have applied this node's route changes.
+/// With two, a change need not wait for a check that started just before the change was applied.
 const CHECKS_MAX: usize = 2;
 
 pub(crate) type Replies = BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-/// A guard that holds back the next batch of route changes. It is dropped once the subscribers of
-/// the current proposal have been answered.
+/// A guard that delays proposing the next batch of route changes to Raft. It is dropped once the
+/// workers have been told the outcome of the current proposal.
 pub(crate) type Turn = oneshot::Sender<()>;
 
 /// Identifies a route batch as (worker, batch number).
 type Batch = (u16, u64);
 
-/// A pending route proposal, and the worker batches to notify when it completes.
+/// A pending Raft proposal of route changes, and the workers' batches of changes that wait for its
+/// outcome.
 pub(crate) struct InFlight {
     /// The Raft replies; `None` if the cluster already knows the routes and nothing was proposed.
     pub(crate) replies: Option<Replies>,
     pub(crate) waiting: Vec<Batch>,
-    /// Number of successful announcements of the full route set before this proposal.
+    /// How often this node had successfully announced its full set of routes to the cluster before
+    /// this proposal.
     pub(crate) announced: u64,
     pub(crate) turn: Option<Turn>,
 }
@@ -43,30 +45,33 @@ pub(crate) struct InFlight {
 /// A completed route proposal.
 struct Ended {
     outcome: RouteOutcome,
-    /// Whether the other nodes must apply a change before the routes are visible.
+    /// Whether this proposal must wait until the other nodes have applied it. False if it failed,
+    /// or if the cluster already knew its routes.
     changes: bool,
     waiting: Vec<Batch>,
     announced: u64,
     turn: Option<Turn>,
 }
 
-/// Propagates a failure to later proposals. Only the first subscriber of a filter causes a change,
-/// and later subscribers rely on it. So after one proposal fails, all later ones fail too, until
-/// the full route set has been announced again.
+/// Makes later route proposals fail after one has failed, until this node has announced its full
+/// set of routes again. Only a filter's first subscriber proposes its route, so later subscribers
+/// would otherwise rely on a route that was never added.
 #[derive(Default)]
 struct Failure {
-    /// [`InFlight::announced`] of the proposal that failed last.
+    /// How often the full set of routes had been announced ([`InFlight::announced`]) before the
+    /// proposal that failed last.
     announced: Option<u64>,
 }
 
 impl Failure {
-    /// Marks a proposal as failed if an earlier failure still applies. Call in proposal order.
+    /// Marks a route proposal as failed if an earlier one failed and the full set of routes has not
+    /// been announced since. Call in proposal order.
     fn propagate(&mut self, ended: &mut Ended) {
         if ended.outcome == RouteOutcome::Failed || self.announced == Some(ended.announced) {
             (self.announced, ended.outcome) = (Some(ended.announced), RouteOutcome::Failed);
         } else if self.announced.take().is_some() {
-            // The full route set was announced again after a failure. This proposal relies on it,
-            // so wait until the other nodes have applied it.
+            // Make this proposal wait for the other nodes, because it relies on the full set of
+            // routes that was announced after a failure, and they may not have applied that yet.
             ended.changes = true;
         }
     }
@@ -78,7 +83,8 @@ pub(crate) struct Proposed(Mutex<Marks>);
 
 #[derive(Default)]
 struct Marks {
-    /// For each worker, the highest batch number whose proposal has completed.
+    /// For each worker, the number of its latest batch of route changes whose Raft proposal has
+    /// completed.
     applied: Vec<u64>,
     waiting: Vec<(Batch, oneshot::Sender<()>)>,
 }
@@ -128,8 +134,8 @@ pub(crate) struct OutcomeNotifier {
     pub(crate) workers: Vec<Recipient<(u64, RouteOutcome)>>,
     /// Requests a new announcement of the full route set after a failed proposal.
     pub(crate) failed: mpsc::Sender<()>,
-    /// Requests a new announcement after the cluster dropped this node's routes. The enclosed
-    /// sender is notified on success and dropped on failure.
+    /// Requests that this node announce its full set of routes again, after the cluster has dropped
+    /// them. The enclosed sender is notified on success and dropped on failure.
     pub(crate) forgotten: mpsc::UnboundedSender<oneshot::Sender<()>>,
 }
 
@@ -144,8 +150,8 @@ impl OutcomeNotifier {
                 checks.push_back(self.check_visibility(std::mem::take(&mut applied)));
             }
             tokio::select! {
-                // This branch comes first: the first poll submits a proposal, and they must stay in
-                // order.
+                // Poll the branches in the order written, to keep the proposals in order: each one
+                // is submitted to Raft when its future is first polled.
                 biased;
                 Some(proposal) = proposals.recv() => {
                     under_way.push_back(ended(proposal, self.forgotten.clone()));
@@ -183,7 +189,8 @@ impl OutcomeNotifier {
     fn answer(&self, all: Vec<Ended>) {
         for Ended { outcome, waiting, turn, .. } in all {
             if outcome == RouteOutcome::Failed {
-                // A full channel means that an announcement has already been requested.
+                // Request a new announcement of all routes. If the channel is full, one is already
+                // requested.
                 let _ = self.failed.try_send(());
             }
             for (worker, batch) in waiting {
@@ -205,8 +212,8 @@ async fn ended(
     };
     let is_applied = match replies.await {
         Ok(replies) if replies.iter().all(is_done) => true,
-        // The cluster considered this node dead and dropped its routes. These changes are in the
-        // node's view, so the next announcement includes them.
+        // The cluster considered this node dead and dropped its routes, so request a new
+        // announcement of all of them and wait for it. It includes this proposal's changes.
         Ok(replies) if replies.contains(&Reply::Route(RouteReply::NeedReplace)) => {
             let (done_tx, done_rx) = oneshot::channel();
             forgotten.send(done_tx).is_ok() && done_rx.await.is_ok()
@@ -235,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proposals_fail_after_a_failure_until_routes_are_announced_again() {
+    fn after_a_failed_route_change_later_ones_fail_until_all_routes_are_announced_again() {
         let mut failure = Failure::default();
         let mut propagate = |outcome, announced| {
             let mut ended =

@@ -22,12 +22,13 @@ const FORGET: u8 = 2;
 /// Record kind: discards all earlier ops of a session. Written by earlier releases.
 const RESET: u8 = 3;
 const OPS: u8 = 4;
-/// Record kind: the complete ops of a session, replacing all earlier ones.
+/// Record kind: a snapshot of all journal operations of a session, replacing all earlier ones.
 const WHOLE: u8 = 5;
 /// Record kind: the recent QoS 2 deliveries, for duplicate detection after a failover. Replaces
 /// earlier records of this kind. Only in journals that were replicated.
 const RECEIVED: u8 = 6;
-/// A batch of a link buffer, which `LINK_DONE` releases. Only in journals that were replicated.
+/// Record kind: a batch of messages from a link's buffer, needed until a `LINK_DONE` record covers
+/// it. Only in journals that were replicated.
 const LINK_BATCH: u8 = 7;
 const LINK_DONE: u8 = 8;
 
@@ -126,13 +127,13 @@ pub(super) fn received(keys: &[Key], out: &mut Vec<u8>) {
     out.extend_from_slice(keys.as_flattened());
 }
 
-/// Appends a batch of a link buffer to `out`.
+/// Appends a record with a batch of messages from a link's buffer to `out`.
 pub(super) fn link_batch(batch: &LinkBatch, out: &mut Vec<u8>) {
     out.extend([VERSION, LINK_BATCH]);
     batch.encode(out);
 }
 
-/// Appends a record that releases a range of link batches to `out`.
+/// Appends a record to `out` that marks a range of a link's message batches as no longer needed.
 pub(super) fn link_done(run: u64, ends: &RangeInclusive<u64>, out: &mut Vec<u8>) {
     out.extend([VERSION, LINK_DONE]);
     out.extend([run, *ends.start(), *ends.end()].map(u64::to_be_bytes).as_flattened());
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn ops_record_decodes_unless_it_is_truncated_within_an_op() {
+    fn journal_record_of_several_operations_decodes_unless_cut_off_inside_one() {
         let ops = vec![JournalOp::Dropped { seq: 9 }, JournalOp::Acked { seq: 300, packet_id: 4 }];
         let mut bytes = Vec::new();
         assert_eq!(super::ops("c", &ops, &mut bytes).unwrap(), 2);
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn single_op_record_of_earlier_releases_is_decoded() {
+    fn journal_record_with_one_operation_from_earlier_releases_is_decoded() {
         let op = JournalOp::Dropped { seq: 9 };
         let mut bytes = vec![1, 1, 0, 1, b'c'];
         spanmq_session::codec::encode_op(&op, &mut bytes).unwrap();

@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn ops_that_depend_on_missing_ops_are_dropped() {
+    fn compaction_drops_journal_operations_that_depend_on_missing_ones() {
         let flight = JournalOp::InFlight { seq: 5, packet_id: 7 };
         assert_eq!(reduce(vec![meta(), flight.clone(), enqueued(6)]), [meta(), enqueued(6)]);
         assert!(reduce(vec![flight, enqueued(6)]).is_empty());
     }
 
     #[test]
-    fn received_qos_2_id_is_kept_while_the_publisher_may_retransmit() {
+    fn compaction_keeps_a_received_qos_2_message_id_while_the_publisher_may_retransmit() {
         let took = JournalOp::Took { message: MessageId([1; 16]) };
         let flight = JournalOp::InFlight { seq: 1, packet_id: 1 };
         let ops = vec![meta(), enqueued(1), flight, JournalOp::Acked { seq: 1, packet_id: 1 }];
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn inbound_qos_2_flow_is_kept_until_it_is_acknowledged() {
+    fn compaction_keeps_an_inbound_qos_2_flow_until_it_is_acknowledged() {
         let begun = JournalOp::Qos2Begun { packet_id: 3, message: MessageId([1; 16]) };
         assert_eq!(reduce(vec![meta(), begun.clone()]), [meta(), begun.clone()]);
         let received = JournalOp::Qos2Received { packet_id: 3 };

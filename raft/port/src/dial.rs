@@ -22,7 +22,7 @@ pub(crate) struct Target {
     /// The expected node ID; `None` accepts any node.
     pub(crate) node: Option<NodeId>,
     pub(crate) name: Option<String>,
-    /// `host:port`, before the dial map is applied.
+    /// The node's `host:port`, before any address rewriting by a `DialMap`.
     pub(crate) address: String,
 }
 
@@ -142,8 +142,9 @@ pub(crate) fn dial_error(address: &str, error: HandshakeError) -> DialError {
         HandshakeError::Refused(refusal) => DialError::Refused(refusal),
         HandshakeError::RefusedByPeer(refused) => DialError::RefusedByPeer { address, refused },
         HandshakeError::Closed(CloseReason::Frame(source)) => DialError::Frame { address, source },
-        // In TLS 1.3 the server verifies our certificate after the client has finished its TLS
-        // handshake, so a rejection only shows up here.
+        // Report this as a TLS error: in TLS 1.3 the server verifies this node's certificate only
+        // after this side has finished its TLS handshake, so a rejection shows up during the
+        // cluster handshake.
         HandshakeError::Closed(CloseReason::Io(source)) if is_tls(&source) => {
             DialError::Tls { address, source }
         }

@@ -1,4 +1,5 @@
-//! The handlers that the user of the port supplies for each kind of connection.
+//! The handlers that the rest of the node supplies to the cluster port, one for each kind of
+//! incoming connection.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 

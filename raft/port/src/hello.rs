@@ -42,7 +42,7 @@ pub struct Sought {
 pub struct Additions {
     /// The address at which members reach the sender; empty before it listens.
     pub address: Option<String>,
-    /// The member that the dialler expects to reach. Set only if the dialler's view of the
+    /// The member that the dialling node expects to reach. Set only if that node's knowledge of the
     /// membership is up to date.
     pub seeks: Option<Sought>,
 }
@@ -226,8 +226,8 @@ fn check_cluster(side: Side, ours: &Hello, theirs: &Hello) -> Result<(), Refusal
 
 fn check_node(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<(), Refusal> {
     let (node, id) = (theirs.node_name.clone(), theirs.node_id);
-    // A node without a cluster ID may ask to join with the ID of a removed member; the join handler
-    // decides.
+    // Let a node without a cluster ID ask to join even with the ID of a removed member, because the
+    // join handler decides whether to admit it.
     let blank =
         side == Side::Acceptor && theirs.purpose == Purpose::Join && theirs.cluster_id.is_none();
     if id == NodeId::UNASSIGNED {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_additions_are_backward_and_forward_compatible() {
+    fn hello_with_fewer_or_more_fields_from_another_version_is_decoded() {
         let mut ours = hello(1, Some(7), Purpose::Raft);
         ours.additions.seeks = Some(Sought { node: NodeId(2), name: "n2".into() });
         assert_eq!(Hello::decode(&ours.encode()), Some(ours.clone()));
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_name_is_refused() {
+    fn peer_with_another_cluster_name_is_refused() {
         let a = hello(1, Some(7), Purpose::Raft);
         let b = Hello { cluster_name: "west".into(), ..hello(2, Some(7), Purpose::Raft) };
         assert!(matches!(both(&a, &b).0, Err(Refusal::OtherClusterName { .. })));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_member_is_refused_as_removed() {
+    fn removed_member_is_refused_and_told_that_it_was_removed() {
         let (ours, theirs) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(7), Purpose::Raft));
         let refused = check(Side::Acceptor, &ours, &theirs, Known::Removed);
         assert!(matches!(refused, Err(Refusal::Removed { .. })));

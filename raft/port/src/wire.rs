@@ -21,7 +21,8 @@ use crate::tuning::PortTuning;
 /// for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireFrame {
-    /// The sender's sequence number. The port neither assigns nor checks it.
+    /// The frame's sequence number, chosen by the sender. The transport neither assigns nor checks
+    /// it.
     pub seq: u64,
     pub body: Bytes,
 }
@@ -100,7 +101,8 @@ impl Numbered {
     }
 }
 
-/// The sending end of a session. The connection is flushed and closed when all clones are dropped.
+/// The sending end of one connection of a wire. The connection is flushed and closed when all
+/// clones are dropped.
 #[derive(Debug, Clone)]
 pub struct WireTx(Numbered);
 
@@ -121,7 +123,7 @@ impl WireTx {
         self.0.try_send(seq, body)
     }
 
-    /// Completes when the session has ended.
+    /// Completes when the wire's connection has ended.
     pub async fn closed(&self) {
         self.0.queue.closed().await;
     }
@@ -241,13 +243,14 @@ impl FrameSink for AckSink {
         }
         let cost = frame.body.len();
         let (seq, body) = parse(frame.body, "ack")?;
-        // Discard the ack if the caller dropped the session and kept only a sender.
+        // Discard the ack if nobody reads acks: the caller dropped its `WireSession` and kept only
+        // a `WireTx`.
         drop(self.0.push(WireAck { seq, body }, cost).await);
         Ok(())
     }
 }
 
-/// The receiving end of a wire's session.
+/// The receiving end of one connection of a wire.
 #[derive(Debug)]
 pub struct WireInbound {
     frames: QueueRx<WireFrame>,
@@ -259,7 +262,7 @@ pub struct WireInbound {
 pub struct WireAcker(Numbered);
 
 impl WireInbound {
-    /// The next frame; `None` when the session has ended. Safe to cancel.
+    /// The next frame; `None` when the wire's connection has ended. Safe to cancel.
     pub async fn recv(&mut self) -> Option<WireFrame> {
         self.frames.recv().await
     }
@@ -278,7 +281,7 @@ impl WireInbound {
         &self.acker
     }
 
-    /// Why the session has ended.
+    /// Why the wire's connection has ended.
     pub fn closed_reason(&self) -> WireClosed {
         self.acker.0.ending.closed()
     }
@@ -319,7 +322,8 @@ pub(crate) async fn serve_wire(
         counters: Arc::clone(counters),
         ending: ending.clone(),
     };
-    // Also record a close reason if this future is dropped, by a newer session or at port shutdown.
+    // Record a close reason even if this future is dropped, which happens when a newer connection
+    // replaces this one or the cluster port shuts down.
     let _end = EndOnDrop(ending.clone());
     let acker = WireAcker(numbered);
     let _keep_open = acker.clone();

@@ -92,7 +92,7 @@ async fn entries_vote_and_log_bounds_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn latest_commit_reaches_the_hint_file_without_closing_the_log() {
+async fn last_committed_log_id_is_written_to_disk_while_the_log_stays_open() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     let hint = super::marks::Hint::open(&dir.path().join("committed")).unwrap();
@@ -158,7 +158,7 @@ async fn a_log_that_lost_a_synced_entry_is_refused() {
 }
 
 #[tokio::test]
-async fn a_damaged_vote_is_refused() {
+async fn log_with_a_damaged_vote_file_fails_to_open() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     log.save_vote(&Vote::new(3, 1)).await.unwrap();

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_listener_gets_missed_notice_without_affecting_others() {
+    fn slow_listener_is_told_that_it_missed_events_and_other_listeners_miss_none() {
         let listeners = Listeners::default();
         let [mut slow, mut quick] = [(); 2].map(|()| listeners.add(|_| true));
         for name in 0..=ENTRIES_MAX {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn dropping_a_listener_frees_its_filter() {
+    fn dropping_an_event_listener_frees_its_filter_closure() {
         let (listeners, held) = (Listeners::default(), Arc::new(()));
         let inside = held.clone();
         drop(listeners.add(move |_| Arc::strong_count(&inside) > 0));

@@ -76,7 +76,8 @@ pub(crate) fn verify(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     read_state(path, discard).map(|(meta, _)| meta)
 }
 
-/// Frees payloads that nobody will read.
+/// Frees the memory of retained payloads that will never be read, by replacing them with empty
+/// ones.
 pub(crate) fn discard(payloads: Vec<MovablePayload>) {
     let empty: Arc<dyn StoredPayload> = Arc::new(bytes::Bytes::new);
     payloads.iter().for_each(|payload| payload.move_to(empty.clone()));

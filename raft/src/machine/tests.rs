@@ -132,7 +132,7 @@ async fn installing_a_snapshot_replaces_the_state_and_the_applied_index() {
 /// openraft requests the purge while the snapshot is still being installed (0.9.25,
 /// `install_full_snapshot`).
 #[tokio::test]
-async fn purge_is_deferred_until_the_snapshot_is_installed() {
+async fn log_purge_is_deferred_until_the_covering_snapshot_is_installed() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, _) = machine(leader_dir.path());
     leader.apply([setting(7, "seven")]).await.unwrap();
@@ -143,7 +143,7 @@ async fn purge_is_deferred_until_the_snapshot_is_installed() {
     log.blocking_append((1..4).map(|index| setting(index, "old"))).await.unwrap();
     log.purge(log_id(1, 1, 7)).await.unwrap();
     assert_eq!(log.purged(), None, "a crash now would leave neither log nor snapshot");
-    // A new leader may send more entries before the snapshot is installed.
+    // Append an entry before the snapshot is installed, as a new leader may. The append must wait.
     let appending = {
         let mut log = log.clone();
         tokio::spawn(async move { log.blocking_append([setting(8, "eight")]).await })
@@ -161,7 +161,7 @@ async fn purge_is_deferred_until_the_snapshot_is_installed() {
 }
 
 #[tokio::test]
-async fn append_fails_if_the_awaited_snapshot_is_never_installed() {
+async fn log_append_after_a_purge_fails_if_the_covering_snapshot_is_never_installed() {
     let dir = tempfile::tempdir().unwrap();
     let (follower, _) = machine(dir.path());
     let log = LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();

@@ -55,9 +55,9 @@ impl Reconfigurer {
         }
     }
 
-    /// Task that, on the leader, deletes a removed node's record again if its announcement reached
-    /// the log after [`Self::forget`]. The record would block its name for new members, and hold
-    /// back the feature level.
+    /// Task that, on the leader, deletes a removed node's member record again if the node's own
+    /// update of it reached the log after [`Self::forget`]. The record would block its name for new
+    /// members, and keep the cluster's feature level from rising.
     pub(crate) async fn forget_removed(&self) {
         loop {
             tokio::time::sleep(FORGET_PAUSE).await;
@@ -75,8 +75,8 @@ impl Reconfigurer {
     }
 
     fn removed_but_announced(&self) -> Option<NodeId> {
-        // Read the announcements before the membership. In the other order, a node that joins and
-        // announces itself in between would look removed.
+        // Read the member records in the replicated state before Raft's membership. In the other
+        // order, a node that joins and writes its record in between would look removed.
         let announced: Vec<_> =
             self.consensus.state().cluster().members().map(|member| member.id).collect();
         let members = member_set(&self.consensus.metrics());
@@ -235,11 +235,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn removal_abandoned_between_its_steps_is_completed() {
+    async fn leader_completes_a_voter_removal_that_was_abandoned_halfway() {
         let all = nodes(3, |_| ()).await;
         let (core, gone) = (all.nodes[0].core(), all.nodes[2].id());
         holds(core, "all vote", voters(&[3])).await;
-        // The request is polled once and dropped, so only its first step is executed.
+        // Submit the removal without awaiting it, so that only the first of its two Raft steps is
+        // executed.
         core.reconfigurer.submit(ChangeMembers::RemoveVoters([gone].into()));
         holds(core, "it is gone", |member_set| {
             voters(&[2])(member_set) && !member_set.nodes.contains_key(&gone)

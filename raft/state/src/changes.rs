@@ -36,9 +36,9 @@ pub enum Event {
         /// Whether the existing session is resumed. If not, the previous owner deletes its state.
         session_present: bool,
     },
-    /// The claimant has become the session's owner. After a complete hand-over the previous owner
-    /// deletes its copy. If it was unreachable, it must send its queued messages to the new owner
-    /// later.
+    /// The node that claimed the session has become its owner. After a complete hand-over the
+    /// previous owner deletes its copy. If the previous owner was unreachable, it must send its
+    /// queued messages to the new owner later.
     SessionInstalled {
         client_id: Arc<str>,
         /// The new owner.

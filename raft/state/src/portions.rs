@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn portions_are_limited_by_item_count_and_by_size() {
+    fn list_is_split_into_portions_limited_by_item_count_and_by_size() {
         assert!(lengths(&[]).is_empty());
         assert_eq!(lengths(&[10; 1_024]), [1_024]);
         assert_eq!(lengths(&[10; 2_049]), [1_024, 1_024, 1]);

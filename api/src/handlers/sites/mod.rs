@@ -54,7 +54,8 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
     let gathering = gather::<Vec<Client>>(&*shared.node, &question, None);
     let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports());
     let mut clients: Vec<_> = rows.iter().flat_map(|(_, rows)| rows).collect();
-    // During a takeover two nodes report a session; the later owner wins.
+    // Sort by epoch, so that the map keeps the newer owner if two nodes report the same session
+    // during a takeover.
     clients.sort_by_key(|client| client.epoch);
     let clients: HashMap<_, _> = clients.into_iter().map(|one| (&one.clientid, one)).collect();
     let state = shared.node.get(State::clone);

@@ -37,7 +37,7 @@ fn delivered(history: &[Event]) -> Vec<Promise> {
 }
 
 #[test]
-fn acknowledged_and_delivered_message_passes() {
+fn checker_accepts_an_acknowledged_message_that_was_delivered() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     history.push(received(9, 1, 1));
@@ -45,7 +45,7 @@ fn acknowledged_and_delivered_message_passes() {
 }
 
 #[test]
-fn acknowledged_but_undelivered_message_is_reported_lost() {
+fn checker_reports_an_acknowledged_but_undelivered_message_as_lost() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     let (found, counts) = delivery::check(&history);
@@ -54,7 +54,7 @@ fn acknowledged_but_undelivered_message_is_reported_lost() {
 }
 
 #[test]
-fn unacknowledged_or_pre_subscription_publish_is_not_reported_lost() {
+fn checker_accepts_loss_of_a_publish_that_is_unacknowledged_or_precedes_the_suback() {
     let mut history = subscribed();
     // This publish starts before the SUBACK, so it need not be delivered.
     history.splice(0..0, published(0, 1, 1, 0));
@@ -65,14 +65,14 @@ fn unacknowledged_or_pre_subscription_publish_is_not_reported_lost() {
 }
 
 #[test]
-fn delivery_of_an_unpublished_message_is_a_violation() {
+fn checker_reports_delivery_of_a_message_that_was_never_published() {
     let mut history = subscribed();
     history.push(received(9, 7, 1));
     assert_eq!(delivered(&history), [Promise::P1]);
 }
 
 #[test]
-fn qos_2_duplicate_is_a_violation_even_after_a_disconnect() {
+fn checker_reports_a_qos_2_duplicate_even_after_a_disconnect() {
     let mut history = subscribed();
     history.extend(published(3, 1, 2, 0));
     history.push(received(5, 1, 2));
@@ -82,7 +82,7 @@ fn qos_2_duplicate_is_a_violation_even_after_a_disconnect() {
 }
 
 #[test]
-fn duplicate_after_takeover_from_a_dead_node_is_reported_but_exempt() {
+fn checker_reports_a_duplicate_after_takeover_from_a_dead_node_without_failing_the_run() {
     let mut history = subscribed();
     history.extend(published(3, 1, 2, 0));
     history.push(received(5, 1, 2));
@@ -97,7 +97,7 @@ fn duplicate_after_takeover_from_a_dead_node_is_reported_but_exempt() {
 }
 
 #[test]
-fn qos_2_duplicate_from_a_resend_is_exempt_only_if_subscriber_reconnected() {
+fn checker_tolerates_a_duplicate_of_a_resent_qos_2_only_if_the_subscriber_reconnected() {
     let mut history = subscribed();
     history.push(event(2, Kind::Ok, "pub", Op::Connect, "", json!({"persistent": true})));
     history.push(event(3, Kind::Invoke, "pub", Op::Publish, "x/1", json!({"s": 1, "qos": 2})));
@@ -116,7 +116,7 @@ fn qos_2_duplicate_from_a_resend_is_exempt_only_if_subscriber_reconnected() {
 }
 
 #[test]
-fn qos_1_duplicate_is_allowed_only_after_a_disconnect() {
+fn checker_accepts_a_qos_1_duplicate_only_after_a_disconnect() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
     history.push(received(5, 1, 1));
@@ -127,7 +127,7 @@ fn qos_1_duplicate_is_allowed_only_after_a_disconnect() {
 }
 
 #[test]
-fn duplicate_is_blamed_on_a_home_move_only_if_the_publish_overlapped_it() {
+fn checker_blames_a_duplicate_on_a_home_move_only_if_published_during_the_move() {
     let is_named = |published_at: u64, moves: u64| {
         let seen = |at, moves| {
             event(at, Kind::State, "observer", Op::Raft, "", json!({"home_moves": moves}))
@@ -148,7 +148,7 @@ fn duplicate_is_blamed_on_a_home_move_only_if_the_publish_overlapped_it() {
 }
 
 #[test]
-fn qos_0_duplicate_is_reported_as_a_forwarding_loop() {
+fn checker_reports_a_qos_0_duplicate_as_a_forwarding_loop() {
     let mut history = subscribed();
     history.extend(published(3, 1, 0, 0));
     history.extend([received(5, 1, 0), received(6, 1, 0)]);
@@ -156,7 +156,7 @@ fn qos_0_duplicate_is_reported_as_a_forwarding_loop() {
 }
 
 #[test]
-fn only_linked_topics_must_reach_the_other_cluster() {
+fn checker_expects_only_topics_covered_by_the_link_to_reach_the_other_cluster() {
     let mut history = subscribed();
     history.push(event(3, Kind::State, "run", Op::Phase, "load", json!(null)));
     history.extend(published(4, 1, 1, 0).map(|event| event.on("b/n1")));
@@ -166,7 +166,7 @@ fn only_linked_topics_must_reach_the_other_cluster() {
 }
 
 #[test]
-fn no_matching_subscribers_code_despite_a_subscriber_is_a_violation() {
+fn checker_reports_the_no_matching_subscribers_code_if_a_subscriber_exists() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0x10));
     history.push(received(5, 1, 1));
@@ -174,7 +174,7 @@ fn no_matching_subscribers_code_despite_a_subscriber_is_a_violation() {
 }
 
 #[test]
-fn lost_persistent_session_is_a_violation() {
+fn checker_reports_a_lost_persistent_session() {
     let mut history = subscribed();
     history.push(event(6, Kind::Info, "sub", Op::Disconnect, "", json!(null)));
     let again = json!({"persistent": true, "present": false});
@@ -183,7 +183,7 @@ fn lost_persistent_session_is_a_violation() {
 }
 
 #[test]
-fn shared_group_must_receive_each_acknowledged_message() {
+fn checker_expects_a_shared_group_to_receive_each_acknowledged_message() {
     let mut history = subscribed();
     history[1].key = "$share/g/x/#".into();
     history.extend(published(3, 1, 1, 0));
@@ -211,7 +211,7 @@ fn order_check_reports_reordering_but_ignores_duplicates() {
 }
 
 #[test]
-fn takeover_from_a_dead_node_excuses_only_one_batch_of_reordered_messages() {
+fn checker_accepts_only_one_jump_back_in_order_after_takeover_from_a_dead_node() {
     let mut history = subscribed();
     for number in 1..=4 {
         history.extend(published(3 + 2 * number, number, 1, 0));
@@ -231,7 +231,7 @@ fn takeover_from_a_dead_node_excuses_only_one_batch_of_reordered_messages() {
 }
 
 #[test]
-fn loss_is_exempt_only_while_the_link_is_deleted() {
+fn checker_accepts_loss_on_a_link_only_for_messages_published_while_it_is_deleted() {
     let fault = |at, op, what: &str| {
         event(at, Kind::Nemesis, "nemesis", op, "0", json!({"fault": what, "effective": true}))
     };
@@ -262,13 +262,13 @@ fn reordered(origin: &str, qos: u64, dialed_at: u64, node: &str) -> Vec<Promise>
 }
 
 #[test]
-fn qos_0_may_be_reordered_by_a_new_link_connection() {
+fn checker_accepts_qos_0_messages_reordered_by_a_new_link_connection() {
     assert_eq!(reordered("b/n1", 0, 15, "a/n2"), []);
     assert_eq!(reordered("b/n1", 0, 31, "a/n2"), [], "the observer sees it late");
 }
 
 #[test]
-fn new_link_connection_excuses_only_reordering_of_qos_0_that_it_could_cause() {
+fn checker_reports_reordering_that_a_new_link_connection_cannot_have_caused() {
     assert_eq!(reordered("b/n1", 0, 5, "a/n2"), [Promise::P7], "opened earlier");
     assert_eq!(reordered("b/n1", 0, 35, "a/n2"), [Promise::P7], "opened later");
     assert_eq!(reordered("b/n1", 1, 15, "a/n2"), [Promise::P7], "QoS 1");

@@ -95,7 +95,8 @@ impl Exemption {
     }
 }
 
-/// The complete description of a run: clusters, workloads, faults and exemptions.
+/// The complete description of a chaos run: its clusters, workloads and faults, and the known
+/// violations that do not fail it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub version: u32,
@@ -158,7 +159,7 @@ fn one() -> f64 {
     1.0
 }
 
-/// The default session queue limit, large enough for all messages of a run.
+/// The default limit of messages per session queue, large enough for all messages of a chaos run.
 fn queue() -> u32 {
     100_000
 }
@@ -241,8 +242,8 @@ impl Plan {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Bandwidth { .. }))
     }
 
-    /// Replaces slow and half-open connection faults with packet loss (N7), or the first step if
-    /// the plan has neither. For runs with `--netns`.
+    /// Turns the plan's slow-connection and half-open-connection faults into packet loss (N7). If
+    /// it has neither, turns its first fault into packet loss. For runs with `--netns`.
     #[must_use]
     pub fn with_packet_loss(mut self) -> Self {
         let percent = 1 + u8::try_from(self.seed % 30).unwrap_or(0);
@@ -292,7 +293,7 @@ impl Plan {
     /// duplicates.
     pub(crate) fn adjust_exemptions(&mut self) {
         if !self.without_copies {
-            // With replicated sessions, a QoS 2 duplicate is never exempt.
+            // Stop tolerating QoS 2 duplicates, because replicated sessions must never cause one.
             self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
             self.not_claimed.push(Exemption {
                 promise: Promise::P1,
@@ -336,14 +337,16 @@ impl Plan {
         if mode == Mode::Long {
             plan.steps.push(Step { at_ms: plan.faults_ms, for_ms: 4_000, fault: last_of(seed) });
             plan.faults_ms += 5_000;
-            // This fault overlaps the random ones. It comes last so that their step numbers stay.
+            // Add a bandwidth limit that overlaps the random faults. Append it last, so that it
+            // does not change their step numbers.
             plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
         }
         plan
     }
 }
 
-/// The default exemptions of every plan, each with its reason (docs/guarantees.md).
+/// The known violations of guarantees that by default do not fail a run, each with its reason
+/// (docs/guarantees.md).
 fn not_claimed() -> Vec<Exemption> {
     let taken_over = "the late batch of an owner that was out of reach may repeat what the new one \
                       has delivered";

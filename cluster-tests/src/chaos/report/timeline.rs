@@ -27,11 +27,12 @@ pub(super) fn page(done: &Done, history: &[Event]) -> String {
         history.iter().map(|e| e.node.as_str()).filter(|n| !n.is_empty()).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    // Below the node rows come one row per link direction, if there is a link, and then the routes.
+    // Below the node rows, reserve one row per link direction if there is a link. The row for
+    // routes follows them.
     let links = 2 * u64::from(nodes.iter().any(|node| node.starts_with("b/")));
     let below = nodes.len() as u64 + links;
     let bottom = ROW * (below + 3) + ROW / 2;
-    // Below the publishes come the fault labels and then the time axis.
+    // The fault labels are drawn below the chart of publishes, and the time axis below the labels.
     let names = bottom + NAME;
     let height = names + NAME * (NAME_ROWS + 1);
     let mut svg = String::new();

@@ -23,7 +23,7 @@ fn a_rolling_restart_without_copies_loses_nothing_acknowledged() -> anyhow::Resu
         .check_complete()
 }
 
-// Clients that one node has drained are connecting to a second node at the moment it stops.
+// The scenario: a node stops just as the clients from another, draining node connect to it.
 #[test]
 fn stopping_a_node_while_clients_connect_loses_nothing_acknowledged() -> anyhow::Result<()> {
     under_load(Cluster::start("stopping", 3)?, stop_while_clients_connect)?.check_complete()

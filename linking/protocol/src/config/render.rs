@@ -30,7 +30,8 @@ impl LinkConfig {
         put(&mut out, "password", self.password.as_ref().map(|p| password(p, reveal)));
         let topics: Vec<&str> = self.topics.iter().map(|filter| filter.as_str()).collect();
         out.insert("topics".into(), json!(topics));
-        // These fields appear only if set, so that other links look the same as in EMQX and 0.1.0.
+        // Add the fields of MQTT links and sinks only for those kinds, so that a cluster link's
+        // JSON stays the same as in EMQX and SpanMQ 0.1.0.
         if let Some(mqtt) = &self.mqtt {
             out.insert("protocol".into(), json!("mqtt"));
             out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());

@@ -18,21 +18,25 @@ use std::time::Instant;
 /// PUBLISH overhead beyond topic and payload: fixed header, lengths, packet ID, empty properties.
 const PUBLISH_OVERHEAD_BYTES: usize = 12;
 
-/// The state machine of one connection in a link's forwarding pool on one node.
+/// The state machine of one of the connections over which a node forwards a link's messages to the
+/// remote.
 pub struct Forwarder {
     settings: ForwardSettings,
     entropy: Entropy,
     state: State,
     retry: Retry,
     attempt: u64,
-    /// Items fetched from the buffer and not yet trimmed, in fetch order.
+    /// Messages fetched from the link's buffer and not yet deleted from it, in fetch order.
     queue: VecDeque<WindowSlot>,
-    /// Number of entries at the front of `queue` that are in flight on this connection, or settled.
+    /// Number of entries at the front of `queue` that need not be sent: they are in flight on this
+    /// connection, or already have their final outcome.
     cursor: usize,
     inflight: usize,
-    /// Number of QoS 0 messages that are sent and settled, but not yet acknowledged by TCP.
+    /// Number of QoS 0 messages that were written to the socket and count as done, but that TCP has
+    /// not yet acknowledged.
     departing: usize,
-    /// Last time that the connection made progress towards the oldest item's acknowledgement.
+    /// When the connection last made progress towards the acknowledgement of its oldest message,
+    /// for example by getting the one before it acknowledged.
     moved_at: Option<Instant>,
     progress: Option<Progress>,
     /// The in-flight window has been full at some time since the last acknowledgement.
@@ -185,8 +189,8 @@ impl Forwarder {
         }
     }
 
-    /// When the oldest unacknowledged item was sent. Settled items are trimmed at once, so it is
-    /// the first in the queue.
+    /// When the oldest unacknowledged message was sent. It is the first in the queue, because
+    /// finished messages are removed from the front at once.
     fn oldest(&self) -> Option<Instant> {
         self.queue.front().and_then(|entry| entry.on_wire)
     }
@@ -243,7 +247,8 @@ impl Forwarder {
     fn answered(&mut self, now: Instant, acks: Vec<(u64, ReasonCode)>, out: &mut Vec<Command>) {
         let (before, mut sent, mut last) = (self.inflight, None, 0);
         for (seq, code) in acks {
-            // Acknowledgements mostly arrive in order, so start the search at the previous one.
+            // Start the search at the previously acknowledged message, as acknowledgements mostly
+            // arrive in order.
             let mut positions = (last..self.queue.len()).chain(0..last);
             let position = positions.find(|at| self.queue[*at].item.seq == seq);
             last = position.unwrap_or(last);
@@ -260,8 +265,8 @@ impl Forwarder {
         }
     }
 
-    /// Settles the item at `position` with a reason code. Returns its send time if it was in
-    /// flight.
+    /// Records the remote's reason code as the final outcome of the message at `position`. Returns
+    /// its send time if it was in flight.
     fn acknowledged(
         &mut self,
         position: Option<usize>,
@@ -317,7 +322,8 @@ impl Forwarder {
         }
     }
 
-    /// Sends the entry at `cursor`. A QoS 0 message is settled as soon as it is sent (W-33).
+    /// Sends the message at `cursor`. A QoS 0 message gets its final outcome as soon as it is sent
+    /// (W-33).
     fn send(&mut self, now: Instant, out: &mut Vec<Command>) {
         let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         let resend = std::mem::replace(&mut entry.sent_before, true);
@@ -347,7 +353,8 @@ impl Forwarder {
         out.push(Command::Settle { seq, outcome });
     }
 
-    /// Removes settled items from the front of the queue, and has the buffer trimmed.
+    /// Removes the messages that have their final outcome from the front of the queue, and tells
+    /// the link's buffer to delete them.
     fn trim(&mut self, out: &mut Vec<Command>) {
         let mut below = None;
         while let Some(entry) = self.queue.pop_front_if(|entry| entry.settled) {
@@ -382,9 +389,9 @@ impl Forwarder {
         }
     }
 
-    /// After an acknowledgement timeout, counts a failure for each unacknowledged item that
-    /// precedes an acknowledged one, and drops the item at `SILENCES_MAX`. A dead connection counts
-    /// no failures.
+    /// After an acknowledgement timeout, counts a miss for each message that the remote skipped:
+    /// one that is unacknowledged although a later one was acknowledged. Drops a message after
+    /// `SILENCES_MAX` misses. On a dead connection nothing is skipped, so nothing is counted.
     fn strike_unanswered(&mut self, out: &mut Vec<Command>) {
         let is_answered =
             |it: &WindowSlot| it.settled && it.sent_before && it.item.qos != Qos::AtMostOnce;
@@ -407,7 +414,8 @@ impl Forwarder {
         self.trim(out);
     }
 
-    /// QoS 0 is never resent, so messages that TCP has not acknowledged count as failed.
+    /// Counts the QoS 0 messages that TCP has not acknowledged as failed, because they are never
+    /// resent.
     fn fail_departing(&mut self) {
         self.counters.failed += std::mem::take(&mut self.departing) as u64;
     }
@@ -418,7 +426,8 @@ impl Forwarder {
         }
         (self.cursor, self.inflight, self.is_full, self.progress) = (0, 0, false, None);
         self.fail_departing();
-        // Return the items to the buffer, unless that would lose an item's count of missed acks.
+        // On a link with classes, return the unacknowledged messages to the buffer, unless that
+        // would lose the count of how often the remote failed to acknowledge one of them.
         if self.settings.has_classes
             && reason.word != ReasonWord::UnackedTooLong
             && self.queue.iter().all(|entry| entry.silences == 0)

@@ -17,22 +17,26 @@ use crate::forward::ClassTag;
 use crate::line::LineReport;
 use crate::message::MessageRecord;
 
-/// Maximum number of concurrent streams; each node has one.
+/// Maximum number of concurrent message streams to the node that holds the link's connection. Each
+/// sending node has one stream.
 const STREAMS_MAX: usize = 256;
-/// A node stops offering messages once its stream has this many unsent bytes. Links with classes or
-/// a cap use a different limit.
+/// A node stops passing messages to the node that holds the link's connection once this many of its
+/// bytes wait there unsent. Links with classes or a cap use a different limit.
 pub const UNSENT_BYTES_MAX: usize = 256 * 1024;
 /// Estimated overhead per message, besides its topic and payload.
 const MESSAGE_BYTES: usize = 8;
 
-/// The next messages of a node's stream. An empty offer only polls for results.
+/// The next batch of buffered messages that a node passes to the node that holds the link's
+/// connection. A batch without messages only polls for the results of earlier ones.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Offer {
     pub node: u64,
     pub stream: u64,
-    /// Sequence number of the first message. If it is not the expected one, the stream ends.
+    /// Sequence number of the batch's first message. If it does not follow the node's previous
+    /// batch, that node's stream of messages is ended.
     pub first: u64,
-    /// An element is `None` for a record that could not be decoded.
+    /// The messages of the batch. An element is `None` for a buffered record that could not be
+    /// decoded.
     pub messages: Vec<Option<Offered>>,
 }
 
@@ -43,39 +47,47 @@ pub struct Offered {
     pub class: ClassTag,
 }
 
-/// The current limits on how much data the nodes may offer to the link's connection.
+/// The current limits on how much data the nodes may pass to the node that holds the link's
+/// connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Allowance {
-    /// A node stops offering messages of a priority once its stream has this many unsent bytes of
-    /// that priority or higher.
+    /// A node stops passing on messages of a priority once this many of its bytes, of that priority
+    /// or higher, wait unsent at the link's connection.
     pub unsent_bytes: usize,
-    /// Bytes left of the volume quota in `cap`.
+    /// Bytes that the link's cap still allows per day or month; `None` if the volume is unlimited.
     pub volume: Option<usize>,
 }
 
-/// The response to an [`Offer`].
+/// The reply to an [`Offer`], a batch of messages that a node passed to the node that holds the
+/// link's connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Receipt {
-    /// The results since the last receipt, each with its message's sequence number.
+    /// The send results of the node's messages since the previous reply, each with its message's
+    /// sequence number.
     pub results: Vec<(u64, SendResult)>,
-    /// If false, the stream has ended, and messages without a result may or may not have been sent.
+    /// Whether the node may continue its stream of messages. If false, the stream has ended, and
+    /// its messages without a result may or may not have been sent to the remote.
     pub is_open: bool,
-    /// Bytes that may be offered next, indexed by priority. Nodes exchange this field name as JSON.
+    /// How many bytes the node may pass to the link's connection in its next batch, indexed by
+    /// priority. Do not rename this field: nodes exchange its name in JSON.
     pub room: [usize; PRIORITIES],
-    /// Bytes that may be offered next from the classes that are not exempt from the volume quota.
+    /// How many more bytes the node may pass to the link's connection from the classes that count
+    /// towards the cap's volume; `None` if the volume is unlimited.
     pub volume: Option<usize>,
-    /// Number of this stream's messages still queued on the node that holds the connection.
+    /// Number of the asking node's messages that are still queued on the node that holds the link's
+    /// connection.
     pub unsent: usize,
     pub line: LineReport,
 }
 
-/// The result of an offered message.
+/// What became of a message that a node passed to the link's connection for sending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendResult {
-    /// Not sent; the node must offer it again.
+    /// Not sent to the remote; the node that buffers the message must submit it again.
     Unsent,
-    /// Sent but not confirmed; the node must offer it again.
+    /// Sent to the remote but not acknowledged; the node that buffers the message must submit it
+    /// again.
     Unconfirmed,
     /// The message needs no further attempt; this MQTT reason code is its final result.
     Code(ReasonCode),
@@ -84,7 +96,8 @@ pub enum SendResult {
     Ignored,
 }
 
-/// Identifies an offered message.
+/// Identifies a message that a node passed to the link's connection, so that its result can be
+/// returned to that node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MessageRef {
     node: u64,
@@ -147,7 +160,8 @@ impl Streams {
         }
     }
 
-    /// Fills in the limits and new results in the receipt of an open stream.
+    /// Completes the reply to a node's batch of messages: adds the new send results, and how many
+    /// more bytes the node may submit.
     pub(super) fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
         let unsent = || self.by_node.values().flat_map(|stream| stream.unsent_bytes).sum();
         receipt.volume = allowance.volume.map(|left| left.saturating_sub(unsent()));
@@ -189,7 +203,8 @@ impl Streams {
         }
     }
 
-    /// Ends all streams after a disconnect. Their results are kept until the nodes collect them.
+    /// Ends every node's stream of messages after the link has disconnected. The send results are
+    /// kept until the nodes collect them.
     pub(super) fn end(&mut self) {
         self.by_node.values_mut().for_each(|stream| stream.results = stream.end());
     }
@@ -211,7 +226,8 @@ impl Stream {
         }
     }
 
-    /// Closes the stream and returns all its results, with `Unsent` for the queued messages.
+    /// Closes one node's stream of messages and returns all their send results, with `Unsent` for
+    /// those still queued.
     fn end(&mut self) -> Vec<(u64, SendResult)> {
         (self.is_open, self.unsent_bytes) = (false, [0; PRIORITIES]);
         let unsent = self.unsent.drain(..).map(|(number, _)| (number, SendResult::Unsent));

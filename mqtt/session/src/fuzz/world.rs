@@ -55,7 +55,8 @@ pub(super) struct World {
     store: HashMap<MessageId, Arc<Message>>,
     receiver: Receiver,
     publisher: Publisher,
-    /// Numbers of the QoS 1 and 2 messages that the session accepted.
+    /// The numbers, as carried in their payloads, of the QoS 1 and 2 messages that the session
+    /// accepted.
     accepted: BTreeSet<u32>,
     drops: Drops,
     next: u32,
@@ -130,8 +131,8 @@ impl World {
         let mut packets = Vec::new();
         let logged = self.journal.len();
         self.session.pump(self.now, room, &mut packets, &mut self.journal);
-        // The session ends a flow without sending if its PUBLISH exceeds the client's new size
-        // limit.
+        // Tell the simulated client about each QoS flow that the session ended without sending,
+        // which happens if its PUBLISH exceeds the client's new packet size limit.
         for op in &self.journal[logged..] {
             if let JournalOp::Acked { packet_id, .. } = op {
                 self.receiver.ended(*packet_id);
@@ -164,7 +165,8 @@ impl World {
                 PubrecOutcome::Ended => self.receiver.ended(id),
                 outcome => panic!("PUBREC of an open flow: {outcome:?}"),
             },
-            // `Unknown` is allowed: a PUBREC sent before a disconnect can cause a second PUBCOMP.
+            // Accept an unknown packet ID here, because a PUBREC sent before a disconnect can cause
+            // a second PUBCOMP.
             Ack::Pubcomp(id) => {
                 assert_ne!(self.session.on_pubcomp(id, journal), AckOutcome::WrongFlow);
                 self.receiver.ended(id);
@@ -188,7 +190,8 @@ impl World {
     fn store_step(&mut self, detail: u8) {
         let mut wanted = Vec::new();
         self.session.refill(&mut wanted);
-        // Sometimes the store returns only some messages; the session then requests the rest again.
+        // Simulate a store that returns only some of the requested messages. The session must
+        // request the rest again.
         wanted.truncate(usize::from(detail).max(1));
         let found: Vec<_> =
             wanted.into_iter().map(|id| (id, self.store.get(&id).cloned())).collect();

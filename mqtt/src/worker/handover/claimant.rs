@@ -82,7 +82,7 @@ pub(crate) async fn take_from_node(
     }
     let (buffer, batch, visible) = {
         let mut worker = worker.borrow_mut();
-        // Reset QoS 2 deduplication: the arriving session may lack messages it once received here.
+        // Forget the client's QoS 2 history here, as the arriving session may lack those messages.
         worker.qos2_history.forget(client_id);
         let (buffer, batch) = worker.expect_session(client, subscriptions.clone());
         (buffer, batch, worker.route_waits.when_visible(batch))
@@ -114,11 +114,12 @@ pub(crate) async fn take_from_node(
         (key, worker.store.when_stored())
     };
     settle(worker.clone(), shared.clone(), client_id.clone());
-    // Continue after a write failure: the session is then in memory only, like all others.
+    // Ignore a failed write: the session is then in memory only, like this node's other sessions.
     let _ = stored.await;
     match install(shared, client_id, claimed, handover).await {
         Install::Done => Ok(()),
-        // It is unknown whether the install was committed. Directory events will resolve that.
+        // Refuse the client but keep its session, because Raft may still have recorded this node as
+        // the owner. Later directory events show whether it did.
         Install::Unknown => Err(ReasonCode::SERVER_UNAVAILABLE),
         Install::Stale => {
             worker.borrow_mut().drop_copy(key);
@@ -160,7 +161,8 @@ async fn install(
     }
 }
 
-/// Aborts the move, leaving the session with its current owner. Returns the CONNACK reason code.
+/// Aborts the session's move to this node, leaving the session with its current owner. Returns the
+/// reason code for the client's CONNACK.
 async fn give_up(
     worker: &WorkerCell,
     shared: &Shared,
@@ -180,8 +182,9 @@ async fn visible_without(shared: &Shared, (worker, batch): (u16, u64), former: N
         && shared.ports.propose.visible_without(former).await.is_ok()
 }
 
-/// Step 7 of the hand-over: clears the duplicate filter after a final fence. Looks the session up
-/// by client ID, because its slot changes when the connection attaches.
+/// Step 7 of the hand-over: once no duplicate can still be on its way from any node, forgets the
+/// message IDs that the moved session kept to detect duplicates. Looks the session up by client ID,
+/// because its slot changes when the connection attaches.
 fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
     tokio::task::spawn_local(async move {
         fence_all(&shared, shared.ports.identity.node).await;
@@ -218,9 +221,10 @@ pub(crate) async fn fence(shared: &Arc<Shared>, to: NodeId) -> bool {
         passed.push(receiver);
         worker.send(Mail::Task(Box::new(move |worker| {
             let done = Done::new(move |outcomes: Option<Outcomes>| {
-                // `NoSubscribers` proves arrival at the node; a local spool would answer `Held`.
+                // Only `NoSubscribers` proves that the marker reached node `to`. A marker that is
+                // still in this node's spool would be answered with `Held`.
                 let outcome = outcomes.map(|outcomes| outcomes.get(0));
-                // Sending fails only if the hand-over was aborted.
+                // Ignore a send error: the receiver is gone only if the hand-over was aborted.
                 let _ = sender.send(outcome == Some(Outcome::NoSubscribers));
             });
             worker.send_fence(to, fence_marker(), done);
@@ -228,13 +232,15 @@ pub(crate) async fn fence(shared: &Arc<Shared>, to: NodeId) -> bool {
     }
     let mut all = true;
     for receiver in passed {
-        // A dropped sender means that the worker has stopped and routes no more messages.
+        // Count a worker that dropped its sender as done, because it has stopped and routes no more
+        // messages.
         all &= receiver.await.unwrap_or(true);
     }
     all
 }
 
-/// The marker message of a fence. It has no subscribers; only its position in the stream matters.
+/// The marker message that is sent to another node to learn when all earlier messages have arrived
+/// there. No subscription matches it.
 fn fence_marker() -> Forward {
     let message = Message {
         id: MessageId(rand::random()),
@@ -299,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transfer_encoding_round_trips_and_rejects_truncation() {
+    fn encoded_session_hand_over_round_trips_and_is_rejected_if_truncated() {
         let export = SessionExport { client_id: "c".into(), ops: Vec::new(), messages: Vec::new() };
         let seen: HashSet<MessageId> = [MessageId([1; 16]), MessageId([2; 16])].into();
         let bytes =

@@ -36,9 +36,9 @@ impl Worker {
         self.freeze(client_id)
     }
 
-    /// Drops the local will if this node has no lease. Such a node may lag arbitrarily, so the
-    /// claiming node publishes the will without waiting for it. The directory keeps the will until
-    /// it has been published.
+    /// Drops this node's copy of the client's will if this node has no lease. Such a node may lag
+    /// arbitrarily, so the node that claims the session publishes the will instead, without waiting
+    /// for this one. The directory keeps the will until it has been published.
     fn leave_will_to_claimant(&mut self, key: SlotKey) {
         if !self.routes.has_lease()
             && let Some(slot) = self.slots.get_mut(key)
@@ -58,7 +58,8 @@ impl Worker {
     }
 
     /// Hand-over step 5, on the former owner: copies the session, without the messages spilled to
-    /// the store. `pending_sources` are the nodes that may still hold messages for it.
+    /// the store. `pending_sources` are the nodes that may not yet have sent this node all their
+    /// messages for the session.
     pub(crate) fn copy_for(
         &mut self,
         client_id: &str,
@@ -67,14 +68,16 @@ impl Worker {
     ) -> Option<Transfer> {
         let key = self.older_than(client_id, epoch)?;
         self.cancel_redeliveries(key);
-        // Flush first, so that `complete` finds all spilled messages of the copy in the store.
+        // Flush the store's pending writes first, so that the session's spilled messages can be
+        // read from the store and added to the copy.
         self.store.send_now();
         let limits = self.shared.limits.clone();
         let slot = self.slots.get_mut(key)?;
         let seen = slot.residence.received().cloned().unwrap_or_default();
         let next = slot.session.next_seq();
         let export = slot.session.export();
-        // An exported session accepts no messages. Rebuild it in case the hand-over fails.
+        // Exporting leaves the local session unable to accept messages, so rebuild it from the
+        // export: it must keep working if the hand-over fails.
         if let Some(mut session) = rebuild(&export, limits) {
             session.number_from(next);
             slot.session = session;
@@ -83,20 +86,23 @@ impl Worker {
         Some(Transfer { export: Box::new(export), seen })
     }
 
-    /// Sends a fence to node `to`, after all messages that this worker has routed to it.
+    /// Sends a fence (a marker message) to node `to`, after all messages that this worker has
+    /// routed to that node.
     pub(crate) fn send_fence(&mut self, to: NodeId, fence: Forward, done: Done<Outcomes>) {
         self.store.send_if_due();
         self.send_peers();
-        // A fence must not overtake messages, so also send those that wait for the journal. Sending
-        // them early matters only if the node crashes at this very moment.
+        // Also send the messages that still wait for a journal write, because the fence marker must
+        // not overtake them. Sending them before the write matters only if the node crashes at this
+        // very moment.
         for batches in self.store.drain_peers() {
             self.outbox.forward(&self.shared, batches);
         }
         self.shared.ports.peers.forward(to, vec![fence], done);
     }
 
-    /// Hand-over step 5, on the new owner: installs the session and delivers the buffered messages.
-    /// Without a `transfer` from the former owner, only the subscriptions are restored.
+    /// Hand-over step 5, on the new owner: installs the session, and delivers the messages that
+    /// were buffered for it during the move. Without a `transfer` from the former owner, only the
+    /// subscriptions are restored.
     pub(crate) fn arrive(
         &mut self,
         buffer: SlotKey,
@@ -124,7 +130,8 @@ impl Worker {
             let mut session = Session::new(client.client_id.clone(), meta, limits);
             let mut ignored = Vec::new();
             for (filter, options) in subscriptions {
-                // Ignore errors: if the subscription limit was lowered, the last ones are lost.
+                // Ignore errors: if the subscription limit was lowered, the subscriptions beyond it
+                // are dropped.
                 let _ = session.subscribe(filter, options, &mut ignored);
             }
             session
@@ -138,22 +145,23 @@ impl Worker {
         self.forget(key);
     }
 
-    /// Removes and returns a newly moved session's duplicate filter: the message IDs it already
-    /// has.
+    /// Removes and returns the duplicate filter of a session that has just moved here: the IDs of
+    /// the messages that the session already received on its former node.
     pub(crate) fn take_seen(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         self.slots.get_mut(place.key)?.seen.take()
     }
 
-    /// Sets the duplicate filter from `take_seen` on the session's new slot.
+    /// Gives the session's new slot its duplicate filter: the IDs of already received messages, as
+    /// returned by `take_seen`.
     pub(crate) fn put_seen(&mut self, key: SlotKey, seen: Option<HashSet<MessageId>>) {
         if let Some(slot) = self.slots.get_mut(key) {
             slot.seen = seen;
         }
     }
 
-    /// Describes the messages that the session's new owner may still lack, if the local copy is
-    /// older than `epoch`.
+    /// Returns what is needed to forward to a moved session the messages that its new owner may
+    /// still lack. `None` unless this worker has a copy of the session that is older than `epoch`.
     pub(crate) fn forwarding_state(
         &self,
         client_id: &str,
@@ -164,14 +172,16 @@ impl Worker {
         Some(ForwardingState {
             subscriptions: subscriptions.map(|(of, options)| (of.clone(), *options)).collect(),
             pending_sources: sent_copy.map_or_else(Vec::new, |copy| copy.pending_sources.clone()),
-            // After a restart it is unknown which messages the new owner got, so forward all.
+            // Forward all queued messages if this node has restarted, because it no longer knows
+            // which of them the new owner got.
             whole: slot.recovered && sent_copy.is_none(),
         })
     }
 
     /// Removes the local copy of a session that has moved or ended, if it is older than `epoch`.
-    /// With `keep`, the session continues elsewhere, and messages that arrived after it was copied
-    /// are forwarded. Returns those that must first be loaded from the store.
+    /// With `keep`, the session continues on another node, and messages that arrived here after it
+    /// was copied are forwarded there. Returns the messages that must be loaded from the store
+    /// before they can be forwarded.
     pub(crate) fn forget_copy(
         &mut self,
         client_id: &Arc<str>,
@@ -192,7 +202,8 @@ impl Worker {
         unread
     }
 
-    /// Schedules forwarding of the messages that arrived after the session was copied.
+    /// Schedules forwarding to the session's new owner of the messages that arrived here after the
+    /// session was copied.
     fn follow(&self, mut export: SessionExport, sent_copy: SentCopy) -> Option<UnloadedMessages> {
         let SentCopy { pending_sources, from, .. } = sent_copy;
         let client_id = export.client_id.clone();
@@ -211,18 +222,20 @@ impl Worker {
         (!unread.export.ops.is_empty()).then_some(unread)
     }
 
-    /// Appends a batch of late messages from the session's former owner to its queue, in order.
-    /// That node was unreachable when the session was taken over.
+    /// Appends to a session's queue, in order, the messages that its former owner forwards late
+    /// because that node was unreachable when the session was taken over.
     pub(crate) fn take_late(&mut self, export: &SessionExport) -> bool {
         self.begin();
         let place = self.shared.clients.place(&export.client_id);
         let Some(place) = place.filter(|place| place.worker == self.id) else { return false };
-        // The session was already copied to its next owner, which would miss these messages.
+        // Refuse the messages if the session was already copied to its next owner, because that
+        // copy would lack them.
         if self.slots.get(place.key).is_none_or(|slot| slot.residence.sent_copy().is_some()) {
             return false;
         }
         for (message, options) in queued(export, 0) {
-            // Skip QoS 0: the new owner may already have delivered it, and it must not repeat.
+            // Skip QoS 0 messages, because this node may already have delivered them, and they must
+            // not be delivered twice.
             if is_acknowledged(&message, &options) {
                 self.deliver_one(place.key.index, &message, &options, None);
             }
@@ -260,16 +273,19 @@ impl Worker {
     }
 }
 
-/// The state needed to forward late messages to a moved session. See [`Worker::forwarding_state`].
+/// The state needed to forward messages that still reach this node for a session that has moved
+/// away. See [`Worker::forwarding_state`].
 pub(crate) struct ForwardingState {
     pub(crate) subscriptions: Subscriptions,
-    /// Nodes that may still hold messages for the session.
+    /// Nodes that may not yet have sent this node all their messages for the moved session.
     pub(crate) pending_sources: Vec<NodeId>,
-    /// Whether the new owner may lack all queued messages, so that all must be forwarded.
+    /// Whether all of the session's queued messages must be forwarded, because it is unknown which
+    /// of them the new owner has.
     pub(crate) whole: bool,
 }
 
-/// Late messages for a moved session that must still be loaded from the store.
+/// Messages that must be forwarded to a session that has moved away, but whose bodies must first be
+/// loaded from the store.
 pub(crate) struct UnloadedMessages {
     subscriptions: Subscriptions,
     pending_sources: Vec<NodeId>,
@@ -280,8 +296,9 @@ impl UnloadedMessages {
     /// Queues the messages in `arrived` for forwarding to the session's current node.
     pub(crate) fn keep(&self, shared: &Shared, mut arrived: Vec<(Arc<Message>, MatchedOptions)>) {
         let Self { subscriptions, pending_sources, export } = self;
-        // If every node's fence has arrived, the new owner also received the messages that came
-        // after the copy. Shared-group messages are the exception: they were sent only here.
+        // Forward only the messages that the new owner may lack. If all nodes have confirmed the
+        // hand-over's fence, the new owner got its own copy of every message except those for
+        // shared groups, which were sent only to this node.
         let only_here =
             |options: &MatchedOptions| !pending_sources.is_empty() || options.shared.is_some();
         arrived
@@ -311,8 +328,8 @@ pub(crate) fn keep_for(
     answer_all(shared, given_up, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
 }
 
-/// The queued messages of an export from sequence number `from` on, skipping those whose body is
-/// not loaded.
+/// The queued messages of a serialized session (`export`), from sequence number `from` on. Skips
+/// messages whose body is not loaded.
 pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, MatchedOptions)> {
     let messages = export.by_id();
     let entries = export.ops.iter().filter_map(|op| match op {
@@ -332,7 +349,8 @@ pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, Ma
     queued.collect()
 }
 
-/// Sends `outcome` to the tickets that wait for late messages to be forwarded.
+/// Reports `outcome` to the tickets in `waiting`, whose messages were waiting to be forwarded to a
+/// session that has moved away.
 pub(crate) fn answer_all(shared: &Shared, waiting: Vec<TicketAddress>, outcome: Outcome) {
     let mut answers = vec![Vec::new(); shared.workers.len()];
     for TicketAddress { worker, ticket } in waiting {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use spanmq_session::{MatchedOptions, Message, MessageId};
 use spanmq_state::{Epoch, NodeId};
 
-/// Maximum number of message IDs recorded during one move. Only a stalled move reaches it, and
-/// messages may then be duplicated.
+/// Maximum number of IDs of received messages that a moving session records to detect duplicates.
+/// Only a stalled move reaches the limit, and messages may then be duplicated.
 const NOTED_MAX: usize = 65_536;
-/// Maximum number of messages buffered during one move. Further ones are refused.
+/// Maximum number of messages buffered for a session while it moves here. Further ones are refused.
 const BUFFERED_MAX: usize = 10_000;
 
 /// The state of a slot with respect to a move.
@@ -32,19 +32,19 @@ pub(crate) enum Residence {
     Expected(Buffer),
     /// The session is claimed elsewhere, and records the IDs of the messages that it still receives.
     Frozen(HashSet<MessageId>),
-    /// A copy was sent without a freeze, because the session was taken over while this node was
-    /// unreachable.
+    /// A copy of the session was sent to its new owner without freezing the session first, because
+    /// it was taken over while this node was unreachable.
     Copied(Box<SentCopy>),
     /// The frozen session was copied to another node, and stays until that node has installed it.
     FrozenAndCopied(HashSet<MessageId>, Box<SentCopy>),
 }
 
-/// Describes the copy of a session that was sent to its newest claimant, to identify the messages
-/// that the copy lacks.
+/// Describes the copy of a session that was sent to the node that claimed it last, to identify the
+/// messages that the copy lacks.
 pub(crate) struct SentCopy {
     /// The epoch of the claim for which the copy was made.
     pub(crate) epoch: Epoch,
-    /// Nodes that may still hold messages for the session.
+    /// Nodes that may not yet have sent this node all their messages for the moved session.
     pub(crate) pending_sources: Vec<NodeId>,
     /// Sequence number of the first queue entry that arrived after the copy was made.
     pub(crate) from: u64,
@@ -88,7 +88,8 @@ impl Residence {
         matches!(self, Self::Frozen(_) | Self::FrozenAndCopied(..))
     }
 
-    /// The IDs of the messages received since the freeze.
+    /// The IDs of the messages that the session has received since it was frozen; `None` if it is
+    /// not frozen.
     pub(crate) fn received(&self) -> Option<&HashSet<MessageId>> {
         match self {
             Self::Frozen(received) | Self::FrozenAndCopied(received, _) => Some(received),
@@ -103,8 +104,8 @@ impl Residence {
         }
     }
 
-    /// Starts to record message IDs. A session that is already frozen, for a superseded claim, keeps
-    /// the IDs recorded so far.
+    /// Freezes the session for a move, and starts to record the IDs of the messages that it
+    /// receives. A session that is still frozen for an earlier claim keeps the IDs recorded so far.
     pub(crate) fn freeze(&mut self) {
         *self = match std::mem::take(self) {
             Self::Resident => Self::Frozen(HashSet::new()),
@@ -122,8 +123,9 @@ impl Residence {
         }
     }
 
-    /// Records that the session was copied for a claim. A copy for a superseded claim is ignored,
-    /// because the newer claimant still needs the messages that arrived before that copy.
+    /// Records that a copy of the session was sent to a node that claimed it. Does nothing if a
+    /// copy for a newer claim is already recorded, because that record determines which messages
+    /// must still be forwarded to the newer claimant.
     pub(crate) fn note_copy(&mut self, copy: SentCopy) {
         if self.sent_copy().is_some_and(|newest| newest.epoch > copy.epoch) {
             return;
@@ -137,8 +139,9 @@ impl Residence {
         };
     }
 
-    /// Ends a move, whether it was completed or abandoned. Returns the IDs of the messages received
-    /// since the freeze, and the copy that was sent.
+    /// Ends the session's move, whether it was completed or abandoned. Returns the IDs of the
+    /// messages received since the session was frozen, and the description of the copy sent to the
+    /// new owner.
     pub(crate) fn thaw(&mut self) -> (HashSet<MessageId>, Option<Box<SentCopy>>) {
         match std::mem::take(self) {
             Self::Frozen(received) => (received, None),
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn received_ids_survive_a_second_freeze_and_a_copy() {
+    fn moving_session_remembers_received_message_ids_when_frozen_again_and_copied() {
         let mut residence = Residence::Resident;
         residence.freeze();
         residence.note_received(ID);
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_session_records_ids_only_after_a_freeze() {
+    fn session_copied_to_another_node_records_received_message_ids_only_once_frozen() {
         let mut residence = Residence::Resident;
         residence.note_copy(copy(1));
         residence.note_received(ID);
@@ -184,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn copy_for_a_superseded_claim_is_ignored() {
+    fn session_copied_for_several_claims_remembers_the_copy_with_the_highest_epoch() {
         let mut residence = Residence::Resident;
         [2, 3, 1].into_iter().for_each(|epoch| residence.note_copy(copy(epoch)));
         assert_eq!(residence.sent_copy().unwrap().epoch, 3);
     }
 
     #[test]
-    fn residence_fits_in_a_cache_line() {
+    fn move_state_of_a_session_takes_at_most_64_bytes() {
         assert!(size_of::<Residence>() <= 64, "every session pays for it");
     }
 }

@@ -16,29 +16,34 @@ pub(super) const NO_TICKET: u32 = u32::MAX;
 pub(crate) enum Owner {
     /// The publishing client, which is connected to this worker.
     Flow { key: SlotKey, flow: FlowId },
-    /// A ticket on the worker that sent the delivery.
+    /// The outcome goes to a ticket on another worker, which passed the message to this one.
     Worker(TicketAddress),
     /// One message of a batch from outside the workers: from a local publisher such as the API
     /// (`is_publisher`), or from another node.
     Batch { batch: u32, index: u32, is_publisher: bool },
-    /// The dispatch of a message to the chosen member of a shared group.
+    /// The outcome goes to the pending dispatch of a message to the chosen member of a shared
+    /// group.
     GroupDispatch { index: u32 },
-    /// The redelivery of a shared-group message from a session of this worker.
+    /// The outcome goes to the pending redelivery of a shared-group message from a session of this
+    /// worker.
     Redelivery { index: u32 },
-    /// The rerouting of a shared-group message that an ended session did not deliver.
+    /// The ticket tracks a shared-group message that is routed again, because its session ended
+    /// without delivering it.
     Leftover,
-    /// A will, whose publication is then reported to the directory.
+    /// The ticket tracks a will message. Once the will is published, that is reported to the
+    /// directory.
     Will { index: u32 },
 }
 
 impl Owner {
-    /// The owner for message `index` of a batch from another node.
+    /// The ticket owner that records its outcome as that of message `index` in a batch from another
+    /// node.
     pub(super) fn of_peer(batch: u32, index: usize) -> Self {
         Self::Batch { batch, index: u32::try_from(index).unwrap_or(u32::MAX), is_publisher: false }
     }
 
-    /// Whether the owner is the original publisher. Other owners need to see every refusal, because
-    /// they may try another destination.
+    /// Whether the ticket's outcome goes to the message's original publisher. Other recipients need
+    /// to see every refusal, because they may try another destination.
     fn is_publisher(self) -> bool {
         matches!(self, Self::Flow { .. } | Self::Batch { is_publisher: true, .. })
     }
@@ -61,7 +66,8 @@ impl Matched {
         if matched { Self::Taken } else { Self::Nobody }
     }
 
-    /// The outcome that the routing step itself contributes to the ticket.
+    /// The outcome that this routing result adds to the message's ticket: `Held` for `Taken`,
+    /// otherwise `NoSubscribers`.
     pub(crate) fn outcome(self) -> Outcome {
         if self == Self::Taken { Outcome::Held } else { Outcome::NoSubscribers }
     }
@@ -88,13 +94,14 @@ impl Tickets {
         Self { entries: slab::Slab::new(), batches: slab::Slab::new(), overflow }
     }
 
-    /// Opens a ticket with one pending count, which the caller releases after routing the message.
+    /// Opens a ticket whose count of pending destinations starts at 1, so that it cannot complete
+    /// during routing. The caller releases that count after routing the message.
     pub(crate) fn open(&mut self, owner: Owner) -> u32 {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::NoSubscribers })
     }
 
-    /// Opens a ticket for a message that is known to have a subscriber. Its initial pending count
-    /// belongs to the first destination.
+    /// Opens a ticket for a message that is known to have a subscriber. It starts with one pending
+    /// destination, so the caller must not add the first destination to it.
     pub(super) fn open_matched(&mut self, owner: Owner) -> u32 {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::Held })
     }
@@ -103,7 +110,7 @@ impl Tickets {
         u32::try_from(self.entries.insert(ticket)).expect("fewer than 2^32 tickets")
     }
 
-    /// Adds one pending destination to the ticket, if there is one.
+    /// Adds one pending destination to `ticket`. Does nothing if `ticket` is `None`.
     pub(crate) fn hold(&mut self, ticket: impl Into<Option<u32>>) {
         if let Some(ticket) = ticket.into().and_then(|it| self.entries.get_mut(it as usize)) {
             ticket.open += 1;
@@ -126,8 +133,8 @@ impl Tickets {
         Some((owner, outcome))
     }
 
-    /// Opens a batch of `len` messages. `done` gets their outcomes once each has been answered and
-    /// the batch is closed.
+    /// Starts to collect the outcomes of a batch of `len` messages. `done` gets them once every
+    /// message has its outcome and `close_batch` has been called.
     pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
         let outcomes = vec![Outcome::NoSubscribers; len];
         let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));

@@ -68,12 +68,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_500, ..ProptestConfig::default() })]
 
     #[test]
-    fn arbitrary_text_never_panics(text in any::<String>()) {
+    fn loading_arbitrary_text_as_configuration_never_panics(text in any::<String>()) {
         survives(&text);
     }
 
     #[test]
-    fn fragments_of_hocon_never_panic(text in fragments()) {
+    fn loading_random_fragments_of_hocon_never_panics(text in fragments()) {
         survives(&text);
     }
 

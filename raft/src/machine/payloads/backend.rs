@@ -1,5 +1,5 @@
-//! The file below the payload database. It hides a full disk from redb, which would refuse even
-//! reads after a failed write.
+//! The file backend of the redb database that stores retained payloads. It hides a full disk from
+//! redb, which would refuse even reads after a failed write.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,7 +15,7 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Clones share the file.
+/// The storage file of the database of retained payloads. Clones share the file.
 #[derive(Debug, Clone)]
 pub(super) struct Backend(Arc<Shared>);
 
@@ -39,7 +39,8 @@ impl Backend {
         }))
     }
 
-    /// Retries the writes that did not fit. Returns whether none is left.
+    /// Retries the writes that failed because the disk was full. Returns whether all are now
+    /// written.
     pub(super) fn flush(&self) -> io::Result<bool> {
         let mut unwritten = self.0.unwritten.write();
         while let Some((offset, data)) = unwritten.front()
@@ -50,7 +51,7 @@ impl Backend {
         Ok(unwritten.is_empty())
     }
 
-    /// Returns false if the disk is full.
+    /// Writes `data` at `offset`. Returns false if the disk is full.
     fn try_write(&self, offset: u64, data: &[u8]) -> io::Result<bool> {
         #[cfg(test)]
         if self.0.is_full.load(std::sync::atomic::Ordering::Relaxed) {
@@ -87,19 +88,21 @@ impl StorageBackend for Backend {
         Ok(())
     }
 
-    /// A file grows by a hole, which needs no disk space.
+    /// Resizes the file. This works on a full disk too, because the added range is a sparse hole.
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.unwritten.write().retain(|(offset, _)| *offset < len);
         Ok(self.0.file.set_len(len)?)
     }
 
-    /// Does nothing: no later run reads the file, and syncs would delay those of the Raft log.
+    /// Does nothing, because the file is not read after a restart, and syncing it would delay the
+    /// syncs of the Raft log.
     fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        // Once a write is queued, later ones must follow it, as they may overwrite the same bytes.
+        // If an earlier write still waits for disk space, queue this one behind it, because both
+        // may cover the same bytes.
         let is_next = self.0.unwritten.read().is_empty();
         if !is_next || !self.try_write(offset, data)? {
             self.0.unwritten.write().push_back((offset, data.to_vec()));

@@ -168,7 +168,7 @@ mod tests {
 
     /// The prefix matters because, after a restart, links find their active alarms by it.
     #[test]
-    fn only_link_and_site_alarms_have_the_link_prefix() {
+    fn only_names_of_link_and_site_alarms_start_with_the_link_prefix() {
         for kind in AlarmKind::ALL {
             let has_prefix = kind.name().starts_with("cluster_link");
             assert_eq!(has_prefix, kind.subject().is_some(), "{kind:?}");

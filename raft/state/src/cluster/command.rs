@@ -123,14 +123,14 @@ pub enum ClusterReply {
     },
     /// Another member has this name.
     NameTaken {
-        /// The member that has the name.
+        /// The ID of the member that already uses the requested node name.
         by: NodeId,
     },
     /// The node ID belongs to another data directory; remove that member first (J4).
     IdTaken,
     /// A newer incarnation of the node is already registered.
     StaleIncarnation {
-        /// The registered incarnation.
+        /// The node's newer incarnation, which the cluster has already registered.
         stored: Incarnation,
     },
     /// No such member, setting or home, or the cluster has not been created.

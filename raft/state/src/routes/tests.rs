@@ -90,7 +90,7 @@ fn invalid_filters_are_skipped_and_counted() {
 }
 
 #[test]
-fn batches_after_node_gone_are_refused_until_a_full_replace_p5() {
+fn route_changes_of_a_node_declared_gone_are_refused_until_it_resends_all_routes_p5() {
     let mut rig = Rig::new();
     rig.batch(1, 10, vec![add("a"), shared("g", "a", 2)]);
     rig.batch(2, 10, vec![add("a")]);
@@ -119,12 +119,13 @@ fn route_commands_of_an_older_incarnation_are_refused() {
 }
 
 #[test]
-fn replacement_removes_unlisted_routes_only_with_the_last_part() {
+fn full_route_set_sent_in_parts_removes_unlisted_routes_only_after_its_last_part() {
     let mut rig = Rig::new();
     rig.batch(1, 10, vec![add("keep"), add("old"), shared("g", "keep", 1), shared("g", "old", 1)]);
     assert_eq!(rig.replace(1, 11, 0, false, vec![add("keep"), add("new")]), done(1, 0, 0));
     assert_eq!((rig.nodes("keep"), rig.nodes("old")), (vec![1], vec![1]));
-    // Incremental batches are still accepted during the replacement.
+    // Ordinary batches of route changes are still accepted between the parts of the node's full
+    // route set.
     assert_eq!(rig.batch(1, 11, vec![add("live"), remove("new")]), done(1, 1, 0));
     assert_eq!(rig.replace(1, 11, 1, true, vec![shared("g", "keep", 1)]), done(0, 2, 0));
     assert_eq!((rig.nodes("keep"), rig.nodes("old")), (vec![1], vec![]));
@@ -133,7 +134,7 @@ fn replacement_removes_unlisted_routes_only_with_the_last_part() {
 }
 
 #[test]
-fn out_of_order_part_of_a_route_replacement_is_refused_unless_it_is_part_0() {
+fn out_of_order_part_of_a_full_route_set_is_refused_unless_it_is_the_first_part() {
     let mut rig = Rig::new();
     rig.replace(1, 10, 0, false, vec![add("a")]);
     let order = |expected| RouteReply::PartOutOfOrder { expected };
@@ -148,7 +149,7 @@ fn out_of_order_part_of_a_route_replacement_is_refused_unless_it_is_part_0() {
 }
 
 #[test]
-fn equal_node_sets_and_filter_strings_share_allocations() {
+fn route_table_shares_the_memory_of_equal_node_sets_and_filter_strings() {
     let mut rig = Rig::new();
     let mut changes = Changes::default();
     for filter in ["a", "b"] {
@@ -163,7 +164,7 @@ fn equal_node_sets_and_filter_strings_share_allocations() {
 }
 
 #[test]
-fn digest_returns_to_its_initial_value_after_removing_all_routes() {
+fn route_table_digest_returns_to_its_initial_value_after_removing_all_routes() {
     let mut rig = Rig::new();
     let empty = rig.0.digest();
     rig.batch(1, 10, vec![add("a"), add("b"), shared("g", "a", 2), shared("g", "a", 1)]);
