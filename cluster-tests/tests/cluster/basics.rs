@@ -115,7 +115,8 @@ fn one_client_id_is_one_session_in_the_whole_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
-fn sessions_of_a_one_node_cluster_enter_the_directory_when_a_second_node_joins() -> anyhow::Result<()> {
+fn sessions_of_a_one_node_cluster_enter_the_directory_when_a_second_node_joins()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("grows", 1)?;
     let (mut twin, mut stays) = (
         Client::simple(cluster.nodes[0].mqtt_port(), "twin")?,

@@ -131,7 +131,8 @@ fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent() -> anyhow::Resul
 /// within that time. To force this case, fail points raise both that time and the peer's
 /// acknowledgement delay to one minute.
 #[test]
-fn qos_0_message_is_not_duplicated_when_the_receiving_node_restarts_quickly() -> anyhow::Result<()> {
+fn qos_0_message_is_not_duplicated_when_the_receiving_node_restarts_quickly() -> anyhow::Result<()>
+{
     let mut options = NodeOptions::without_copies();
     let slow = "peers::patience=return(60000);peers::answer-delay=return(60000)";
     options.env.push(("FAILPOINTS".to_owned(), slow.to_owned()));

@@ -126,7 +126,8 @@ fn drops_one_connect(node: &Node) -> anyhow::Result<()> {
 }
 
 #[test]
-fn delayed_connect_from_a_closed_connection_does_not_take_over_the_newer_one() -> anyhow::Result<()> {
+fn delayed_connect_from_a_closed_connection_does_not_take_over_the_newer_one() -> anyhow::Result<()>
+{
     let cluster = Cluster::start("late", 1)?;
     let (node, connect) = (&cluster.nodes[0], Connect::new("rover").persistent());
     let (mut retry, _) = Client::connect(node.mqtt_port(), &connect)?;
@@ -137,7 +138,8 @@ fn delayed_connect_from_a_closed_connection_does_not_take_over_the_newer_one() -
 }
 
 #[test]
-fn connect_from_an_already_closed_connection_is_not_relayed_to_the_session_node() -> anyhow::Result<()> {
+fn connect_from_an_already_closed_connection_is_not_relayed_to_the_session_node()
+-> anyhow::Result<()> {
     let cluster = Cluster::start("late", 3)?;
     let other = &cluster.nodes[(cluster.leader()? + 1) % 3];
     let (owner, connect) = (&cluster.nodes[cluster.leader()?], Connect::new("rover").persistent());

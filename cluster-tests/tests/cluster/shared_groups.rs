@@ -66,7 +66,8 @@ fn round_robin_distributes_evenly_across_nodes_and_workers() -> anyhow::Result<(
 /// Under high load, round robin assigns messages to group members in batches. Whether this test
 /// reaches that load depends on the machine, and the distribution must be even either way.
 #[test]
-fn heavy_load_from_two_workers_is_spread_evenly_over_a_shared_group_without_duplicates() -> anyhow::Result<()> {
+fn heavy_load_from_two_workers_is_spread_evenly_over_a_shared_group_without_duplicates()
+-> anyhow::Result<()> {
     const EACH: usize = 30_000;
     let config = "mqtt.max_inflight = 1000\nmqtt.max_mqueue_len = 100000\n";
     let options = NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() };
@@ -234,14 +235,16 @@ fn check_redelivery(on: &[usize], persistent: bool) -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-5]
 #[test]
-fn inflight_messages_of_a_disconnected_group_member_go_to_members_on_other_workers() -> anyhow::Result<()> {
+fn inflight_messages_of_a_disconnected_group_member_go_to_members_on_other_workers()
+-> anyhow::Result<()> {
     check_redelivery(&[0, 0, 0], false)?;
     check_redelivery(&[0, 0, 0], true)
 }
 
 // [MQTT-4.8.2-5]
 #[test]
-fn inflight_messages_go_to_another_node_when_the_last_local_group_member_leaves() -> anyhow::Result<()> {
+fn inflight_messages_go_to_another_node_when_the_last_local_group_member_leaves()
+-> anyhow::Result<()> {
     check_redelivery(&[0, 1], false)?;
     check_redelivery(&[0, 1], true)
 }

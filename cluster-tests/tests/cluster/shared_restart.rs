@@ -113,7 +113,8 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
 // Regression test: a group member reconnected while its unacknowledged messages were on their way
 // to another member. Its session was journaled without them, so a crash lost them.
 #[test]
-fn messages_on_their_way_to_another_group_member_survive_a_reconnect_and_a_crash() -> anyhow::Result<()> {
+fn messages_on_their_way_to_another_group_member_survive_a_reconnect_and_a_crash()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leader = cluster.leader()?;
     let (here, there) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -31,7 +31,10 @@ fn relayed_client_survives_a_slow_download_and_times_out_when_it_stalls() -> Res
     server.publish("firmware", &firmware, 1)?;
     eventually(SETTLE, || {
         let log = home.log();
-        ensure!(log.lines().any(|it| it.contains("was silent") && it.contains("device")), "{log}");
+        ensure!(
+            log.lines().any(|it| it.contains("exceeded its keep-alive") && it.contains("device")),
+            "{log}"
+        );
         Ok(())
     })
 }

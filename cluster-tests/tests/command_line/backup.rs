@@ -111,7 +111,8 @@ fn certificate() -> anyhow::Result<(String, String)> {
 }
 
 #[test]
-fn restore_includes_acl_retained_messages_certificates_and_cluster_description() -> anyhow::Result<()> {
+fn restore_includes_acl_retained_messages_certificates_and_cluster_description()
+-> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let old = start(dir.path(), "old", "old password")?;
     let (pem, key) = certificate()?;

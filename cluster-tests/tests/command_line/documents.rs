@@ -179,7 +179,8 @@ fn commands(page: &str) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn translated_documents_contain_the_same_shell_commands_as_the_english_ones() -> anyhow::Result<()> {
+fn translated_documents_contain_the_same_shell_commands_as_the_english_ones() -> anyhow::Result<()>
+{
     for (page, translation) in
         [("README.md", "README.zh-CN.md"), ("docs/linking.md", "docs/linking.zh-CN.md")]
     {

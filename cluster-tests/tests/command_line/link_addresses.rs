@@ -36,7 +36,8 @@ fn has_single_address(link: &Value) -> bool {
 }
 
 #[test]
-fn link_created_by_cli_in_both_directions_survives_loss_of_the_first_remote_node() -> anyhow::Result<()> {
+fn link_created_by_cli_in_both_directions_survives_loss_of_the_first_remote_node()
+-> anyhow::Result<()> {
     let (east, mut west) = (setup().start("east", 1)?, setup().start("west", 3)?);
     let (_, addresses) = (announced(&east)?, announced(&west)?);
     let home = tempfile::tempdir()?;

@@ -47,7 +47,8 @@ fn chaos_suite_with_target_flag_checks_two_already_running_linked_clusters() -> 
 }
 
 #[test]
-fn chaos_suite_gives_a_one_line_error_for_an_invalid_or_unreachable_target_cluster() -> anyhow::Result<()> {
+fn chaos_suite_gives_a_one_line_error_for_an_invalid_or_unreachable_target_cluster()
+-> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     for (target, expected) in [
         ("mqtt = []", "names no node"),

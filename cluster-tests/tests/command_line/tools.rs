@@ -235,7 +235,8 @@ fn cluster_acl_rules_are_set_shown_and_removed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn cli_connects_to_a_saved_https_address_only_with_the_right_ca_certificate() -> anyhow::Result<()> {
+fn cli_connects_to_a_saved_https_address_only_with_the_right_ca_certificate() -> anyhow::Result<()>
+{
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["localhost".into()])?.self_signed(&key)?;
     let config = "dashboard { listeners { https { bind = \"127.0.0.1:0\"\n\

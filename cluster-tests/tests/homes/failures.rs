@@ -14,7 +14,8 @@ use crate::{
 };
 
 #[test]
-fn offline_session_gets_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()> {
+fn offline_session_gets_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()>
+{
     let mut cluster = Cluster::start("outlives", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..20)?;

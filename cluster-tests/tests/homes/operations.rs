@@ -51,7 +51,8 @@ fn sessions_are_copied_gradually_to_new_nodes_while_clients_stay_online() -> any
 }
 
 #[test]
-fn drain_moves_the_home_and_cancelling_moves_it_back_leaving_no_extra_sessions() -> anyhow::Result<()> {
+fn drain_moves_the_home_and_cancelling_moves_it_back_leaving_no_extra_sessions()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("drains", 3)?;
     under_load(&mut cluster, |cluster, _| {
         for node in &cluster.nodes {
@@ -142,7 +143,8 @@ fn home_copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result
 }
 
 #[test]
-fn recovering_a_cluster_from_one_node_keeps_the_session_queues_of_all_nodes() -> anyhow::Result<()> {
+fn recovering_a_cluster_from_one_node_keeps_the_session_queues_of_all_nodes() -> anyhow::Result<()>
+{
     let mut cluster = Cluster::start("last", 3)?;
     for (node, name) in cluster.nodes.iter().zip(["a", "b", "c"]) {
         offline_session(node, name)?;
@@ -157,7 +159,8 @@ fn recovering_a_cluster_from_one_node_keeps_the_session_queues_of_all_nodes() ->
 
 // With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of the last release.
 #[test]
-fn messages_queued_before_a_rolling_restart_survive_a_later_loss_of_their_node() -> anyhow::Result<()> {
+fn messages_queued_before_a_rolling_restart_survive_a_later_loss_of_their_node()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("upgrade", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;

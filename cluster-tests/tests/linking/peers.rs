@@ -207,7 +207,8 @@ fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Resul
 // SpanMQ clusters exchange a compact message format that EMQX cannot read
 // (`message::COMPACT_OFFER`), so buffered messages must be converted.
 #[test]
-fn messages_buffered_for_a_spanmq_remote_arrive_after_the_link_is_pointed_at_emqx() -> anyhow::Result<()> {
+fn messages_buffered_for_a_spanmq_remote_arrive_after_the_link_is_pointed_at_emqx()
+-> anyhow::Result<()> {
     let (us, mut eu) = linked(&Setup::default(), 1, 1, &["t/#"])?;
     let port = us.nodes[0].mqtt_port();
     let mut subscriber = Client::simple(eu.nodes[0].mqtt_port(), "sub")?;

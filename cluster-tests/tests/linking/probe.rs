@@ -17,7 +17,8 @@ fn steps(report: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn testing_link_settings_runs_all_steps_without_disturbing_the_running_link() -> anyhow::Result<()> {
+fn testing_link_settings_runs_all_steps_without_disturbing_the_running_link() -> anyhow::Result<()>
+{
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let report = probe(&a, &link_body("a", &b, &["g/#"]))?;
     assert_eq!(report["ok"], true, "{report:#}");

@@ -375,8 +375,8 @@ fn panic_in_a_critical_link_task_exits_the_node_and_links_resume_on_restart() ->
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
     for (point, end) in [
-        ("link-store::round", "the writer of the link buffers has panicked; the node ends"),
-        ("links::watch", "the thread of the links has lost its reconciler; the node ends"),
+        ("link-store::round", "the writer of the link buffers has panicked; the node exits"),
+        ("links::watch", "the thread of the links has lost its reconciler; the node exits"),
     ] {
         routes_learnt(node, "b", 1)?;
         let mut publisher = Client::simple(node.mqtt_port(), "pub")?;

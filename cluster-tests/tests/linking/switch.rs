@@ -68,7 +68,8 @@ fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals() -> anyhow::Re
 // C-15, R-7: the forwarding counters must stay consistent with each other after the link's number
 // of connections (`pool_size`) changes.
 #[test]
-fn buffered_messages_and_counters_survive_a_change_of_the_link_connection_count() -> anyhow::Result<()> {
+fn buffered_messages_and_counters_survive_a_change_of_the_link_connection_count()
+-> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;

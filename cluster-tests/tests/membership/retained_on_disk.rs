@@ -7,13 +7,15 @@ use cluster_tests::client::Client;
 use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
 use serde_json::json;
 
-use crate::{SETTLE, agree, leader_and_others};
+use crate::{SETTLE, agree, debug_state, leader_and_others};
 
 const TOPICS: usize = 1_500;
 
 fn without_cache() -> NodeOptions {
     let env = vec![("SPANMQ_RETAINER__BACKEND__CACHE_SIZE".into(), "0".into())];
-    NodeOptions { env, ..NodeOptions::default() }
+    // Frequent snapshots let the leader purge its log.
+    let flags = ["--snapshot-after", "20"].map(str::to_owned).to_vec();
+    NodeOptions { env, flags, ..NodeOptions::default() }
 }
 
 fn value(topic: usize, version: usize) -> Vec<u8> {
@@ -64,11 +66,17 @@ fn retained_payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<(
     let (leader, [other, away]) = leader_and_others(&cluster)?;
     retain_all(&cluster.nodes[leader], 1)?;
     cluster.nodes[away].kill();
+    let before = debug_state(&cluster.nodes[leader])?["applied"].as_u64();
     retain_all(&cluster.nodes[leader], 2)?;
     for index in [leader, other] {
         wait_for_disk(&cluster.nodes[index])?;
         cluster.nodes[index].rest().post("/debug/snapshot", &json!({}))?.expect(204)?;
     }
+    eventually(SETTLE, || {
+        let purged = debug_state(&cluster.nodes[leader])?["purged"].as_u64();
+        ensure!(purged > before, "purged up to {purged:?}, the dead node has {before:?}");
+        Ok(())
+    })?;
     cluster.nodes[away].start()?;
     cluster.nodes[other].kill();
     // Corrupt the payload database. The node must rebuild it when it starts.

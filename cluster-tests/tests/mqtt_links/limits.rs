@@ -87,7 +87,8 @@ fn link_sends_buffered_messages_within_the_receive_maximum_and_skips_expired_one
 }
 
 #[test]
-fn link_resumes_a_remote_session_in_which_another_client_left_qos_2_flows_unfinished() -> Result<()> {
+fn link_resumes_a_remote_session_in_which_another_client_left_qos_2_flows_unfinished() -> Result<()>
+{
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
     let (mut former, _) = Client::connect(broker.port, &Connect::new("site").persistent())?;
     former.subscribe("down/#", 2)?;

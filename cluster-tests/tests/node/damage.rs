@@ -440,7 +440,10 @@ fn journal_writer_panic_stops_the_node_without_data_loss() -> anyhow::Result<()>
     assert!(publisher.publish("q", b"met", 1).is_err(), "it cannot be stored");
     let (code, log) = node.wait_exit(Duration::from_secs(20))?;
     assert_eq!(code, Some(70), "{log}");
-    assert!(log.contains("the writer of the session journal has panicked; the node ends"), "{log}");
+    assert!(
+        log.contains("the writer of the session journal has panicked; the node exits"),
+        "{log}"
+    );
     node.start()?;
     let (mut client, present) = Client::connect(node.mqtt_port(), &keeper())?;
     assert!(present);

@@ -97,8 +97,7 @@ fn watchdog_pings_stop_while_the_node_is_paused_and_then_resume() -> anyhow::Res
 }
 
 #[test]
-fn node_waiting_for_its_cluster_sends_watchdog_pings_and_survives_sighup() -> anyhow::Result<()>
-{
+fn node_waiting_for_its_cluster_sends_watchdog_pings_and_survives_sighup() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let (manager, mut node) = managed(&dir, true, &[])?;
     node.spawn()?;

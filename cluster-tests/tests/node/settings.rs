@@ -285,7 +285,8 @@ fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyh
 }
 
 #[test]
-fn session_orphan_set_to_refuse_rejects_a_client_while_its_session_node_is_down() -> anyhow::Result<()> {
+fn session_orphan_set_to_refuse_rejects_a_client_while_its_session_node_is_down()
+-> anyhow::Result<()> {
     let config = Some("session.orphan = refuse\n".to_owned());
     let mut cluster =
         Cluster::start_with("orphan", 3, &NodeOptions { config, ..NodeOptions::without_copies() })?;

@@ -197,7 +197,8 @@ fn refused_message_in_a_batch_is_dead_lettered_and_the_rest_arrive_in_order() ->
 }
 
 #[test]
-fn messages_buffered_in_an_http_outage_follow_the_priority_and_expiry_of_their_class() -> Result<()> {
+fn messages_buffered_in_an_http_outage_follow_the_priority_and_expiry_of_their_class() -> Result<()>
+{
     let classes = json!([
         { "name": "alarms", "topics": ["up/alarm"], "priority": 9 },
         { "name": "state", "topics": ["up/state"], "priority": 7, "latest": true },
