@@ -125,8 +125,8 @@ impl Brokers {
 
 #[derive(clap::Args)]
 struct CompareArgs {
-    /// Runs only these rows: q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, ret1k, load, load1k,
-    /// hs. Add `plain` or `tls` to run only that transport.
+    /// Runs only these workloads, which docs/benchmarks.md describes: q0, q1, pp, fan, fanin, lat,
+    /// big, conn, sub, ret, ret1k, load, load1k, hs. `plain` or `tls` selects one transport.
     rows: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,

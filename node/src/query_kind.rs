@@ -9,7 +9,7 @@ use spanmq_raft::APPLICATION_KINDS;
 #[repr(u16)]
 pub(crate) enum QueryKind {
     /// Second step of a hand-over: fetches a part of a session's state from its previous owner.
-    TakeOver = APPLICATION_KINDS + 1,
+    HandOver = APPLICATION_KINDS + 1,
     /// Asks for data that only the other node has, to answer a REST API request.
     ApiQuestion = APPLICATION_KINDS + 2,
     /// Tells the leader which remote actors have sent this node a heartbeat, as JSON.
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn query_kinds_keep_their_numbers_on_the_wire() {
         let pinned = [
-            (QueryKind::TakeOver, 257),
+            (QueryKind::HandOver, 257),
             (QueryKind::ApiQuestion, 258),
             (QueryKind::Heartbeats, 259),
             (QueryKind::Freeze, 260),

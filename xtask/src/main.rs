@@ -60,7 +60,7 @@ enum Task {
     },
     /// Writes the licence notices of the dependencies, which the packages include.
     Notices {
-        /// Fails when the file on disk does not list the current dependencies.
+        /// Writes nothing, and fails if the committed notices do not list the current dependencies.
         #[arg(long)]
         check: bool,
     },

@@ -202,7 +202,7 @@ pub struct LinkEvent {
     /// What changed state: for `replication`, the name of the actor that announces routes; for
     /// `forwarding`, the number of the connection.
     pub who: String,
-    /// New state.
+    /// The state that this actor or connection has entered.
     pub state: String,
     /// Machine-readable code of the cause.
     pub reason: Option<String>,

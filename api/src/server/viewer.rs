@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn viewer_files_use_no_other_origin_inner_html_or_eval() {
+    fn api_docs_page_loads_nothing_external_and_runs_no_generated_code() {
         for name in ["/api-docs", "/api-docs/viewer.js", "/api-docs/viewer.css"] {
             let text = text(name);
             for forbidden in ["http://", "https://", "//cdn", "innerHTML", "eval(", "@import"] {

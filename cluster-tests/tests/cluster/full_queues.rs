@@ -63,7 +63,7 @@ fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<
 }
 
 #[test]
-fn kicking_an_abandoned_session_ends_it_and_its_alarm() -> anyhow::Result<()> {
+fn kicking_a_full_offline_session_deletes_it_and_clears_the_queue_alarm() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
     let cluster = Cluster::start_with("full", 1, &options(config))?;
     let node = &cluster.nodes[0];

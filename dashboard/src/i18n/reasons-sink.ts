@@ -9,7 +9,7 @@ export const SINK_REASONS = {
     zh: ["接收方未及时应答请求，消息正在等待。", "请让接收方先应答再处理耗时工作，或调大超时。"],
   },
   http_unavailable: {
-    en: ["The receiver is temporarily unavailable. Messages stay queued.", "See the log of the receiver."],
+    en: ["The receiver is temporarily unavailable. Messages stay queued.", "Check the receiver's log."],
     zh: ["接收方暂时无法接收消息，消息正在等待。", "请查看接收方的日志。对于永远不会接收的消息，它应返回 400 或 422，而不是 500。"],
   },
   http_denied: {
@@ -45,7 +45,7 @@ export const SINK_REASONS = {
     zh: ["有消息对 Kafka 来说过大，未能送达。", "请调大 Kafka 主题的 max.message.bytes 和连接的最大记录大小；设置死信主题可保留这类消息。"],
   },
   message_refused: {
-    en: ["The receiver has refused a message, which is not sent again.", "See the log of the receiver, and set a dead letter topic."],
+    en: ["The receiver has refused a message, which is not sent again.", "Check the receiver's log, and set a dead letter topic."],
     zh: ["接收方拒绝了一条消息，该消息不会重发。", "请查看接收方的日志；设置死信主题可保留这类消息。"],
   },
   message_unsendable: {

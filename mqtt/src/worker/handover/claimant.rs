@@ -118,8 +118,7 @@ pub(crate) async fn take_from_node(
     let _ = stored.await;
     match install(shared, client_id, claimed, handover).await {
         Install::Done => Ok(()),
-        // Refuse the client but keep its session, because Raft may still have recorded this node as
-        // the owner. Later directory events show whether it did.
+        // Refuse the client but keep its session: Raft may still have made this node its owner.
         Install::Unknown => Err(ReasonCode::SERVER_UNAVAILABLE),
         Install::Stale => {
             worker.borrow_mut().drop_copy(key);

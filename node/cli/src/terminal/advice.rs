@@ -11,8 +11,8 @@ pub(crate) fn command(words: &[&str]) -> String {
 }
 
 /// Returns the command that fixes the problem `code` of the link `name`, if a single command can.
-/// Upper-case words in the command are placeholders for the user. `advice` is the problem's help
-/// text, from whose trailing JSON the missing setting is read.
+/// Upper-case words in the command are placeholders for the user. `advice` is the server's help
+/// text. If it ends with a setting to add, as JSON, the command adds that setting.
 pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<String>> {
     let edit = |flags: &[&str]| {
         let words = [&["link", "edit", name], flags].concat();

@@ -101,7 +101,7 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let kind = QueryKind::TakeOver;
+        let kind = QueryKind::HandOver;
         let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
@@ -205,7 +205,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, transfers) = (broker.clone(), PartialTransfers::default());
-    peers.on_query(QueryKind::TakeOver, move |_, body| {
+    peers.on_query(QueryKind::HandOver, move |_, body| {
         let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
