@@ -42,7 +42,8 @@ fn node_restarted_with_long_filters_accepts_new_subscriptions() -> anyhow::Resul
 }
 
 #[test]
-fn others_are_still_served_after_a_client_with_very_long_filters_disconnects() -> anyhow::Result<()> {
+fn others_are_still_served_after_a_client_with_very_long_filters_disconnects() -> anyhow::Result<()>
+{
     let cluster = Cluster::start("long", 2)?;
     let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
     let mut stays = Client::simple(here.mqtt_port(), "stays")?;

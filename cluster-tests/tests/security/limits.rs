@@ -397,7 +397,7 @@ fn subscriber_that_never_reads_uses_bounded_memory_and_is_disconnected() -> anyh
 #[test]
 fn publishes_and_new_connections_are_refused_above_the_memory_watermark() -> anyhow::Result<()> {
     let options = NodeOptions {
-        config: Some("limits.memory_bytes = 256MB\nlimits.memory_high_percent = 75\n".to_owned()),
+        config: Some("limits.memory_bytes = 256MB\nlimits.memory_high_percent = 75\nretainer.backend.cache_size = 1GB\n".to_owned()),
         ..NodeOptions::default()
     };
     let cluster = Cluster::start_with("memory-mark", 1, &options)?;

@@ -198,7 +198,7 @@ fn emqx_http_and_kafka_actions_are_imported_as_links() -> Result<()> {
     for line in [
         "`rule_engine.rules.hot`: not converted",
         "`rule_engine.rules.online`: its actions other than",
-        "`actions.http.field`: not converted: http.body: There is no ${payload.temp}",
+        "`actions.http.field`: not converted: http.body: There is no placeholder ${payload.temp}",
         "keys change partition",
         "`connectors`",
     ] {

@@ -64,7 +64,8 @@ fn ban_api_matches_emqx_and_bans_survive_a_crash_until_they_expire() -> Result<(
     post(json!({ "as": "peerhost", "who": "10.0.0.1:1883" }))?
         .expect_text(400, "without a port")?;
     post(json!({ "as": "clientid_re", "who": "(" }))?.expect_text(400, "regular expression")?;
-    post(json!({ "as": "clientid", "who": "x", "until": 5 }))?.expect_text(400, "has passed")?;
+    post(json!({ "as": "clientid", "who": "x", "until": 5 }))?
+        .expect_text(400, "is in the past")?;
     post(json!({ "as": "clientid", "who": "x", "until": 4_102_444_800_000_u64 }))?
         .expect_text(400, "seconds since")?;
     post(json!({ "as": "username", "who": "bob", "until": "infinity" }))?.expect(200)?;
