@@ -102,7 +102,7 @@ struct Brokers {
 }
 
 impl Brokers {
-    /// The recipes of all selected brokers, SpanMQ first.
+    /// How to configure and start each selected broker, SpanMQ first.
     fn recipes(&self) -> anyhow::Result<Vec<Recipe>> {
         anyhow::ensure!(
             std::path::Path::new(&self.spanmq).is_file(),
@@ -125,8 +125,8 @@ impl Brokers {
 
 #[derive(clap::Args)]
 struct CompareArgs {
-    /// Runs only these rows: q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, ret1k, load, load1k,
-    /// hs. Add `plain` or `tls` to run only that transport.
+    /// Runs only these workloads, which docs/benchmarks.md describes: q0, q1, pp, fan, fanin, lat,
+    /// big, conn, sub, ret, ret1k, load, load1k, hs. `plain` or `tls` selects one transport.
     rows: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,

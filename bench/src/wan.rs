@@ -18,8 +18,8 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 
-/// The minimum queue of a rate-limited line: 16 full packets. Otherwise it queues two round trips
-/// of data.
+/// Minimum queue size of a rate-limited line: 16 full packets. The queue holds two round trips of
+/// data if that is more.
 const QUEUE_BYTES_MIN: u32 = 24_000;
 const NEAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 1));
 const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 2));
@@ -115,7 +115,8 @@ impl Wan {
         Ok(Self { near: NEAR, far: FAR, _processes: processes, _dir: dir })
     }
 
-    /// Sets the packet loss towards the near side. `Some(1)` silently drops every packet.
+    /// Sets the packet loss towards the "near" network namespace to one in `loss_one_in` packets.
+    /// `Some(1)` silently drops every packet.
     pub(crate) fn set_loss(loss_one_in: Option<u32>) -> anyhow::Result<()> {
         filter("near0", loss_one_in)
     }

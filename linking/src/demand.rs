@@ -15,13 +15,13 @@ use spanmq_topic::{Subscription, TopicFilter, union};
 use crate::context::LinkContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Maximum interval between two items of the `follow` stream.
+/// Maximum time that the `follow` stream stays silent while the replicated state is unchanged.
 const IDLE: Duration = Duration::from_millis(250);
 /// The pause after a state scan is this multiple of the scan's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
 
-/// The filters needed even without a local subscriber: for `retained = sync`, and for transit to
-/// other remotes.
+/// The filters that the link requests from its remote even without a local subscriber: to copy
+/// retained messages (`retained = sync`), or to pass messages on to other remotes.
 pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
     let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
     if link.syncs_retained {
@@ -35,7 +35,8 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
     }
     let mut demand = TransitDemand::new(local_cluster, &link.name);
     for other in state.links().list().filter(|other| link.transit && other.enable) {
-        // The registry may lag behind this state.
+        // Reuse the link's already parsed configuration if it has the replicated revision;
+        // otherwise parse the replicated one.
         let known = context.common.registry.get(&other.name).map(|it| it.entry.read().clone());
         let config =
             known.filter(|it| it.revision == other.revision).map(|it| it.config).or_else(|| {
@@ -76,7 +77,8 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
             .for_each(|it| want(it.filter()));
     }
     let wanted: Vec<_> = wanted.into_iter().collect();
-    // Keep narrow filters, since the remote may refuse a wide one, unless there are too many.
+    // Merge overlapping filters into wider ones only if there are many, because the remote may
+    // refuse a wider filter.
     if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct RecentLatency {
 pub struct RecentView {
     /// p50, p95, p99 in microseconds; zeros without messages.
     pub quantiles_us: [u64; 3],
-    /// Messages that were measured.
+    /// The number of messages whose latency was measured in the period.
     pub count: u64,
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn view_shows_only_latencies_of_the_last_finished_period() {
+    fn recent_latency_summary_covers_only_the_last_finished_sampling_period() {
         let mut recent = RecentLatency::default();
         (0..99).for_each(|_| recent.record(1_000));
         recent.record(u64::MAX);

@@ -3,13 +3,14 @@
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 use spanmq_link_protocol::mqtt::{Offer, Receipt};
 
-/// Offers a node's next messages to the actor. The result is `None` unless this node is the runner.
+/// Passes a batch of one node's buffered messages to the actor that holds the link's connection.
+/// The reply is `None` if that connection is on another node.
 #[derive(Message)]
 #[rtype(result = "Option<Receipt>")]
 pub(crate) struct Exchange(pub(crate) Offer);
 
-/// Asks, for each local filter, whether its SUBACK may be sent: the link has subscribed at the
-/// remote, or cannot do so.
+/// Asks, for each filter that a local client subscribes to, whether the client may get its SUBACK.
+/// It may once the link has subscribed to the filter at the remote, or is unable to.
 #[derive(Message)]
 #[rtype(result = "Vec<bool>")]
 pub(crate) struct Confirm(pub(crate) Vec<String>);
@@ -28,7 +29,8 @@ impl MqttHandle {
         Self { exchange: actor.clone().recipient(), confirm: actor.clone().recipient() }
     }
 
-    /// Sends an [`Exchange`]. Returns `None` if the actor has stopped or is not the runner.
+    /// Sends an [`Exchange`]. Returns `None` if the actor has stopped or another node runs the
+    /// link.
     pub(crate) async fn exchange(&self, offer: Offer) -> Option<Receipt> {
         self.exchange.send(Exchange(offer)).await.ok().flatten()
     }

@@ -29,7 +29,8 @@ const LISTENER: &str = "web-ui";
 /// An event received by a tap, an in-process subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tapped<'a> {
-    /// The result of the SUBSCRIBE; true once the whole cluster routes messages to the tap.
+    /// The result of the SUBSCRIBE: true if the whole cluster now routes messages to the tap, false
+    /// if the subscription was refused.
     Subscribed(bool),
     /// A message that matches the tap's filter.
     Message {
@@ -46,14 +47,15 @@ pub enum Tapped<'a> {
 /// ends.
 pub type Sink = Box<dyn FnMut(Tapped<'_>) + Send>;
 
-/// The subscription ends when this is dropped.
+/// A handle to an in-process subscription, which ends when the handle is dropped.
 #[derive(Debug)]
 pub struct Tap {
     _open: oneshot::Sender<()>,
 }
 
 impl BrokerHandle {
-    /// Subscribes to `filter` as a superuser, listed under `username` and `peer`.
+    /// Subscribes to `filter` as a superuser. The client list shows the subscriber with the name
+    /// `username` and the address `peer`.
     #[must_use]
     pub fn tap(&self, filter: &TopicFilter, username: &str, peer: SocketAddr, sink: Sink) -> Tap {
         let (open, closed) = oneshot::channel();

@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const CLEAR_AFTER: Duration = Duration::from_secs(60);
 /// Maximum number of characters of a client ID in an alarm.
 const NAME_CHARS_MAX: usize = 64;
-/// Minimum interval between updates of the names listed in an active alarm.
+/// Minimum interval between updates of the details, such as client IDs, in an active alarm's text.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One limit whose hits raise an alarm.
@@ -152,7 +152,7 @@ struct Watch {
     hits: u64,
     last: Option<Instant>,
     is_active: bool,
-    /// The names listed in the alarm, and when they were last updated.
+    /// The details, such as client IDs, in the alarm's text, and when they were last updated.
     reported: Option<(String, Instant)>,
 }
 
@@ -236,7 +236,7 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
             };
             let Some(change) = change else { continue };
             let command = command(limit, &change, &full, &names, raft.id());
-            // Without a quorum the proposal fails, and the next check retries.
+            // Change `is_active` only if Raft commits the alarm; else the next check retries.
             if raft.propose(vec![Command::Alarm(command)]).await.is_ok() {
                 watch.is_active = change != Change::End;
                 match change {
@@ -306,13 +306,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alarm_is_raised_at_first_hit_and_cleared_a_minute_after_the_last() {
+    fn alarm_is_raised_when_a_limit_is_hit_and_cleared_a_minute_after_the_last_hit() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut watch = Watch::default();
         assert_eq!(watch.check(at(0), 0), None);
         assert_eq!(watch.check(at(1), 3), Some(Change::Raise));
-        // The alarm was not committed, so it is raised again.
+        // `is_active` is still false, as after a failed Raft proposal, so the raise is repeated.
         assert_eq!(watch.check(at(2), 3), Some(Change::Raise));
         watch.is_active = true;
         assert_eq!(watch.check(at(50), 4), None);

@@ -70,8 +70,10 @@ impl Disk {
         }
     }
 
+    /// Checks, for the readiness probe, that the disk is not full.
+    ///
     /// # Errors
-    /// The reason for the readiness probe, if the disk is full.
+    /// The reason that the probe reports, if the disk is full.
     pub(crate) fn ready(&self) -> Result<(), String> {
         self.0.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
     }
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_file_is_written_only_once() {
+    fn file_that_reserves_disk_space_is_not_rewritten_if_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
         keep_reserve(dir.path());
         let reserve = dir.path().join(RESERVE_FILE);

@@ -17,8 +17,8 @@ const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
 
-/// Passes the replicated link list to `linking` whenever it changes. After the first list, messages
-/// that clients have published in the meantime go into the link buffers.
+/// Passes the replicated link list to `linking` whenever it changes. Once the first list is
+/// applied, the messages that were held back during startup go into the link buffers.
 pub(crate) fn follow_links(
     raft: &RaftNode,
     linking: &Arc<Linking>,
@@ -42,7 +42,8 @@ pub(crate) fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
     let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
     loop {
-        // Missed events are harmless: a link retries after its backoff anyway.
+        // Ignore missed events: they only make a link reconnect early, and it retries after its
+        // backoff anyway.
         let StateNotification::Events(events) = events.next().await else { continue };
         for event in events {
             if let Event::Remote { peer } = event {
@@ -67,8 +68,8 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
         };
         if let Some((entries, version)) = found {
             if entries.iter().any(|entry| entry.config.mqtt.is_some()) {
-                // An MQTT link reads routes from the replicated state; a cluster link asks the
-                // broker.
+                // Require all of this cluster's routes to be in the replicated state, because MQTT
+                // links read them there. Cluster links get them from the broker.
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);
@@ -97,7 +98,8 @@ pub(crate) fn report_heartbeats(
     actor_ttl: Duration,
     supervisor: &Supervisor,
 ) {
-    // At least two reports must fit between a heartbeat and the expiry of the actor's TTL.
+    // Shorten the period for a short TTL, so that at least two reports reach the leader before a
+    // remote actor would expire.
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
     raft.peers().on_query(QueryKind::Heartbeats, move |_, body| {
@@ -126,7 +128,7 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
             let kind = QueryKind::Heartbeats;
-            // The next report makes up for a lost one.
+            // Ignore a failure: the next heartbeat report arrives before the actors expire.
             let _ = raft.peers().query(leader, kind, body, HEARTBEATS_PERIOD).await;
         }
     }

@@ -28,7 +28,7 @@ const RELOADABLE: &[&str] = &[
     "api_key",
     LOG_LEVEL,
 ];
-/// This key is below a reloadable key, but is read only at startup.
+/// A key that needs a restart, although its parent key is reloadable.
 const DENY_ACTION: &str = "authorization.deny_action";
 const LOG_LEVEL: &str = "log.console.level";
 
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_deny_action_is_reported_as_needing_a_restart() {
+    fn changed_authorization_deny_action_is_reported_as_needing_a_restart() {
         let now = effective("authorization { deny_action = disconnect, no_match = allow }");
         assert_eq!(changed(&effective(""), &now), [DENY_ACTION]);
     }

@@ -8,7 +8,8 @@ pub enum FatalCause {
     /// An invariant is broken: the log cannot be read back, or the state machine cannot continue.
     #[display("FATAL-INVARIANT {_0}")]
     Invariant(String),
-    /// A write or sync failed, and a retry could falsely report success.
+    /// A disk write or sync failed. It is not retried, because a retry could falsely report
+    /// success.
     #[display("FATAL-DISK {_0}")]
     Disk(String),
 }
@@ -24,7 +25,7 @@ impl FatalHook {
         Self(Arc::new(hook))
     }
 
-    /// Logs the cause and calls the hook.
+    /// Logs the cause and calls the hook that terminates the node.
     pub(crate) fn stop(&self, cause: &FatalCause) {
         tracing::error!(%cause, "the node stops");
         // Also print to stderr: the log may go elsewhere, and operators and the chaos suite read

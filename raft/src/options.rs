@@ -10,7 +10,7 @@ use crate::fatal::FatalHook;
 
 /// Default lease duration. This is how long the other nodes wait for an unresponsive lease holder.
 pub const LEASE: Duration = Duration::from_secs(3);
-/// How long a member may lag before its lease is no longer renewed.
+/// Default for how long a member may lag in applying the log before its lease is not renewed.
 pub const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How a node with an empty data directory gets a cluster. If the directory already belongs to a
@@ -56,7 +56,8 @@ pub struct Announcement {
     pub mqtt_addrs: Vec<String>,
     /// The software version, for display only.
     pub version: String,
-    /// The highest feature level this build can apply.
+    /// The highest feature level that this build supports. The level determines which Raft commands
+    /// and peer requests a node understands.
     pub features: u32,
 }
 
@@ -80,8 +81,9 @@ pub struct BatchLimits {
     pub bytes: usize,
     /// Maximum encoded size of a single proposal. Default: 8 MiB.
     pub proposal_bytes: usize,
-    /// Minimum interval between batches while one is in flight, unless the next batch is full. The
-    /// leader keeps the same interval between entries. Default: 5 ms.
+    /// Minimum interval between batches of proposals while one is in flight, unless the next batch
+    /// is full. The leader also leaves this interval between the log entries it appends. Default: 5
+    /// ms.
     pub gather: Duration,
     /// Maximum number of batches in flight. Default: 8.
     pub in_flight: usize,
@@ -110,13 +112,13 @@ impl Default for BatchLimits {
 pub struct RaftOptions {
     /// The node's data directory; Raft's files are in its folder `raft`.
     pub data_dir: PathBuf,
-    /// `NAME@HOST`.
+    /// The node's name, as `NAME@HOST`.
     pub node_name: String,
-    /// `cluster.name`.
+    /// The cluster's name, from the setting `cluster.name`.
     pub cluster_name: String,
     /// Where the cluster port listens; port 0 = any free one.
     pub listen: SocketAddr,
-    /// `host:port` given to other members; `None` = the address in use.
+    /// The `host:port` at which other members dial this node; `None`: the port's own address.
     pub advertise: Option<String>,
     pub start_mode: StartMode,
     pub security: PortSecurity,
@@ -138,7 +140,7 @@ pub struct RaftOptions {
     pub voters_max: usize,
     /// Length of a lease (docs/guarantees.md). Default: 3 s.
     pub lease: Duration,
-    /// How long a member may lag before its lease is no longer renewed. Default: 1 s.
+    /// How long a member may lag in applying the log before its lease is not renewed. Default: 1 s.
     pub lag_max: Duration,
     /// How long after a member's lease expires its routes are removed. Default: 2 s.
     pub gone_after: Duration,
@@ -216,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timing_options_yield_a_valid_config_within_the_election_limit() {
+    fn openraft_config_is_valid_and_starts_elections_within_the_configured_time() {
         for (heartbeat, election) in
             [(150, 1_000), (10, 30), (10_000, 60_000), (100, 600), (500, 600)]
         {

@@ -23,7 +23,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-topic", 0),
     ("spanmq-reason-code", 0),
     ("spanmq-compress", 0),
-    // In the lowest layer, so that it cannot share a codec, and its bugs, with the broker.
+    // The test client is in the lowest layer, so that it cannot share codec bugs with the broker.
     ("spanmq-test-client", 0),
     ("spanmq-queue", 1),
     ("spanmq-session", 2),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_dependency_on_a_higher_folder_is_rejected() {
+    fn folder_check_rejects_only_dependencies_on_crates_in_a_higher_layer_folder() {
         let at = |folder: &str, name: &str, uses: &[&str]| {
             let uses: Vec<_> = uses.iter().map(|name| json!({ "name": name })).collect();
             let metadata = json!({

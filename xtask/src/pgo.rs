@@ -9,14 +9,15 @@ use anyhow::{Context, ensure};
 
 use crate::tools::{self, output};
 
-/// Training kills its nodes, so the counters live in a mapped file (`%c`) instead of being written at
-/// exit. Processes share eight such files.
+/// File name pattern of the raw profiles. Training kills its nodes, so the counters live in a
+/// mapped file (`%c`) instead of being written at exit. Processes share eight such files.
 const RAW_FILE: &str = "%8m%c.profraw";
 /// The LLVM options that memory-mapped counters need: relocatable counters, and no value profiling.
 const MAPPED_COUNTERS: &str = "-Cllvm-args=-runtime-counter-relocation";
 const NO_VALUES: &str = "-Cllvm-args=-disable-vp";
-/// Code counts as hot if it is among the blocks that make up 99.9 % of all counts. With the default
-/// of 99 %, bulk message handling would crowd out code that runs once per wake-up or Raft entry.
+/// Makes LLVM treat as hot the most executed blocks that together make up 99.9 % of all executions.
+/// With the default of 99 %, bulk message handling would crowd out code that runs once per thread
+/// wake-up or Raft entry.
 const HOT: &str = "-Cllvm-args=-profile-summary-cutoff-hot=999000";
 
 pub(crate) struct Pgo {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn profile_survives_a_kill_and_untrained_code_is_not_cold() -> anyhow::Result<()> {
+    fn killed_training_run_marks_trained_code_hot_and_no_other_code_cold() -> anyhow::Result<()> {
         let folder = tempfile::Builder::new().prefix("with space").tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         let training = |binary: &Path| {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_or_empty_training_fails_the_build() -> anyhow::Result<()> {
+    fn pgo_build_fails_if_the_training_run_fails_or_writes_no_profile() -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let Some(pgo) = pgo(folder.path()) else { return Ok(()) };
         for (program, complaint) in [("false", "failed"), ("true", "has not run the binary")] {

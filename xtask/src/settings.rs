@@ -8,7 +8,7 @@ use anyhow::bail;
 use syn::visit::Visit;
 
 const MODEL: &str = "node/config/src/model/";
-/// The source folders, one of which must read each setting.
+/// The source folders that are searched for uses of each configuration setting.
 const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 /// Keys that are exempt from the check. They group other settings, allow only one value, or are
 /// used within the configuration crate, such as a name that is only validated or a switch that the
@@ -16,6 +16,8 @@ const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 const EXEMPT: [&str; 7] =
     ["algorithm", "insecure", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
 
+/// Checks that the node's source reads every configuration setting.
+///
 /// # Errors
 /// When the node never reads some settings. The error lists them.
 pub(crate) fn check(root: &Path, files: &[String]) -> anyhow::Result<()> {
@@ -76,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_accesses_count_but_methods_and_strings_do_not() {
+    fn checker_counts_field_accesses_as_uses_but_not_method_calls_or_strings() {
         let text = "fn f(c: C) { c.a.b(\"d\"); let C { e, .. } = c; }";
         let names = ["a", "e"].map(str::to_owned);
         assert_eq!(accessed(text).expect("the text is valid"), HashSet::from(names));
     }
 
     #[test]
-    fn only_setting_declarations_are_parsed() {
+    fn checker_parses_setting_declarations_but_not_enum_variants_or_comments() {
         let line = "        \"max_clientid_len\" => max_clientid_len_bytes: u32 = 65_535,";
         let found = Some(("max_clientid_len".to_owned(), "max_clientid_len_bytes".to_owned()));
         assert_eq!(setting(line), found);

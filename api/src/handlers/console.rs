@@ -163,7 +163,7 @@ fn sink(answer: mpsc::Sender<bool>, events: mpsc::Sender<String>, skipped: Arc<A
     let rate = RateLimiter::direct(Quota::per_second(MESSAGES_PER_SECOND));
     Box::new(move |tapped| match tapped {
         Tapped::Subscribed(granted) => {
-            // The request may already have timed out.
+            // Ignore a send error: the HTTP request may have timed out and stopped waiting.
             let _ = answer.try_send(granted);
         }
         Tapped::Message { topic, payload, retained } => {
@@ -194,8 +194,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// The next event, or `None` once the stream's lifetime is over or the login or session has
-    /// ended.
+    /// The next event for the browser, or `None` once the subscription's lifetime is over, or the
+    /// user's login or the MQTT session has ended.
     async fn next(&mut self) -> Option<String> {
         if let Some(left) = self.due.checked_duration_since(Instant::now())
             && let Ok(event) = timeout(left, self.events.recv()).await

@@ -96,8 +96,8 @@ async fn issue(
     }
     commands.push(record.put());
     let stored = apply(&shared, commands).await;
-    // Without a majority the token's record cannot be stored. The token is still valid, unless all
-    // tokens were revoked at some point; only then is the failure reported.
+    // Storing the token's record fails without a majority. A token without a record is still valid
+    // unless "revoke all" was ever used, so report the failure only in that case.
     if shared.node.get(|state| TokenRecord::is_void(state, record.serial)) {
         stored?;
     }
@@ -173,8 +173,8 @@ async fn replace(
     shared: web::Data<Shared>,
     Body(request): Body<ReplaceSecret>,
 ) -> ApiResult<HttpResponse> {
-    // Only a cluster with its own CA has join tokens and a secret, so this fails for other
-    // clusters.
+    // Call `join_token` only as a check. It fails unless the cluster has its own CA, and only such
+    // a cluster has a secret to replace.
     shared.node.join_token(None).map_err(conflict)?;
     let secret = shared.node.cluster_secret(request.secret.as_ref().map(|it| it.reveal()));
     let secret = secret.map_err(|why| ApiError::bad_request(format!("secret: {why}")))?;
@@ -187,8 +187,8 @@ async fn replace(
             "The secret is being replaced already; start or remove the members that it waits for",
         ));
     }
-    // Ignore a failure: the caller needs the new secret anyway, and the old tokens become invalid
-    // with the old CA.
+    // Ignore a failure to revoke the join tokens: the caller must still get the new secret, and the
+    // tokens become invalid anyway when the CA of the old secret is retired.
     let _ = shared.node.propose(TokenRecord::revoke_all(&state)).await;
     let answer = SecretState { secret: Some(secret), ..secret_state(&shared) };
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(answer))

@@ -60,7 +60,8 @@ async fn stats(
     query: web::Query<AggregateQuery>,
 ) -> ApiResult<HttpResponse> {
     let mut rows = rows(&shared, is_gauge).await;
-    // The replicated values are the same on every node, so add them once instead of summing them.
+    // Take the gauges of the replicated state from this node only, instead of summing them over all
+    // nodes, because every node has the same values.
     let replicated = replicated(&*shared.node);
     if query.aggregate == Some(true) {
         let mut sum = sum(rows);
@@ -107,7 +108,8 @@ fn sum(rows: Vec<NodeNumbers>) -> NodeNumbers {
     sum
 }
 
-/// Sizes of this node's copy of the replicated state.
+/// Gauges for the size of this node's replicated state: routes, sessions, retained messages and so
+/// on.
 pub(crate) fn replicated(node: &dyn Node) -> Numbers {
     let withheld = node.broker().withheld_route_count() as u64;
     node.get(|state| {

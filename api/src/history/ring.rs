@@ -12,7 +12,7 @@ use spanmq_api_model::HistoryView;
 /// are omitted and show a gap.
 const LINKS_MAX: usize = 64;
 
-/// The name of a series, and how the values of two nodes combine.
+/// The name of a metric, and the function that combines its values from two nodes.
 type Column = (&'static str, fn(f32, f32) -> f32);
 const SUM: fn(f32, f32) -> f32 = |a, b| a + b;
 pub(crate) const TOTALS: [Column; 4] =
@@ -31,8 +31,8 @@ pub(crate) const OF_LINK: [Column; 7] = [
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reading {
     pub(crate) unix_ms: u64,
-    /// Rates are computed from this monotonic time, so that changes of the wall clock do not affect
-    /// them.
+    /// Monotonic time of the reading. Rates are computed from it, so that changes of the wall clock
+    /// do not affect them.
     pub(crate) uptime: Duration,
     pub(crate) published: u64,
     pub(crate) clients: usize,
@@ -46,8 +46,8 @@ pub(crate) struct LinkReading {
     pub(crate) buffered: u64,
     pub(crate) lag_ms: u64,
     pub(crate) latency_us: Option<[u64; 3]>,
-    /// Additional series by name. Names that end in `_per_s` hold counters, which are converted to
-    /// rates.
+    /// The metrics of the link and its traffic classes that have no field of their own, by name.
+    /// Names that end in `_per_s` hold counters, which are converted to rates.
     pub(crate) named: BTreeMap<Arc<str>, u64>,
 }
 
@@ -58,7 +58,8 @@ struct LinkSample {
     buffered: f32,
     lag_ms: f32,
     latency_us: Option<[f32; 3]>,
-    /// Additional series by name, omitting zero values.
+    /// The metrics of the link and its traffic classes that have no field of their own, by name.
+    /// Zeros are omitted.
     named: Box<[(Arc<str>, f32)]>,
 }
 
@@ -125,13 +126,14 @@ impl Sample {
     }
 }
 
-/// One node's history, as sent to the requesting node. A row omits trailing values that were not
-/// measured.
+/// One node's metrics history, as sent to the node that answers the REST request. A row is a time
+/// and the values at that time; it omits trailing values that were not measured.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Points {
     now_ms: u64,
     rows: Vec<(u64, Vec<f32>)>,
-    /// Times and values of additional series. A missing time means zero.
+    /// The (time, value) points of further link and traffic class metrics, by series name. The
+    /// value is zero at times that are not listed.
     #[serde(default)]
     named: BTreeMap<String, Vec<(u64, f32)>>,
 }
@@ -250,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn counter_reset_or_clock_step_back_causes_no_spike() {
+    fn counter_reset_or_clock_step_back_causes_no_spike_in_the_rates() {
         let rows = ring([(1, 0), (2, 500), (3, 4), (9, 8), (4, 12)]).points(0, Some("eu")).rows;
         let sent: Vec<_> = rows.iter().map(|(at, values)| (*at, values[0])).collect();
         assert_eq!(sent, [(2_000, 500.0), (3_000, 4.0), (4_000, 4.0)]);
     }
 
     #[test]
-    fn merge_aligns_skewed_clocks_and_omits_partly_sampled_steps() {
+    fn merge_with_skewed_clocks_returns_only_times_that_all_nodes_have_sampled() {
         let here = ring([(1, 0), (2, 5), (3, 10), (4, 15)]).points(4_000, Some("eu"));
         let ahead = ring([(61, 0), (62, 1), (63, 2)]).points(64_000, Some("eu"));
         let view = merge([here, ahead].into_iter(), &OF_LINK, 4_000, 1_000, 10_000);
@@ -269,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn links_over_the_limit_show_a_gap_but_count_in_the_total() {
+    fn sample_of_too_many_links_omits_the_least_busy_but_counts_them_in_the_total() {
         let link =
             |sent: u64| (sent.to_string().into(), LinkReading { sent, ..LinkReading::default() });
         let (uptime, links) = (Duration::from_secs(1), (1..=100).map(link).collect());

@@ -23,10 +23,11 @@ pub(crate) struct ClientFilter {
     pub(crate) connected: Option<bool>,
     pub(crate) after: Option<String>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this field and the following ones.
+    /// `true` selects only the connections of links, `false` only other clients. Nodes of version
+    /// 0.1.0 ignore this and all later fields.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
-    /// Version 0.2.0 ignores this field and the following ones.
+    /// The counter to rank clients by. 0.2.0 nodes ignore this and all later fields.
     pub(crate) sort: Option<ClientSort>,
     pub(crate) more: Option<MoreConditions>,
 }
@@ -35,7 +36,7 @@ pub(crate) struct ClientFilter {
 /// results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoreConditions {
-    /// An empty list matches any client.
+    /// The client IDs to match. An empty list matches any client.
     pub(crate) client_ids: Vec<String>,
     pub(crate) usernames: Vec<String>,
     pub(crate) address: Option<IpAddr>,
@@ -63,7 +64,7 @@ impl MoreConditions {
     }
 }
 
-/// Batch size for scanning rows when only a few may match.
+/// Number of rows fetched at a time when a filter may match only a few of them.
 const SCAN_BATCH: usize = 10_000;
 
 /// Selects subscriptions of a node: at most `limit` whose client ID and filter sort after `after`.
@@ -74,9 +75,10 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) matches: Option<String>,
     pub(crate) after: Option<(String, String)>,
     pub(crate) limit: usize,
-    /// Version 0.1.0 ignores this field.
+    /// `true` selects only the subscriptions of links, `false` only those of other clients. Nodes
+    /// of version 0.1.0 ignore this field.
     pub(crate) links: Option<bool>,
-    /// Version 0.2.0 ignores this field and the following ones.
+    /// Only subscriptions with this QoS. 0.2.0 nodes ignore this and all later fields.
     pub(crate) qos: Option<u8>,
     pub(crate) group: Option<String>,
 }

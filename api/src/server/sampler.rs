@@ -28,14 +28,14 @@ pub(crate) async fn record(node: Weak<dyn Node>) {
             history.coarse.lock().note(&reading);
             names
         });
-        // A failed sample only leaves a gap in the charts.
+        // Continue if sampling panicked, because that only leaves a gap in the charts.
         names = sampled.await.unwrap_or_default();
         tokio::time::sleep(Duration::from_millis(FINE_STEP_MS - now_ms() % FINE_STEP_MS)).await;
     }
 }
 
-/// The additional series of a link and its traffic classes. `names` interns the series names, so
-/// that all samples share them.
+/// The metrics of a link and its traffic classes that have no fixed column in the history, by
+/// series name. `names` interns the series names, so that all samples share them.
 fn named(link: &LinkMetrics, names: &mut HashSet<Arc<str>>) -> BTreeMap<Arc<str>, u64> {
     let of_link = [
         ("line_bytes_per_s", link.line.sent),

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn page_uses_only_embedded_files_and_no_inline_code() {
+    fn api_docs_page_uses_only_embedded_files_and_no_inline_code() {
         let page = text("/api-docs");
         assert_eq!(page, text("/api-docs/"));
         let referred: Vec<&str> = ["href=\"", "src=\""]
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn viewer_files_use_no_other_origin_inner_html_or_eval() {
+    fn api_docs_page_loads_nothing_external_and_runs_no_generated_code() {
         for name in ["/api-docs", "/api-docs/viewer.js", "/api-docs/viewer.css"] {
             let text = text(name);
             for forbidden in ["http://", "https://", "//cdn", "innerHTML", "eval(", "@import"] {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_outside_the_viewer_are_not_matched() {
+    fn paths_outside_api_docs_return_no_viewer_file() {
         for path in ["/", "/api-docs-of-others", "/api-docs/nothing", "/cluster-linking"] {
             assert!(file(path).is_none(), "{path}");
         }

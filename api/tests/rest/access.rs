@@ -150,8 +150,8 @@ fn failed_logins_are_throttled_a2() {
     // An unknown user is throttled too, so that the response does not reveal which users exist.
     for name in ["admin", "nobody"] {
         assert_eq!(wrong(name).status, 401);
-        // Each failure doubles the lockout, so it soon exceeds the response time of even a slow
-        // machine.
+        // Repeat the wrong login until it is throttled. Each failure doubles the lockout, so it
+        // soon outlasts the time between two requests even on a slow machine.
         let slowed = (0..20).map(|_| wrong(name)).find(|answer| answer.status == 429).unwrap();
         assert_eq!(slowed.code(), "TOO_MANY_REQUESTS");
         assert!(slowed.header("retry-after").unwrap().parse::<u64>().unwrap() >= 1);
@@ -181,7 +181,7 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
-fn only_the_user_can_change_its_password_which_ends_its_logins() {
+fn user_can_change_only_their_own_password_and_is_then_logged_out() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     admin
@@ -198,7 +198,7 @@ fn only_the_user_can_change_its_password_which_ends_its_logins() {
 }
 
 #[test]
-fn invalid_user_fields_are_refused_by_name() {
+fn invalid_user_is_refused_with_an_error_that_names_the_field() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let good = json!({ "username": "bob", "password": "bobs secret" });
@@ -250,7 +250,7 @@ fn api_key_secret_is_shown_only_at_creation_a1() {
 }
 
 #[test]
-fn scopes_restrict_a_key_and_invalid_keys_are_refused_a4() {
+fn api_key_needs_valid_settings_and_works_only_within_its_scopes_a4() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let new = json!({ "name": "links", "scopes": ["cluster_operations"] });
@@ -375,7 +375,7 @@ fn access_rules_of_all_nodes_are_listed() {
 }
 
 #[test]
-fn backup_needs_an_admin_login_and_import_is_atomic() {
+fn backup_restore_needs_a_logged_in_admin_and_is_atomic() {
     let rig = Rig::start();
     let admin = with_admin(&rig);
     let bob = json!({ "username": "bob", "password": "bobs secret", "role": "viewer" });
@@ -409,7 +409,7 @@ fn backup_needs_an_admin_login_and_import_is_atomic() {
 }
 
 #[test]
-fn cluster_rules_can_be_replaced_and_removed_and_honour_if_match_r3() {
+fn replacing_or_removing_cluster_access_rules_honours_if_match_r3() {
     let rig = Rig::with(2, |_| {});
     let path = "/authorization/rules";
     rig.admin().delete(path).refused(404, "NOT_FOUND");

@@ -61,7 +61,7 @@ fn clients_of_all_nodes_form_one_paginated_list() {
 }
 
 #[test]
-fn unreachable_node_is_reported_and_its_clients_are_503_not_404() {
+fn client_on_an_unreachable_node_is_reported_as_503_not_404() {
     let rig = Rig::with(2, |_| {});
     let _clients = three_clients(&rig);
     rig.nodes[1].running.store(false, std::sync::atomic::Ordering::SeqCst);
@@ -162,7 +162,7 @@ fn link_connections_are_listed_and_counted_separately() {
 }
 
 #[test]
-fn congested_client_is_listed_first_and_only_once() {
+fn congested_first_query_lists_a_slow_client_first_and_not_again_on_later_pages() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);
     assert_eq!(clients[2].try_subscribe("flood", 1).unwrap(), 1);

@@ -23,13 +23,14 @@ use crate::harness::{Fault, FaultProxy, Node, NodeOptions, Rest, free_port, with
 
 /// Timeout for a cluster to elect a leader and make all its nodes voters.
 const FORMATION_LIMIT: Duration = Duration::from_secs(60);
-/// Timeout for a state request. A healthy node responds sooner.
+/// Timeout for fetching a node's Raft state. A healthy node responds sooner.
 const ASK_LIMIT: Duration = Duration::from_millis(1_500);
 
 /// Maximum number of attempts to start a node whose chosen port turns out to be in use.
 const PORTS_TRIED: u32 = 5;
 
-/// The error for a plan that enables a planted bug in a binary built without them.
+/// The error when a run enables a deliberate bug (a mutant), but the binary was built without the
+/// `mutants` feature.
 pub const NO_PLANTED_BUGS: &str = "the spanmq binary has no planted bugs; build it with `cargo build -p spanmq --features mutants`";
 
 /// The traffic that a proxy carries. `from` and `to` are indexes into [`Grid::places`].
@@ -54,7 +55,7 @@ pub enum Hop {
 struct Proxied {
     hop: Hop,
     proxy: FaultProxy,
-    /// The active faults, each with the number of its plan step.
+    /// The faults that are active on this proxy, each with its step number in the fault schedule.
     faults: Mutex<Vec<(usize, Fault)>>,
 }
 
@@ -84,7 +85,7 @@ pub struct Effect {
     pub bytes: u64,
 }
 
-/// All nodes and proxies.
+/// All nodes of a chaos run, and the fault proxies through which their connections pass.
 pub struct Grid {
     pub places: Vec<GridNode>,
     proxies: Vec<Proxied>,
@@ -188,7 +189,8 @@ impl Grid {
                 _ => {}
             }
         }
-        // Large socket buffers would hide a bandwidth limit from the sender.
+        // If the run limits bandwidth, use a link proxy with small socket buffers, because large
+        // buffers would hide the limit from the sender.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
         self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
@@ -203,8 +205,8 @@ impl Grid {
         let mut tried = 0;
         loop {
             let port = free_port()?;
-            // Point the proxies at the port first: the leader dials a joining node before it is
-            // ready.
+            // Point the proxies at the new port before starting the node, because the leader
+            // connects to a joining node before that node reports ready.
             let to_me = |p: &&Proxied| matches!(p.hop, Hop::Peer { to, .. } if to == me);
             self.proxies.iter().filter(to_me).for_each(|proxied| proxied.proxy.set_target(port));
             let options = NodeOptions { listen_cluster: Some(port), ..options.clone() };
@@ -341,7 +343,7 @@ impl Grid {
         chosen.map(|proxied| proxied.proxy.address().port()).collect()
     }
 
-    /// Applies `fault` to all proxies that `chosen` selects, and returns their number.
+    /// Applies `fault` to all proxies that `chosen` selects, and returns how many proxies that is.
     pub fn apply(&self, step: usize, fault: Fault, chosen: impl Fn(Hop) -> bool) -> usize {
         let mut count = 0;
         for proxied in self.proxies.iter().filter(|p| chosen(p.hop)) {
@@ -351,7 +353,8 @@ impl Grid {
         count
     }
 
-    /// Removes the faults of plan step `step`, and leaves the others active.
+    /// Removes the faults that step number `step` of the fault schedule applied, and leaves the
+    /// others active.
     pub fn lift(&self, step: usize) {
         self.proxies.iter().for_each(|p| p.change(|faults| faults.retain(|(s, _)| *s != step)));
     }
@@ -445,7 +448,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merged_fault_has_the_effects_of_both() {
+    fn two_simultaneous_faults_on_one_proxy_both_take_effect() {
         let slow = Fault { delay: Duration::from_millis(5), slice_bytes: 9, ..Fault::default() };
         let both = merge(slow, Fault { hold_replies: true, slice_bytes: 4, ..Fault::default() });
         assert!(both.hold_replies && !both.hold_requests && !both.reset);

@@ -17,7 +17,8 @@ pub struct Mutant {
     pub name: &'static str,
     /// A description of the bug.
     pub bug: &'static str,
-    /// The index of the only node of cluster `a` that has the bug, or `None` for all nodes.
+    /// The index of the only node of cluster `a` on which the planted bug is enabled, or `None` to
+    /// enable it on all nodes.
     on: Option<usize>,
     /// The fail point's actions, in the syntax of the `fail` crate.
     actions: &'static str,
@@ -26,9 +27,10 @@ pub struct Mutant {
 
 /// The test that must detect a mutant.
 pub(super) enum FoundBy {
-    /// A plan, adjusted by the function, must violate one of these guarantees.
+    /// A chaos run whose fault schedule is set up by the function must violate one of these
+    /// guarantees.
     Plan(&'static [Promise], fn(&mut Plan)),
-    /// The fixed scenario of this name must fail.
+    /// The hand-written chaos scenario with this name must fail when the bug is enabled.
     Scenario(&'static str),
 }
 
@@ -95,7 +97,8 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P6], |plan| {
-            // Use lag, because a partitioned node detects its isolation and a lagging one does not.
+            // Make the followers lag instead of partitioning them, because a partitioned follower
+            // would notice that its state is stale.
             plan.workloads.push(Workload::Config);
             plan.faults_ms = 9_000;
             for (at_ms, follower) in [(0, 0), (4_500, 1)] {
@@ -200,7 +203,8 @@ pub static MUTANTS: [Mutant; 19] = [
         on: None,
         actions: "return",
         found_by: FoundBy::Plan(&[Promise::P3], |plan| {
-            // Messages queued while the connection is down are then sent in a single frame.
+            // Reset a follower's connections, so that messages queue up and several are then sent
+            // in one frame.
             fault(plan, 2_500, Fault::Reset { target: Target::Follower(0) })
         }),
     },

@@ -50,7 +50,7 @@ struct World {
     wires: u64,
     healed: bool,
     next_message: u64,
-    /// Messages that were acknowledged to their publisher as held.
+    /// Messages whose publisher was told that they are held, so they must be delivered.
     held: BTreeSet<u64>,
     answered: BTreeSet<u64>,
     /// The messages in the order in which they were stored, each with the number of sender and
@@ -191,7 +191,8 @@ impl World {
         }
         self.sender = Sender::new(Limits::default(), first_sequence(self.sender_run));
         self.sender.restore(self.now(), held);
-        // The publishers died with the node, so no earlier message may get an outcome any more.
+        // Mark all earlier messages as answered, so that a further outcome for one is a violation:
+        // their publishers died with the node.
         self.answered.extend(0..self.next_message);
         Ok(())
     }

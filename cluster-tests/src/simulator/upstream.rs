@@ -32,7 +32,7 @@ pub struct Seen {
     pub heartbeats: u32,
     /// Forwarded messages, each with the QoS at which it crossed the link.
     pub messages: Vec<(MessageRecord, u8)>,
-    /// Descriptions of the protocol violations.
+    /// Descriptions of the link protocol violations that the simulated remote has detected.
     pub errors: Vec<String>,
 }
 
@@ -85,6 +85,8 @@ impl Upstream {
         self.address
     }
 
+    /// A copy of everything that the simulated remote has received so far.
+    ///
     /// # Panics
     /// When a thread of the simulator has panicked, which is a bug in the simulator.
     #[must_use]
@@ -142,7 +144,7 @@ fn answer(
     match request {
         Request::Connect { client_id, clean_start } => {
             seen().clients.push((client_id, clean_start));
-            // Receive-Maximum 32, as EMQX sends it.
+            // Send a CONNACK with Receive Maximum 32, as EMQX does.
             wire::write(stream, 0x20, &[0, 0, 3, 0x21, 0, 32])
         }
         Request::Subscribe { id, filter } => {
@@ -170,8 +172,7 @@ fn answer(
                 _ => anyhow::bail!("published to {topic}"),
             };
             let [high, low] = id.to_be_bytes();
-            // EMQX publishes the handshake reply while it handles the request, so the reply
-            // precedes the PUBACK.
+            // Send the handshake reply before the PUBACK, as EMQX does.
             if let Some((topic, correlation, payload)) = reply {
                 *next_id += 1;
                 let with = [Property::Binary(CORRELATION_DATA, correlation)];

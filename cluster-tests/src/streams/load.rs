@@ -1,5 +1,5 @@
-//! State that all clients of a load share: the stop flag, the expected totals, and the ports to
-//! reconnect to.
+//! State shared by the publishers and subscribers of a load test: the stop flag, the expected
+//! message totals, and the ports to reconnect to.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -86,7 +86,8 @@ impl Load {
         self.ensure_ok()
     }
 
-    /// Lets the load run for `time`, for example until the moment that the seed chose for a kill.
+    /// Lets the clients keep publishing for `time`, for example until a randomly chosen moment to
+    /// kill a node. Fails if a client has failed.
     pub fn pause(&self, time: Duration) -> anyhow::Result<()> {
         std::thread::sleep(time);
         self.ensure_ok()

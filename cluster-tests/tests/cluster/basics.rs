@@ -15,7 +15,7 @@ fn a_publish_on_any_node_reaches_a_subscriber_on_any_other() -> anyhow::Result<(
         for qos in 0..=2 {
             let mut subscriber = Client::simple(cluster.nodes[to].mqtt_port(), "sub")?;
             subscriber.subscribe("x/#", qos)?;
-            // Subscribe visibility: a publish after the SUBACK finds the subscription.
+            // A message published after the SUBACK must reach the subscriber, without any wait.
             let mut publisher = Client::simple(cluster.nodes[from].mqtt_port(), "pub")?;
             let topic = format!("x/{from}/{to}/{qos}");
             assert_eq!(publisher.publish(&topic, b"m", qos)?, 0, "{topic}");
@@ -30,7 +30,7 @@ fn a_publish_on_any_node_reaches_a_subscriber_on_any_other() -> anyhow::Result<(
 }
 
 #[test]
-fn order_is_kept_from_node_to_node() -> anyhow::Result<()> {
+fn messages_forwarded_between_nodes_keep_their_order() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 2)?;
     let mut subscriber = Client::simple(cluster.nodes[1].mqtt_port(), "sub")?;
     subscriber.subscribe("o", 1)?;
@@ -115,7 +115,8 @@ fn one_client_id_is_one_session_in_the_whole_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
-fn joining_node_learns_the_sessions_of_a_single_node() -> anyhow::Result<()> {
+fn sessions_of_a_one_node_cluster_enter_the_directory_when_a_second_node_joins()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("grows", 1)?;
     let (mut twin, mut stays) = (
         Client::simple(cluster.nodes[0].mqtt_port(), "twin")?,
@@ -171,7 +172,7 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() -> anyhow::Result<()
     let mut got = Vec::new();
     for member in &mut members {
         let before = got.len();
-        // All messages are already queued in a session, so the PINGRESP follows the last one.
+        // Read until a ping is answered. That misses no message, because all are already queued.
         got.extend(member.payloads_until_silence()?);
         assert!(got.len() > before, "each node has its share");
     }
@@ -233,7 +234,7 @@ fn acknowledged_messages_survive_a_crash_of_the_session_node() -> anyhow::Result
 
 // Scenario J6 of docs/dev/chaos.md.
 #[test]
-fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
+fn restart_with_the_same_flags_keeps_the_cluster_intact() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
     for index in 0..3 {
         cluster.nodes[index].kill();
@@ -258,7 +259,7 @@ fn join_with_a_different_cluster_name_is_refused_with_a_reason() -> anyhow::Resu
     let options = NodeOptions {
         name: "stranger@127.0.0.1".into(),
         cluster: "another".into(),
-        // Without an explicit refusal, the node would retry the join for a minute.
+        // Keep the default join timeout of a minute: the refusal must end the join sooner.
         flags: ["--dev", "--join", &seed].map(String::from).to_vec(),
         ..NodeOptions::default()
     };

@@ -16,8 +16,8 @@ fn create_offline_session(node: &Node, id: &str, filter: &str) -> anyhow::Result
     let (mut client, _) = Client::connect(node.mqtt_port(), &Connect::new(id).persistent())?;
     client.subscribe(filter, 1)?;
     client.send_packet(0xe0, &[])?;
-    // Until the node has processed the DISCONNECT, messages go to the connection instead of the
-    // queue.
+    // Wait for the node to close the connection. Until then, messages would go to the connection
+    // instead of the offline session's queue.
     client.expect_close(SETTLE)?;
     Ok(())
 }
@@ -63,7 +63,7 @@ fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<
 }
 
 #[test]
-fn kicking_an_abandoned_session_ends_it_and_its_alarm() -> anyhow::Result<()> {
+fn kicking_a_full_offline_session_deletes_it_and_clears_the_queue_alarm() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
     let cluster = Cluster::start_with("full", 1, &options(config))?;
     let node = &cluster.nodes[0];

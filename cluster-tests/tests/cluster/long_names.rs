@@ -1,4 +1,4 @@
-//! Filters and topics that together are more than one Raft entry can hold.
+//! Long filters and topics whose total size exceeds the limit of one Raft entry.
 
 use std::time::Duration;
 
@@ -42,7 +42,8 @@ fn node_restarted_with_long_filters_accepts_new_subscriptions() -> anyhow::Resul
 }
 
 #[test]
-fn disconnect_with_long_filters_does_not_affect_other_clients() -> anyhow::Result<()> {
+fn others_are_still_served_after_a_client_with_very_long_filters_disconnects() -> anyhow::Result<()>
+{
     let cluster = Cluster::start("long", 2)?;
     let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
     let mut stays = Client::simple(here.mqtt_port(), "stays")?;
@@ -112,7 +113,8 @@ fn retained_messages_with_long_topics_expire() -> anyhow::Result<()> {
         assert!(client.finish_publish(id, 1)? < 0x80);
     }
     wait_for_gauge(node, "spanmq_retained_messages", COUNT)?;
-    // After the restart, the first clean-up finds all retained messages expired at once.
+    // Restart with a short clean-up interval, so that one clean-up has to delete all the expired
+    // retained messages at once.
     node.stop()?;
     node.write_config(&clearing("2s"))?;
     node.start()?;

@@ -20,7 +20,7 @@ fn copies(home: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[test]
-fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients() -> anyhow::Result<()> {
+fn sessions_are_copied_gradually_to_new_nodes_while_clients_stay_online() -> anyhow::Result<()> {
     let options = with("session { copies = 3, copy_rate = 1MB }");
     let mut cluster = Cluster::start_with("grows", 1, &options)?;
     offline_session(&cluster.nodes[0], "large")?;
@@ -51,7 +51,8 @@ fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients() -> anyhow:
 }
 
 #[test]
-fn drain_moves_the_home_and_cancel_moves_it_back_without_leaks() -> anyhow::Result<()> {
+fn drain_moves_the_home_and_cancelling_moves_it_back_leaving_no_extra_sessions()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("drains", 3)?;
     under_load(&mut cluster, |cluster, _| {
         for node in &cluster.nodes {
@@ -126,7 +127,7 @@ fn stale_mirror_is_not_used_after_reducing_copies_to_one() -> anyhow::Result<()>
 }
 
 #[test]
-fn copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> {
+fn home_copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("zones", 3, &with("node.zone = a"))?;
     cluster.add(&with("node.zone = b"))?;
     cluster.add(&with("node.zone = c"))?;
@@ -142,7 +143,8 @@ fn copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> 
 }
 
 #[test]
-fn cluster_recover_on_one_node_keeps_the_queues_of_all_nodes() -> anyhow::Result<()> {
+fn recovering_a_cluster_from_one_node_keeps_the_session_queues_of_all_nodes() -> anyhow::Result<()>
+{
     let mut cluster = Cluster::start("last", 3)?;
     for (node, name) in cluster.nodes.iter().zip(["a", "b", "c"]) {
         offline_session(node, name)?;
@@ -157,7 +159,8 @@ fn cluster_recover_on_one_node_keeps_the_queues_of_all_nodes() -> anyhow::Result
 
 // With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of the last release.
 #[test]
-fn after_a_restart_of_each_node_under_load_old_queues_are_replicated() -> anyhow::Result<()> {
+fn messages_queued_before_a_rolling_restart_survive_a_later_loss_of_their_node()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start("upgrade", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;

@@ -75,8 +75,8 @@ fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Resul
     cluster.nodes[away].spawn()?;
     refused(&mut cluster.nodes[away], "damaged at offset")?;
 
-    // The member joins again, while the others take snapshots and purge the entries being sent to
-    // it.
+    // Remove the member and let it join again, while the other nodes take snapshots and purge the
+    // log entries that are being sent to it.
     let gone = name(away + 1);
     eventually(SETTLE, || {
         on_node(&cluster.nodes[leader], &["cluster", "remove", &gone, "--yes"], 0)
@@ -98,7 +98,7 @@ fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Resul
 // Scenario R9 of docs/dev/chaos.md.
 #[test]
 fn resumed_old_leader_does_not_answer_from_stale_state() -> anyhow::Result<()> {
-    // In the default mode, a node without a lease falls back to its last known routes after 1 s.
+    // Use strict mode, because by default a node without a lease uses stale routes after 1 s.
     let config = Some("cluster.minority = strict\n".to_owned());
     let options = NodeOptions { config, ..NodeOptions::default() };
     let cluster = Cluster::start_with("wakes", 3, &options)?;

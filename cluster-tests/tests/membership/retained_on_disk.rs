@@ -7,13 +7,15 @@ use cluster_tests::client::Client;
 use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
 use serde_json::json;
 
-use crate::{SETTLE, agree, leader_and_others};
+use crate::{SETTLE, agree, debug_state, leader_and_others};
 
 const TOPICS: usize = 1_500;
 
 fn without_cache() -> NodeOptions {
     let env = vec![("SPANMQ_RETAINER__BACKEND__CACHE_SIZE".into(), "0".into())];
-    NodeOptions { env, ..NodeOptions::default() }
+    // Frequent snapshots let the leader purge its log.
+    let flags = ["--snapshot-after", "20"].map(str::to_owned).to_vec();
+    NodeOptions { env, flags, ..NodeOptions::default() }
 }
 
 fn value(topic: usize, version: usize) -> Vec<u8> {
@@ -33,12 +35,13 @@ fn retain_all(node: &Node, version: usize) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every payload is on disk, and no replaced one.
+/// Waits until the disk holds exactly the current retained payloads, and no overwritten ones.
 fn wait_for_disk(node: &Node) -> Result<()> {
     eventually(SETTLE, || {
         let (stored, all) =
             (node.metric("spanmq_retained_disk_bytes")?, node.metric("spanmq_retained_bytes")?);
-        // The total also counts the topic names.
+        // Add the size of the topic names, because `spanmq_retained_bytes` counts them as well as
+        // the payloads.
         let names: usize = (0..TOPICS).map(|topic| format!("state/{topic}").len()).sum();
         ensure!(stored + names as f64 == all, "{stored} of {all} bytes are on disk");
         Ok(())
@@ -58,19 +61,25 @@ fn expect_replay(node: &Node, version: usize) -> Result<()> {
 }
 
 #[test]
-fn payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<()> {
+fn retained_payloads_on_disk_survive_snapshot_transfer_and_restart() -> Result<()> {
     let mut cluster = Cluster::start_with("payloads", 3, &without_cache())?;
     let (leader, [other, away]) = leader_and_others(&cluster)?;
     retain_all(&cluster.nodes[leader], 1)?;
     cluster.nodes[away].kill();
+    let before = debug_state(&cluster.nodes[leader])?["applied"].as_u64();
     retain_all(&cluster.nodes[leader], 2)?;
     for index in [leader, other] {
         wait_for_disk(&cluster.nodes[index])?;
         cluster.nodes[index].rest().post("/debug/snapshot", &json!({}))?.expect(204)?;
     }
+    eventually(SETTLE, || {
+        let purged = debug_state(&cluster.nodes[leader])?["purged"].as_u64();
+        ensure!(purged > before, "purged up to {purged:?}, the dead node has {before:?}");
+        Ok(())
+    })?;
     cluster.nodes[away].start()?;
     cluster.nodes[other].kill();
-    // The next run must not depend on this file.
+    // Corrupt the payload database. The node must rebuild it when it starts.
     std::fs::write(cluster.nodes[other].data_dir().join("raft/retained.redb"), "damaged")?;
     cluster.nodes[other].start()?;
     agree(&Vec::from_iter(&cluster.nodes))?;
@@ -92,7 +101,8 @@ fn stored_value_on_disk_precedes_a_live_message_during_a_replay() -> Result<()> 
     wait_for_disk(node)?;
     let mut reader = Client::simple(node.mqtt_port(), "reader")?;
     reader.subscribe("state/#", 1)?;
-    // The replay is stalled meanwhile, because the reader acknowledges nothing yet.
+    // Publish live messages during the replay, which is stalled because the reader has acknowledged
+    // nothing yet.
     let mut writer = Client::simple(node.mqtt_port(), "writer")?;
     for topic in (0..TOPICS).step_by(10) {
         writer.publish(&format!("state/{topic}"), b"live", 1)?;

@@ -8,7 +8,7 @@ use crate::{SETTLE, healthy, leader_and_others, members, name, node, refused, wi
 
 // Scenario J5 of docs/dev/chaos.md.
 #[test]
-fn drain_redirects_clients_and_all_but_the_last_member_can_leave() -> anyhow::Result<()> {
+fn members_can_drain_with_a_redirect_and_leave_until_only_one_remains() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("shrinks", 3)?;
     let (leader, [other, last]) = leader_and_others(&cluster)?;
     let mut client = Client::simple(cluster.nodes[leader].mqtt_port(), "c")?;
@@ -79,7 +79,8 @@ fn last_survivor_continues_alone_only_after_cluster_recover() -> anyhow::Result<
     keeper.subscribe("r", 1)?;
     assert_eq!(keeper.payload()?, b"retained");
 
-    // A member that the recovery dropped restarts. It cannot rejoin until its data folder is wiped.
+    // Restart a member that `cluster recover` dropped. It cannot rejoin until its data folder is
+    // wiped.
     cluster.nodes[1].spawn()?;
     eventually(SETTLE, || {
         let log = cluster.nodes[1].log();

@@ -51,14 +51,14 @@ impl Instant {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// Returns `None` if the result is out of range.
+    /// This instant plus `duration`; `None` if the result is out of range.
     #[must_use]
     pub fn checked_add(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;
         Some(Self { nanos: self.nanos.checked_add(nanos)? })
     }
 
-    /// Returns `None` if the result is out of range.
+    /// This instant minus `duration`; `None` if the result is out of range.
     #[must_use]
     pub fn checked_sub(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn arithmetic_saturates_instead_of_wrapping() {
+    fn instant_arithmetic_saturates_instead_of_wrapping() {
         let now = Instant::now();
         assert_eq!(now.checked_add(Duration::MAX), None);
         assert!(now + Duration::MAX > now && now - Duration::MAX < now);
@@ -156,7 +156,7 @@ mod tests {
 
     #[cfg(feature = "testing")]
     #[test]
-    fn both_clocks_advance_during_a_suspend() {
+    fn monotonic_and_wall_clock_advance_during_a_suspend() {
         let (before, wall) = (Instant::now(), wall_ms());
         sleep(Duration::from_secs(7_200));
         assert!(before.elapsed() >= Duration::from_secs(7_200));

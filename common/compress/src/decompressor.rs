@@ -1,4 +1,5 @@
-//! The receiving side: turns a mix of plain packets and compressed carriers into plain packets.
+//! The receiving side of compression: turns a mix of plain MQTT packets and carriers (packets that
+//! hold compressed data) into plain packets.
 
 use flate2::{Decompress, FlushDecompress, Status};
 
@@ -40,8 +41,8 @@ impl Decompressor {
                 Ok(Next::Packet(bytes)) => self.passing = bytes,
                 Ok(Next::Incomplete) => break,
                 _ if out.len() > start => break,
-                // One carrier per call, so that the caller can count them: one may inflate to
-                // nothing.
+                // Inflate only one compressed packet per call. Such a packet may produce no output,
+                // so limiting the output size alone would not limit the work.
                 Ok(Next::Carrier { payload, rest }) => {
                     self.inflate(payload, out)?;
                     *input = rest;

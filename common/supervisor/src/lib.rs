@@ -27,7 +27,8 @@ pub fn restarts() -> u64 {
     RESTARTS.load(Ordering::Relaxed)
 }
 
-/// Counts and logs a restart. Owners of actix actors call it: only they can replace an actor's address.
+/// Counts and logs a restart after a panic. Public for the owners of actix actors, which restart an
+/// actor themselves because they must replace its address.
 pub fn record_restart(part: &str) {
     RESTARTS.fetch_add(1, Ordering::Relaxed);
     tracing::error!(%part, "a part of the node panicked; restarting it");
@@ -58,13 +59,15 @@ impl Supervisor {
         self.spawn_boxed(part.into(), Box::new(move || make().boxed()));
     }
 
-    /// Not generic, so that the binary has one copy of the task's code for all parts.
+    /// Takes a boxed closure instead of a generic one, so that the binary contains the restart loop
+    /// once rather than once per supervised task.
     fn spawn_boxed(&self, part: String, make: Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>) {
         self.0.spawn(async move { restarting(&part, make).await });
     }
 }
 
-/// A guard that ends the process if the thread or task holding it panics. The text names the part.
+/// A guard that ends the process if the thread or task holding it panics. The string names that
+/// thread or task in the log.
 #[derive(Debug)]
 pub struct Critical(pub &'static str);
 

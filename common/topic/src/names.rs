@@ -131,7 +131,8 @@ impl<V> NameTable<V> {
 
     /// As [`for_each_matching`](Self::for_each_matching), until `found` breaks.
     ///
-    /// Cost: a literal level is one probe, `+` visits all siblings, `#` the whole subtree.
+    /// Cost: a literal level is one hash lookup, `+` visits all children of a trie node, and `#`
+    /// its whole subtree.
     pub fn try_for_each_matching<B>(
         &self,
         filter: &str,
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_removal_frees_all_nodes() {
+    fn removing_the_last_name_frees_all_trie_nodes() {
         let names = ["a", "a/b", "a/b/c", "x//y", "x//z"];
         let mut table = table(&names);
         assert_eq!(table.remove("a/b"), Some(1));

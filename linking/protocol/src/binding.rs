@@ -78,8 +78,9 @@ impl InboundRule {
     }
 }
 
-/// Whether `client` may act as a link's remote. A non-empty `rule` decides alone. Otherwise the
-/// client must be `holder`, the principal of the remote's live actors, if there is one.
+/// Whether `client` may act as a link's remote. If `rule` is not empty, only the rule decides.
+/// Otherwise the client must have the identity `holder`, under which the remote's active actors
+/// connected; if there is none, any client may.
 pub fn may_act_as(client: &ClientIdentity, rule: &InboundRule, holder: Option<&Principal>) -> bool {
     if !rule.is_empty() {
         return rule.admits(client);
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rule_only_the_first_principal_is_admitted() {
+    fn without_an_inbound_rule_only_the_first_client_identity_is_admitted() {
         let rule = InboundRule::default();
         let first = client("a", Some("clink"), None);
         assert!(may_act_as(&first, &rule, None));
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn inbound_rule_overrides_the_first_principal_and_must_fully_match() {
+    fn with_an_inbound_rule_only_clients_matching_all_its_fields_are_admitted() {
         let rule = InboundRule {
             clientid_prefix: Some("clink-us-".into()),
             username: Some("clink".into()),

@@ -14,7 +14,7 @@ pub struct Acceptance {
     pub link: LinkConfig,
     /// Revision of the stored link that this one replaces; the link keeps its buffer.
     pub replaces: Option<Revision>,
-    /// False if the stored link already has this invitation or a later one.
+    /// Whether the link must be stored. False if it already uses this invitation or a newer one.
     pub is_change: bool,
     /// The stored link was created from a newer invitation than this one.
     pub is_superseded: bool,
@@ -50,7 +50,8 @@ impl Invitation {
             return Err(NotAcceptable::Own);
         }
         let Some((stored, revision)) = self.link_to_hub(state, &site) else {
-            // A link cannot have its own cluster's name, and hub and site may both use the default.
+            // Name the link after the hub, but add a suffix if the site has the same cluster name,
+            // because a link must not be named like its own cluster.
             let suffix = if self.hub == site.name { "-hub" } else { "" };
             let name = name.map_or_else(|| format!("{}{suffix}", self.hub), str::to_owned);
             if state.links().list().any(|link| *link.name == name) {
@@ -73,8 +74,8 @@ impl Invitation {
         Ok(Acceptance { link, replaces: Some(revision), is_change, is_superseded })
     }
 
-    /// Finds the stored link to this hub, by hub ID (which survives a move) or by address (which
-    /// survives a rebuild).
+    /// Finds the stored link to this hub. It matches by hub ID, which stays the same if the hub's
+    /// address changes, or by address, which stays the same if the hub is set up anew.
     fn link_to_hub(&self, state: &State, site: &Identity) -> Option<(LinkConfig, Revision)> {
         state.links().list().find_map(|stored| {
             let json = serde_json::from_str(stored.config.reveal()).ok()?;

@@ -43,8 +43,8 @@ impl KafkaSender {
         Self { login, options, session: None }
     }
 
-    /// Maximum bytes per batch. A larger one could be split into two for one partition, and the
-    /// second part would overtake a failed first part.
+    /// Maximum bytes per batch. The producer could split a larger batch into two requests for one
+    /// partition, and the second would then overtake a failed first one.
     pub(super) fn bytes_max(&self) -> usize {
         self.options.max_record_bytes.as_bytes() as usize
     }
@@ -72,7 +72,8 @@ impl KafkaSender {
         let mut room = self.bytes_max();
         for event in events {
             let next = match (pending.last(), KafkaRecord::of(&self.options, *event)) {
-                // Fail all records after a failed one, so that none overtakes its retry.
+                // Once a record has failed, fail all later records of the batch too, so that none
+                // overtakes it when it is retried.
                 (Some(Err(failed @ Verdict::Failed(..))), _) => Err(failed.clone()),
                 (_, Err(refusal)) => Err(Verdict::Unsendable(refusal)),
                 (_, Ok(record)) if record.framed_bytes() > room => break,

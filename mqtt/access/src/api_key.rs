@@ -46,7 +46,7 @@ pub struct ApiSecretHash {
 }
 
 impl ApiSecretHash {
-    /// `salt` must be random.
+    /// Hashes an API secret with `salt`, which must be random.
     pub fn new(secret: &Secret, salt: [u8; 16]) -> Self {
         let salt = hex(&salt);
         let hash = Self::digest(&salt, secret.expose());
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn line_matches_only_an_identical_stored_key() {
+    fn key_file_line_matches_a_stored_key_only_with_equal_secret_role_and_scopes() {
         let lines = parse_api_keys("k:s:viewer\nk2:s:viewer").unwrap();
         let stored = lines[0].hashed([3; 16]);
         assert!(lines[0].is(&stored) && !lines[1].is(&stored));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_with_optional_role_and_scopes_are_parsed_a4() {
+    fn key_file_lines_with_optional_role_and_scopes_are_parsed_a4() {
         let text = "k1: s1\n\n  k2 :s2 : viewer \r\nk3:s3:publisher:publish\nk4:s4:administrator:cluster_operations,audit\n";
         let keys = parse(text).unwrap();
         let roles: Vec<_> = keys.iter().map(|key| (key.key.as_str(), key.role)).collect();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_report_the_line_number_but_no_content_a4() {
+    fn key_file_errors_report_the_line_number_but_do_not_quote_the_line_a4() {
         let table = [
             ("a:b\nsecret", ApiKeyError::BadLine { line: 2 }),
             (":secret", ApiKeyError::BadLine { line: 1 }),
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn last_duplicate_wins_and_keys_are_limited_to_100_a4() {
+    fn key_file_keeps_the_last_duplicate_and_rejects_over_100_keys_a4() {
         let keys = parse("k:old\nk:new:viewer").unwrap();
         assert_eq!(keys.len(), 1);
         assert!(keys[0].secret.verify("new"));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn record_round_trips_and_debug_hides_the_hash_a9() {
+    fn key_hash_is_kept_in_the_stored_record_but_hidden_in_debug_output_a9() {
         let key = parse("k:s:viewer:audit").unwrap().remove(0);
         let record = key.to_record();
         assert!(record.starts_with(r#"{"v":"1","key":"k""#), "{record}");

@@ -25,8 +25,9 @@ pub enum Requester {
     Operator,
 }
 
-/// Request classes, highest priority first. An empty class passes its turn to the first non-empty
-/// one. When the queue is full, the newest request of the lowest class is evicted.
+/// The priority classes of password checks, highest first. The classes take turns, and an empty one
+/// passes its turn to the first non-empty one. When the queue is full, the newest request of the
+/// lowest class is evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Operators,
@@ -36,7 +37,7 @@ enum Class {
 
 const CLASSES: [Class; 3] = [Class::Operators, Class::Clients, Class::Suspects];
 
-/// The weighted round robin over the classes.
+/// The repeating order in which the priority classes get to run a password check.
 const SCHEDULE: [Class; 8] = [
     Class::Clients,
     Class::Operators,
@@ -48,8 +49,8 @@ const SCHEDULE: [Class; 8] = [
     Class::Suspects,
 ];
 
-/// The positions of disconnected clients are remembered for between this many and twice as many
-/// clients.
+/// Minimum number of disconnected clients whose queue position is remembered. Up to twice as many
+/// are kept.
 const ABSENT_HALF: usize = 50_000;
 
 /// Maximum characters kept of a username, which is untrusted input.
@@ -90,7 +91,8 @@ pub enum EnqueueResult<J> {
 pub struct CheckQueue<J> {
     classes: [BTreeMap<Ticket, (LoginIdentity, J)>; 3],
     waiting_max: usize,
-    /// The start of the wait of each client that left the queue before its check.
+    /// For each client that disconnected before its password was checked, the time when it began to
+    /// wait. It restores the client's position if the client returns.
     absent: Recent<u64, Instant>,
     hasher: RandomState,
     throttle: Throttle,
@@ -165,7 +167,7 @@ impl<J> CheckQueue<J> {
             let mut classes = [wanted].into_iter().chain(CLASSES);
             let class = classes.find(|class| !self.classes[*class as usize].is_empty())?;
             let (place, (who, job)) = self.classes[class as usize].pop_first()?;
-            // The client may have become a suspect, through wrong passwords, since it was queued.
+            // Demote a client that has sent wrong passwords since this request was queued.
             if class == Class::Clients && self.is_suspect(now, &who) {
                 self.classes[Class::Suspects as usize].insert(place, (who, job));
                 continue;
@@ -175,8 +177,8 @@ impl<J> CheckQueue<J> {
         }
     }
 
-    /// Records whether a client's password was correct, which decides whether it counts as a
-    /// suspect.
+    /// Records whether a client's password was correct. Clients with recent wrong passwords get a
+    /// lower priority.
     pub fn checked(&mut self, now: Instant, who: &LoginIdentity, right: bool) {
         match right {
             true => self.throttle.succeeded(&who.name, who.address),

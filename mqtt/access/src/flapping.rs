@@ -10,11 +10,13 @@ const IDS_MAX: usize = 1_000_000;
 /// The client's flapping state after a connect is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flap {
-    /// The client is below the limit.
+    /// The client has connected fewer times in the current window than the flapping limit.
     BelowLimit,
-    /// The client has just reached the limit and must be banned.
+    /// With this connect, the client has reached the limit of connects per window, and must be
+    /// banned.
     Detected,
-    /// The client is above the limit, and its ban is not stored yet.
+    /// The client had already reached the limit of connects per window, but its ban is not stored
+    /// yet.
     AboveLimit,
 }
 
@@ -29,13 +31,13 @@ pub struct Flapping {
 }
 
 impl Flapping {
-    /// `count_max` connects within `window_ms` lead to a ban.
+    /// Creates a detector that reports a client after `count_max` connects within `window_ms`.
     #[must_use]
     pub fn new(window_ms: u64, count_max: u32) -> Self {
         Self { window_ms, count_max, counts: HashMap::new(), sweep_at_ms: 0 }
     }
 
-    /// Counts a connect.
+    /// Counts a client's connect, and returns whether the client is now flapping.
     pub fn connected(&mut self, now_ms: u64, client_id: &str) -> Flap {
         if now_ms >= self.sweep_at_ms {
             self.counts.retain(|_, (end_ms, _)| now_ms < *end_ms);

@@ -8,24 +8,27 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-/// A node or worker, and how many members it has.
+/// The number of a node or worker, and how many members of one shared group it has.
 pub type Share = (u64, u32);
 
 /// Length of the window over which a group's message rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
-/// A worker may get ahead of its fair share by as many messages as the group receives in this time.
+/// A worker may receive more of a shared group's messages than strict round robin would give it.
+/// The excess is limited to as many messages as the whole group receives in this time.
 const LEAD: Duration = Duration::from_millis(10);
-/// Minimum lead in messages for swapping to pay off. Below 10,000 messages per second, round robin
-/// is strict.
+/// Round robin is relaxed only if the group's message rate allows a worker at least this many
+/// messages more than its round-robin share. Below 10,000 messages per second it is therefore
+/// strict.
 const LEAD_MIN: i32 = 100;
 
 /// Tracks how far each worker of a node is ahead of or behind its round-robin share of one group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turns {
     window: Option<Window>,
-    /// How many messages a worker may get ahead of its share; 0 while round robin is strict.
+    /// How many messages a worker may receive beyond its round-robin share; 0 while round robin is
+    /// strict.
     lead: i32,
-    /// Each worker's balance of turns, indexed by worker number.
+    /// How far each worker is ahead of or behind its round-robin share, indexed by worker number.
     accounts: Vec<Account>,
 }
 
@@ -33,16 +36,17 @@ pub(crate) struct Turns {
 struct Window {
     since: Instant,
     messages: u32,
-    /// The worker that published all messages in this window; `None` if there were several.
+    /// The worker that published all messages in this rate-measurement window; `None` if there were
+    /// several.
     only: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Account {
-    /// Turns due to this worker's members, minus the messages that they received.
+    /// Messages that strict round robin would have given this worker, minus those that it got.
     owed: i32,
-    /// Whether the worker has used up its lead and passes messages on until its balance is
-    /// positive.
+    /// Whether the worker got too far ahead of its round-robin share, and passes messages to other
+    /// workers until it is no longer ahead.
     pays_back: bool,
 }
 
@@ -100,8 +104,8 @@ mod tests {
 
     const WORKERS: [Share; 3] = [(0, 6), (1, 4), (2, 0)];
 
-    /// Simulates two seconds of round robin. Returns (publishing, due, chosen) worker for each
-    /// message.
+    /// Simulates two seconds of round robin. Returns three workers for each message: the one that
+    /// published it, the one whose turn it was, and the one that was chosen.
     fn run(per_second: u32, from: impl Fn(u32) -> u64) -> Vec<(u64, u64, u64)> {
         let (mut turns, period) = (Turns::default(), Duration::from_secs(1) / per_second);
         let one = |number: u32| {
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_group_keeps_most_messages_on_their_worker_with_bounded_imbalance() {
+    fn busy_shared_group_delivers_mostly_on_the_publishers_worker_and_stays_balanced() {
         let all = run(100_000, |number| u64::from(number / 100 % 2));
         let crossed = all.iter().filter(|(from, _, chosen)| from != chosen).count();
         assert!(crossed < all.len() / 7, "expected about a tenth to change workers: {crossed}");

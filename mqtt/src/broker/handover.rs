@@ -1,5 +1,5 @@
-//! Handles requests from other nodes during a session hand-over. To be deleted with
-//! `worker::handover`.
+//! Handles requests from other nodes during a session hand-over. Delete this module if
+//! `worker::handover` is ever removed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ impl BrokerHandle {
     /// connection (0x8E) and freezes it until [`BrokerHandle::hand_over`] or
     /// [`BrokerHandle::claim_returned`].
     pub async fn claimed_elsewhere(&self, client_id: Arc<str>, epoch: Epoch) {
-        // Only the claiming node needs the result, and it requests it separately.
+        // Ignore the frozen session's subscriptions: the claiming node requests them separately.
         let _ = self.freeze(client_id, epoch).await;
     }
 
@@ -109,7 +109,8 @@ impl BrokerHandle {
         batches
     }
 
-    /// Calls [`BrokerHandle::take_late`] on the broker instance of this node that serves `home`.
+    /// Queues a batch of messages from a session's previous owner in that session, by calling
+    /// [`BrokerHandle::take_late`] on this node's broker instance for `home`.
     pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
         match self.serving(home) {
             Some(broker) => broker.take_late(batch).await,
@@ -135,26 +136,26 @@ impl BrokerHandle {
     }
 
     /// Returns the nodes that may still hold messages for sessions that have moved away from this
-    /// node, and a mark to pass to [`BrokerHandle::settled`].
+    /// node, and a marker of this moment to pass to [`BrokerHandle::settled`].
     #[must_use]
     pub fn pending_sources(&self) -> (HashSet<NodeId>, u64) {
         self.shared().late_messages.pending_sources()
     }
 
     /// Records that `node` holds no more messages for the sessions that had moved away when
-    /// `pending_sources` returned `mark`. Call it when a fence from `node`, requested after that
-    /// moment, has arrived here.
+    /// `pending_sources` returned `mark`. Call it once `node`, asked after that moment, has
+    /// confirmed that all messages it routed to this node have arrived.
     pub async fn settled(&self, node: NodeId, mark: u64) {
         let shared = &self.shared();
-        // Messages sent before the fence may still be queued at other workers, so wait for all.
+        // Wait for every worker, as any of them may still have messages from `node` in its mailbox.
         if Barrier::raise(&shared.workers, 0).await.is_ok() {
             shared.late_messages.settled(node, mark);
         }
     }
 
-    /// Returns the late messages to forward to sessions that have moved away. For each session:
-    /// client ID, message count, and a batch for [`BrokerHandle::take_late`] on its current node.
-    /// Call [`BrokerHandle::followed`] once a batch is delivered.
+    /// Returns the messages that arrived here for sessions that had already moved to another node.
+    /// For each session: client ID, message count, and a batch for [`BrokerHandle::take_late`] on
+    /// its current node. Call [`BrokerHandle::followed`] once a batch is delivered.
     #[must_use]
     pub fn following(&self) -> Vec<(Arc<str>, usize, Vec<u8>)> {
         if !self.shared().late_messages.any() {
@@ -179,7 +180,8 @@ impl BrokerHandle {
         answer_all(shared, shared.late_messages.given(client_id, count), Outcome::Held);
     }
 
-    /// Stops forwarding to a session that has ended, and discards its late messages.
+    /// Stops forwarding messages to a session that moved to another node and has ended there, and
+    /// discards those still queued for it.
     pub fn stop_following(&self, client_id: &str) {
         let shared = &self.shared();
         answer_all(shared, shared.late_messages.forget(client_id), Outcome::NoSubscribers);

@@ -57,7 +57,7 @@ impl BrokerHandle {
         sync_presence(shared, client_id, epoch).await;
     }
 
-    /// Whether this instance has a session of the client.
+    /// Whether this broker instance, which serves one home, has a session for `client_id`.
     #[must_use]
     pub fn has_session(&self, client_id: &str) -> bool {
         self.shared().clients.place(client_id).is_some()
@@ -74,9 +74,9 @@ impl BrokerHandle {
         forget(shared, &client_id, epoch, has_moved, false).await;
     }
 
-    /// Removes the local copy of a session that ended under `epoch`. A newer connection that is not
-    /// in the directory is kept: a single-node cluster does not register it, so it has no epoch to
-    /// compare.
+    /// Removes the local copy of a session that ended under `epoch`. The session is kept if the
+    /// client has since connected without a directory entry, as it can in a single-node cluster;
+    /// such a connection has no epoch to compare.
     pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
@@ -114,7 +114,8 @@ impl BrokerHandle {
         all
     }
 
-    /// When this instance began to serve its home, in milliseconds on the session expiry clock.
+    /// When this broker instance began to serve its home's sessions, in milliseconds on the clock
+    /// that measures session expiry.
     #[must_use]
     pub fn serves_since_ms(&self) -> u64 {
         self.shared().serves_since_ms.load(std::sync::atomic::Ordering::Relaxed)

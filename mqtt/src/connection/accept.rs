@@ -19,7 +19,8 @@ use crate::worker::shared::Shared;
 
 /// Pause after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// A worker stops accepting its batch of connections if none arrives for this long.
+/// During a connection storm, a worker that accepts connections itself stops doing so if none
+/// arrives for this long.
 const RUN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// A listening socket registered with this thread's runtime: each new connection wakes the thread.
@@ -45,7 +46,8 @@ pub(crate) async fn accept(
     state: Arc<ListenerState>,
     socket: TcpListener,
 ) {
-    // Only plain TCP is accepted in batches: TLS handshakes are slow and need all workers at once.
+    // Let workers accept batches of connections themselves only for plain TCP, because TLS
+    // handshakes are slow and must be spread over all workers.
     let has_runs = matches!(state.config.transport, Transport::Tcp);
     let mut storm = Storm::new(shared.workers.len(), Instant::now());
     let acceptor = Acceptor { shared: shared.clone(), gate, state, socket: Arc::new(socket) };
@@ -89,7 +91,8 @@ impl Acceptor {
             let Ok(Ok((stream, peer))) =
                 tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
             else {
-                // After an error, the accept thread hits the same error and logs it.
+                // Stop after a timeout or an error. Do not log the error: the listener's own accept
+                // loop hits it too, and logs it.
                 break;
             };
             count += 1;
@@ -123,8 +126,9 @@ impl Acceptor {
         let limits = &shared.config.connections;
         shared.metrics.accepted.inc();
         state.count_accepted();
-        // With an external auth service, a connection is pending only until its CONNECT is read, so
-        // capacity frees up quickly and is worth waiting for.
+        // With an external auth service, wait until the number of pending connections is below its
+        // limit instead of refusing this one. The wait is short, because a connection then counts
+        // as pending only until its CONNECT is read.
         if shared.ports.authenticate.uses_services() {
             gate.wait_for_capacity(limits, &shared.metrics).await;
         }

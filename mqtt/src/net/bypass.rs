@@ -10,7 +10,8 @@ pub(crate) type PacketReader = Box<dyn Fn(&[u8]) -> Handled>;
 pub(crate) struct Handled {
     /// Number of bytes consumed; the rest is appended to the read buffer.
     pub(crate) bytes: usize,
-    /// If false, the bypass is switched off and the connection's task continues the work.
+    /// Whether the packet handler takes further input directly. If false, input goes to the read
+    /// buffer again, for the connection's task to handle.
     pub(crate) wants_more: bool,
 }
 
@@ -22,7 +23,8 @@ pub(super) struct Bypass {
 }
 
 impl Bypass {
-    /// Passes the input to the reader if the bypass is on. Returns the unconsumed bytes.
+    /// Passes socket input straight to the packet handler, if that is enabled. Returns the
+    /// unconsumed bytes, which belong in the read buffer.
     pub(super) fn offer<'a>(&self, input: &'a [u8]) -> &'a [u8] {
         if !self.is_on.get() || input.is_empty() {
             return input;

@@ -216,7 +216,7 @@ impl FilterLayer for WsFilter {
 
     fn shutdown(&self, buf: &FilterBuf<'_>) -> io::Result<Poll<()>> {
         if !std::mem::replace(&mut self.state.borrow_mut().closed, true) {
-            // 1000: normal closure.
+            // Send a Close frame with status code 1000, normal closure.
             buf.with_write_buffers(|_, next| {
                 put_head(CLOSE, 2, next);
                 next.put_slice(&1_000u16.to_be_bytes());
@@ -344,7 +344,7 @@ fn head(source: &[u8]) -> io::Result<Option<Head>> {
         return Err(protocol_error("a client must mask its frames"));
     }
     let mut cursor = io::Cursor::new(source);
-    // Parsing from a slice can fail only on a reserved opcode.
+    // Report any parse error as a non-binary frame, because only a reserved opcode can cause one.
     let parsed = FrameHeader::parse(&mut cursor)
         .map_err(|_| protocol_error("only binary frames carry MQTT"))?;
     let Some((header, len)) = parsed else { return Ok(None) };

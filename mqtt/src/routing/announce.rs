@@ -18,11 +18,12 @@ use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
 
-/// The first announcement is delayed if more routes than this were recovered.
+/// After a start, proposing the full route set is delayed if more routes than this were recovered
+/// from the journal.
 const LONG_ANNOUNCEMENT: usize = 8_192;
 
-/// Delay of a large first announcement, so that reconnecting clients are served first. The routes
-/// of the previous run stay in effect meanwhile.
+/// How long a starting node with many recovered routes waits before it proposes them, so that
+/// reconnecting clients are served first. The routes of the previous run stay in effect meanwhile.
 const LONG_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(200);
 
 /// Pause before the full route set is announced again after a failure.
@@ -41,12 +42,13 @@ enum Announced {
     TryAgain,
 }
 
-/// Work that waits for the outcome of the current announcement.
+/// Work that waits until the running proposal of this node's full route set has completed.
 struct Deferred {
     late: Vec<Applied>,
     /// Waiters for batches that were rejected because the cluster had dropped this node's routes.
     rejected: Vec<oneshot::Sender<()>>,
-    /// Guard of the caller that needs the withheld routes; dropped once they are announced.
+    /// Blocks the task that needs this node's routes in the replicated state, after the node had
+    /// left them out while it was the only member. Dropped once the full route set is committed.
     waiter: Option<Waiter>,
 }
 
@@ -58,11 +60,13 @@ pub(crate) struct Announcer {
     propose: Arc<dyn Propose>,
     visibility: Visibility,
     workers: Vec<Recipient<(u64, RouteOutcome)>>,
-    /// Route batches of recovered sessions, which the first announcement acknowledges.
+    /// The batches of route changes that the workers reported for sessions recovered from the
+    /// journal, as (worker, batch number). They are acknowledged to the workers after the first
+    /// proposal of the full route set.
     recovered: Vec<(u16, u64)>,
-    /// Number of route changes in the recovered batches.
+    /// Number of route changes that the workers reported for sessions recovered from the journal.
     recovered_changes: usize,
-    /// Number of successful announcements of the full route set.
+    /// How many times the proposal of this node's full route set has succeeded.
     announced: u64,
 }
 
@@ -133,15 +137,17 @@ impl Announcer {
                     self.routes.set_sharing(RouteSharing::Announcing);
                     (waiting.waiter, announcing) = (Some(waiter), self.announce());
                 }
-                // Always restart: a running announcement may predate the loss of the routes.
+                // The cluster has dropped this node's routes. Propose them all again, even if such
+                // a proposal is running, because that one may have started before the loss.
                 () = self.routes.forgotten.notified() => announcing = self.announce(),
                 Some(()) = failures.recv() => {
                     if matches!(announcing, Announcing::Done) {
                         announcing = self.announce();
                     }
                 }
-                // The rejected batch was proposed after the previous announcement, so any running
-                // announcement is newer and includes it.
+                // The cluster rejected a batch of route changes because it had dropped this node's
+                // routes. Propose the full route set, unless that is already running: the running
+                // proposal is newer than the batch and includes its changes.
                 Some(reply_tx) = rejections.recv() => {
                     waiting.rejected.push(reply_tx);
                     if matches!(announcing, Announcing::Done) {
@@ -155,14 +161,16 @@ impl Announcer {
         }
     }
 
-    /// Withholds transient routes if no other node needs them. The future completes once one does.
+    /// Stops proposing the routes of non-persistent sessions if no other node needs them. The
+    /// returned future completes once a node does.
     fn withhold(&self) -> Fuse<BoxFuture<Waiter>> {
         let Some(needed) = self.propose.routes_needed() else { return Fuse::terminated() };
         self.routes.set_sharing(RouteSharing::Withheld);
         needed.fuse()
     }
 
-    /// Notifies all waiters of an announcement's outcome, and returns the next state.
+    /// Completes the work that waited for the proposal of the full route set, according to whether
+    /// that proposal succeeded. Returns the next state, which may be another attempt.
     fn settle(
         &mut self,
         announced: Announced,
@@ -196,8 +204,8 @@ impl Announcer {
         }
     }
 
-    /// Proposes route changes in portions that fit into a log entry. Subscribers wait for the last
-    /// portion, which fails if an earlier one does.
+    /// Proposes route changes in portions that fit into a log entry. The SUBACKs wait only for the
+    /// last portion, which is enough because it fails if an earlier one does.
     fn propose_applied(
         &mut self,
         Applied { changes, keeps_order, waiting }: Applied,

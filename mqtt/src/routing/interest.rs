@@ -2,8 +2,8 @@
 //! changes.
 //!
 //! This covers only sessions that end with their connection, summed over all homes that the node
-//! serves. Counting starts with the first follower. All nodes learn the filters of persistent
-//! sessions from the session directory, which has its own events.
+//! serves. Filters are tracked only once the first stream has been opened. All nodes learn the
+//! filters of persistent sessions from the session directory, which has its own events.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
-/// Filters counted per lock acquisition in the initial count, which bounds the workers' wait.
+/// When the first subscription stream opens, existing filters are registered in chunks of this
+/// size, with the lock released in between, so that workers do not wait long for it.
 const COUNTED_AT_ONCE: usize = 1_024;
 
 /// A filter, and whether a home gained its first subscriber (true) or lost its last (false).
@@ -48,8 +49,8 @@ pub(crate) struct InterestHub {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of homes that subscribe to each filter. Negative if a filter was removed before the
-    /// initial count reached it.
+    /// For each filter, the number of homes that have a subscriber for it. Briefly negative if a
+    /// home reports an unsubscribe before its initial list of filters has been counted.
     wanted: HashMap<Subscription, i32>,
     streams: Vec<std::sync::Weak<Stream>>,
 }
@@ -69,7 +70,8 @@ struct Pending {
 }
 
 impl State {
-    /// Updates the count of a filter. Returns whether it gained its first home or lost its last.
+    /// Increments or decrements the number of homes with a subscriber for `filter`. Returns whether
+    /// that number rose to one or fell to zero.
     fn count(&mut self, filter: &Subscription, added: bool) -> bool {
         let step = if added { 1 } else { -1 };
         let count = match self.wanted.entry(filter.clone()) {
@@ -81,12 +83,13 @@ impl State {
 }
 
 impl InterestHub {
-    /// Whether counting has started, so that homes must report their filter changes.
+    /// Whether a stream of subscribed filters has ever been opened. From then on, homes must report
+    /// their filter changes.
     pub(crate) fn is_counting(&self) -> bool {
         self.is_counting.load(Ordering::SeqCst)
     }
 
-    /// Counts the filters that were subscribed before the first follower arrived.
+    /// Registers the filters that a home subscribed to before it began to report its changes.
     pub(crate) fn count_earlier(&self, filters: Vec<Subscription>) {
         let mut filters = filters.into_iter().map(|filter| (filter, true)).peekable();
         while filters.peek().is_some() {
@@ -115,8 +118,8 @@ impl InterestHub {
         });
     }
 
-    /// Opens a stream of changes. The first call runs `count`, which must make every home report
-    /// its current filters.
+    /// Opens a stream of changes to this node's subscribed filters. Only the first call runs
+    /// `count`, which must make every home report its current filters.
     pub(crate) fn follow(&self, count: impl FnOnce()) -> InterestStream {
         self.first_count.get_or_init(|| {
             self.is_counting.store(true, Ordering::SeqCst);
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn interest_stream_yields_a_snapshot_then_the_latest_change_per_filter() {
+    fn subscription_stream_yields_a_snapshot_then_the_latest_change_per_filter() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true), ("b", true), ("b", false)]));
         let mut stream = hub.follow(|| ());
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_removed_during_the_initial_count_is_not_in_the_snapshot() {
+    fn initial_snapshot_of_subscribed_filters_omits_one_unsubscribed_while_it_is_built() {
         let hub = InterestHub::default();
         let mut stream = hub.follow(|| {
             hub.apply(subscribed(&[("a", false), ("b", false), ("b", true)]));
@@ -208,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_interest_stream_is_unregistered() {
+    fn dropped_stream_of_subscription_changes_is_unregistered() {
         let hub = InterestHub::default();
         drop(hub.follow(|| ()));
         hub.apply(subscribed(&[("a", true)]));

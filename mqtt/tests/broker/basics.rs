@@ -8,7 +8,7 @@ use crate::support::{TestBroker, client};
 
 // [MQTT-3.2.0-1] [MQTT-4.3.1-1]
 #[test]
-fn a_qos_0_message_reaches_its_subscriber_in_both_versions() {
+fn a_qos_0_message_reaches_its_subscriber_in_mqtt_3_and_5() {
     let broker = TestBroker::start();
     let mut v5 = client::v5(broker.address(), "sub5");
     let mut v3 = client::v3(broker.address(), "sub3");
@@ -72,8 +72,8 @@ fn acknowledgements_come_in_the_order_of_the_publishes() {
     subscriber.try_subscribe("#", 1).unwrap();
     let mut publisher = client::v5(broker.address(), "pub");
     for id in 1..=30 {
-        // Only retained messages wait for a replicated write, so the publishes complete out of
-        // order.
+        // Retain every third message: only those wait for a replicated write, so the broker
+        // finishes the publishes out of order.
         let retain = u8::from(id % 3 == 0);
         publisher.publish_raw(2 | retain, &format!("t/{id}"), id, b"x").unwrap();
     }
@@ -88,7 +88,7 @@ fn no_message_is_delivered_after_unsuback() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 0).unwrap();
-    // The second time, no subscription exists.
+    // The second UNSUBSCRIBE finds no subscription, so its reason code is 0x11.
     for code in [0, 0x11] {
         client.send(&unsubscribe(V5, 9, &[b"t"])).unwrap();
         let unsuback = client.read().unwrap();
@@ -203,8 +203,8 @@ fn unacknowledged_shared_message_is_redelivered_to_another_member() {
     assert_eq!(other.read_publish().unwrap().payload, b"work");
 }
 
-// The clients are on different workers. The pings prove only that the tick which read the SUBSCRIBE
-// has ended, without waiting for the SUBACK.
+// Subscriber and publisher are on different workers. Instead of waiting for the SUBACK, the
+// subscriber pings twice, which proves only that the tick that read its SUBSCRIBE has ended.
 #[test]
 fn subscription_is_visible_to_all_workers_after_one_tick() {
     let broker = TestBroker::start();
@@ -226,7 +226,7 @@ fn subscription_is_visible_to_all_workers_after_one_tick() {
 }
 
 #[test]
-fn retained_lookup_during_a_state_update_is_retried() {
+fn subscriber_gets_retained_messages_even_while_the_raft_state_is_being_updated() {
     let broker = TestBroker::start();
     let mut publisher = client::v5(broker.address(), "pub");
     publisher.publish_raw(3, "kept", 1, b"x").unwrap();

@@ -20,7 +20,7 @@ fn link_client(broker: &TestBroker) -> Client {
     client
 }
 
-// Covers the link protocol rules W-1 and W-24.
+// Link protocol rules W-1 and W-24: control publishes are not routed, and get PUBACK code 0x10.
 #[test]
 fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
     let broker = TestBroker::start();
@@ -49,7 +49,7 @@ fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
 }
 
 #[test]
-fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
+fn puback_for_several_link_messages_in_one_publish_can_carry_a_reason_code_for_each() {
     let broker = TestBroker::start();
     let codes = ("spanmq-link-codes", "0*2,151".to_owned());
     *broker.outside.verdict.lock() = Some(Verdict::AckWith(codes));
@@ -60,7 +60,7 @@ fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
     assert_eq!(ack, Ack { id: 1, code: 0, properties: vec![codes] });
 }
 
-// Covers the link protocol rule W-25.
+// Link protocol rule W-25: a protocol error closes the connection without a PUBACK.
 #[test]
 fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
@@ -71,7 +71,7 @@ fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     assert!(matches!(packet, Packet::Disconnect { code: 0x83, .. }), "{packet:?}");
 }
 
-// Covers the access rules A4 and A-6.
+// Access rules A4 and A-6: `$SYS` and `$LINK` topics are closed to ordinary clients.
 #[test]
 fn ordinary_clients_are_denied_reserved_dollar_topics() {
     let broker = TestBroker::start();
@@ -126,7 +126,7 @@ fn answer<T: Send + 'static>(send: impl FnOnce(Done<T>)) -> T {
     answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap()
 }
 
-// Covers the link protocol rule W-24.
+// Link protocol rule W-24: the outcome of a link's message says whether it had a subscriber.
 #[test]
 fn messages_from_a_link_are_delivered_and_their_outcomes_reported() {
     let broker = TestBroker::start();
@@ -160,8 +160,9 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
     assert!(broker.outside.forwards.lock().is_empty(), "never forwarded again");
 }
 
-/// Publishes one message for group `g`, to which peers respond with `outcomes`. Returns the PUBACK
-/// code and the nodes that were offered the message, each with its `elsewhere` flag.
+/// Publishes one message for the shared group `g`, to which peers respond with `outcomes`. Returns
+/// the PUBACK code and the nodes that were sent the message, each with whether a member on another
+/// node could take it instead.
 fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     broker.outside.outcomes.lock().extend(outcomes);
     broker.outside.forwards.lock().clear();
@@ -173,7 +174,8 @@ fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     (code, forwards.iter().map(|(node, forward)| (*node, forward.elsewhere)).collect())
 }
 
-// Covers the guarantee for shared groups (docs/guarantees.md).
+// docs/guarantees.md: a shared-group message that no reachable member accepts is kept for a member
+// on an unreachable node.
 #[test]
 fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     let broker = TestBroker::start();
@@ -207,9 +209,9 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     }
 }
 
-// docs/guarantees.md: the publisher's node then picks another member of the group.
+// On `NoSubscribers`, the publisher's node picks another member of the group (docs/guarantees.md).
 #[test]
-fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
+fn message_waiting_for_a_full_group_reports_no_subscribers_when_its_last_member_leaves() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 1;
         config.limits.in_flight_max = 1;
@@ -224,16 +226,17 @@ fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
     broker.handle.receive_peer(2, (0..4).map(forward).collect(), done);
-    // Once the first message arrives, all four have been routed, because that happens in one tick.
+    // Wait for the first message. By then all four have been routed, because that happens in one
+    // tick.
     member.read_publish().unwrap();
     drop(member);
     let outcomes = receiver.recv().unwrap().unwrap();
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
 }
 
-// Covers the link protocol rule W-10.
+// A peer's message that cannot be decoded is refused with 0x99, and the others are delivered.
 #[test]
-fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
+fn undecodable_message_from_a_peer_does_not_affect_the_rest_of_its_batch() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("a", 1).unwrap();
@@ -269,7 +272,7 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
 }
 
 #[test]
-fn local_interest_stream_reports_this_nodes_subscriptions() {
+fn links_are_told_this_nodes_subscribed_filters_and_later_changes() {
     let broker = TestBroker::start();
     let mut one = client::v5(broker.address(), "one");
     one.try_subscribe("a/#", 0).unwrap();
@@ -286,7 +289,7 @@ fn local_interest_stream_reports_this_nodes_subscriptions() {
     eventually("the route's removal", || broker.node.route_nodes("a/#").is_empty());
 }
 
-// Covers the guarantees for a node without quorum (docs/guarantees.md).
+// docs/guarantees.md: a node without quorum refuses connects and subscriptions, but routes QoS 0.
 #[test]
 fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     let broker = TestBroker::start();
@@ -322,7 +325,7 @@ fn node_declared_dead_reannounces_its_routes_before_the_next_suback() {
 
 // docs/guarantees.md: a node checks its lease before it acknowledges a publish.
 #[test]
-fn without_a_lease_qos_1_waits_and_keeps_its_order() {
+fn without_a_lease_qos_1_publishes_are_delayed_and_keep_their_order() {
     let broker = TestBroker::start();
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 1).unwrap();
@@ -348,7 +351,7 @@ fn without_a_lease_qos_1_waits_and_keeps_its_order() {
 
 // docs/guarantees.md: `cluster.minority = strict` refuses a publish instead of using stale routes.
 #[test]
-fn without_a_lease_a_strict_node_refuses_qos_1() {
+fn without_a_lease_a_node_in_strict_minority_mode_refuses_qos_1() {
     let broker = TestBroker::with(|config| config.minority = Minority::Strict);
     let mut client = client::v5(broker.address(), "c");
     client.try_subscribe("t", 1).unwrap();

@@ -13,7 +13,7 @@ fn alone() -> TestBroker {
 }
 
 #[test]
-fn single_node_registers_only_persistent_sessions_and_wills() {
+fn single_node_adds_only_persistent_sessions_and_wills_to_the_directory() {
     let broker = alone();
     let mut plain = client::v5(broker.address(), "plain");
     assert_eq!(plain.try_subscribe("t", 0).unwrap(), 0);
@@ -43,7 +43,7 @@ fn single_node_allows_takeover_only_by_the_same_user() {
 }
 
 #[test]
-fn late_end_of_an_old_session_does_not_close_the_new_connection() {
+fn stale_session_ended_event_does_not_close_the_clients_new_connection() {
     let broker = alone();
     let mut first = client::dial(broker.address(), V5);
     first.handshake(&client::clean("c").will("w", b"gone", 0, false)).unwrap();
@@ -56,7 +56,7 @@ fn late_end_of_an_old_session_does_not_close_the_new_connection() {
 }
 
 #[test]
-fn late_registered_connection_stays_in_the_directory_until_it_closes() {
+fn clean_session_added_to_the_directory_later_is_removed_on_disconnect() {
     let broker = alone();
     let client = client::v5(broker.address(), "c");
     let here = block_on(broker.handle.connected());

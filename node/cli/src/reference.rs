@@ -14,7 +14,7 @@ use crate::{Cli, Exit, link_token};
 const COMMANDS: &str = "\
 # Commands
 
-Every command of `spanmq`. This page is generated from the program; do not edit it. `spanmq COMMAND --help` lists a command's options, with examples.
+Every command of `spanmq`. This page is generated from the program; do not edit it. With `--help`, a command lists its options, with examples.
 
 | command | summary |
 |---|---|
@@ -22,7 +22,7 @@ Every command of `spanmq`. This page is generated from the program; do not edit 
 
 const OPTIONS: &str = "
 ## Global options
-Every command that calls the REST API takes these. `spanmq context add` saves an address with its credentials.
+Every command that calls the REST API takes these. The command `context add` saves an address with its credentials.
 
 | option | variable | meaning |
 |---|---|---|
@@ -34,7 +34,7 @@ const VARIABLES: &str = "
 |---|---|---|
 ";
 
-/// Rows for the variables that clap does not read.
+/// Rows of the command reference for the environment variables that clap does not read.
 const OTHER_VARIABLES: [[&str; 3]; 5] = [
     [link_token::VARIABLE, "`start`, `link accept`", "A site's [invitation](sites.md#accepting)"],
     ["SPANMQ_A__B", "`start`", "Sets the [configuration key](configuration.md) `a.b`"],
@@ -96,7 +96,7 @@ fn option_row(arg: &Arg) -> String {
     format!("| {short}`--{} {value}` | {variable} | {meaning} |\n", arg.get_long().unwrap())
 }
 
-/// Rows for the variables of options that are not global.
+/// Rows of the command reference for the environment variables of non-global options.
 fn variable_rows(commands: &[&Command]) -> String {
     let mut variables: BTreeMap<&str, (Vec<String>, String)> = BTreeMap::new();
     for command in commands {

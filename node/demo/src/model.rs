@@ -13,8 +13,9 @@ const SECONDS_KEPT: usize = 240;
 /// The time window over which latency percentiles are computed.
 const LATENCY_WINDOW: Duration = Duration::from_secs(5);
 const LINES_KEPT: usize = 100;
-/// Overdue messages count as lost only after nodes and link have been healthy for this long. Until
-/// then, they may just be delayed by a killed node or a cut link.
+/// Acknowledged messages that are overdue at the subscriber count as lost only after all nodes and
+/// the link have been healthy for this long. Until then, they may just be delayed by a killed node
+/// or a cut link.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// An input to the model.
@@ -23,10 +24,11 @@ pub(crate) enum Event {
     News(News),
     /// The status that the cluster with this index reports through its API.
     Seen(usize, ClusterView),
-    /// The ledger's counters and new latencies. Sent several times per second.
+    /// The current message counters and the newly measured latencies. Sent several times per
+    /// second.
     Counted(Numbers, Vec<Duration>),
     Key(Key),
-    /// Ctrl-C, SIGTERM, a closed terminal.
+    /// A request to quit: Ctrl-C, SIGTERM or a closed terminal.
     Signal,
     /// A line of text to add to the event log.
     Notice(String),
@@ -82,7 +84,7 @@ pub(crate) enum NodeState {
     Returning,
 }
 
-/// A batch of latencies, with the time at which it was taken from the ledger.
+/// A batch of message latencies, with the time at which it was collected.
 type Latencies = (Instant, Vec<Duration>);
 
 #[derive(Debug)]
@@ -103,7 +105,7 @@ pub(crate) struct Model {
     /// The total number of log lines so far. The plain output uses it to print only new lines.
     pub(crate) lines_written: usize,
     pub(crate) failure: Option<String>,
-    /// Whether the demo waits for all messages before it ends.
+    /// Whether the demo waits for all acknowledged messages to arrive before it ends.
     pub(crate) thorough: bool,
     latencies: VecDeque<Latencies>,
     second: (Instant, Numbers),
@@ -184,7 +186,8 @@ impl Model {
         self.order(now, order).map(Command::Order)
     }
 
-    /// Records and returns an order, or returns `None` if the order would change nothing.
+    /// Records and returns an instruction for the controller thread, or returns `None` if it would
+    /// change nothing, such as killing a dead node.
     pub(crate) fn order(&mut self, now: Instant, order: Order) -> Option<Order> {
         match order {
             Order::Kill(place) if self.state(place) != NodeState::Running => return None,
@@ -366,7 +369,7 @@ pub(crate) enum News {
     Step(&'static str),
     /// Both clusters have formed.
     Formed(Layout),
-    /// The link is up and the trucks are publishing.
+    /// The link is up, and the demo's simulated trucks are publishing.
     Ready,
     Killed(NodeIndex),
     Restarted(NodeIndex),

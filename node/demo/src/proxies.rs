@@ -16,7 +16,8 @@ use tokio::time::Instant;
 pub(crate) const THIN_KB_PER_S: u32 = 5;
 /// The chunk size in which bytes are forwarded while the bandwidth is limited.
 const PACKET_BYTES: usize = 500;
-/// Kept small, so that a bandwidth limit causes backpressure on the sender.
+/// Size of a proxy socket's receive buffer. Kept small, so that a bandwidth limit causes
+/// backpressure on the sender.
 const RECEIVE_BUFFER_BYTES: u32 = 16 * 1024;
 
 /// The time at which the next chunk may be sent. `None` while the bandwidth is not limited.
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_closes_connections_and_heal_allows_new_ones() {
+    fn cut_proxy_closes_its_connections_and_accepts_new_ones_once_restored() {
         let proxies = Proxies::new().unwrap();
         let port = proxies.add_proxy(echo()).unwrap();
         let dial = || std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -17,7 +17,8 @@ use super::feed::Feeds;
 use super::preparation::Preparation;
 use super::wire::{Hello, MirrorReply, json};
 
-/// File beside the segments that holds the [`History`].
+/// Name of the file, next to the journal's segment files, that records where each epoch begins
+/// ([`History`]).
 const HISTORY: &str = "epochs.json";
 /// Name of an empty marker file that exists while a copy is being rebuilt from scratch.
 const FILLING: &str = "filling";
@@ -27,7 +28,8 @@ const UNFIT_FOR: Duration = Duration::from_secs(5);
 pub(super) struct JournalCopy {
     dir: PathBuf,
     files: Mutex<Files>,
-    /// Has its own lock, separate from `files`, so that status queries never wait for the disk.
+    /// The copy's replication status. It has its own lock, separate from `files`, so that status
+    /// queries never wait for the disk.
     status: Mutex<CopyStatus>,
     /// The latest epoch that a primary has sent to this copy in a handshake.
     handshake_epoch: AtomicU64,
@@ -42,19 +44,19 @@ pub(super) struct JournalCopy {
 
 #[derive(Default)]
 struct Files {
-    /// `None` until the files are opened, and while a broker instance owns them.
+    /// The open journal files. `None` until they are opened, and while a broker instance owns them.
     log: Option<SegmentLog>,
-    /// The index that was built ahead of time from the files. Dropped when the log is truncated or
-    /// reset.
+    /// The journal index, built in advance to speed up a failover. Dropped when the log is
+    /// truncated or reset.
     journal: Option<Arc<HomeJournal>>,
-    /// Set while a broker instance writes the files, and when the node stops. Mirroring is refused
-    /// then.
+    /// True while a broker instance writes the files, and once the node is stopping. This copy then
+    /// accepts no records from a primary.
     is_lent: bool,
     history: History,
-    /// Number of the only replication stream that may append.
+    /// The ID of the newest replication stream from a primary. Only that stream may append.
     stream: u64,
-    /// The record number at which the current stream has caught up, and the [`FILLING`] marker can
-    /// be removed.
+    /// The record number that this copy must reach to have caught up with the primary. The
+    /// [`FILLING`] marker file is removed then.
     complete_at: Option<u64>,
 }
 
@@ -81,8 +83,8 @@ impl JournalCopy {
         *self.status.lock()
     }
 
-    /// Returns `None` until the files have been read at startup, because they may hold more than
-    /// any other copy.
+    /// Returns the copy's status, or `None` until its files have been read at startup. Before that,
+    /// the status would show too few records, although this copy may have more than any other.
     pub(super) fn known_status(&self) -> Option<CopyStatus> {
         self.is_read.load(Ordering::Acquire).then(|| self.status())
     }
@@ -120,8 +122,8 @@ impl JournalCopy {
             Some(log) => log,
             None => {
                 let log = HomeJournal::open_files(&self.dir)?;
-                // Without a history, as after `spanmq repair`, this copy ranks below every other
-                // copy.
+                // Treat a missing epoch history, as after `spanmq repair`, as empty. This copy then
+                // counts as less up to date than every other copy.
                 let stored = std::fs::read(self.dir.join(HISTORY)).unwrap_or_default();
                 files.history = serde_json::from_slice(&stored).unwrap_or_default();
                 self.status.lock().position = files.history.position(log.next());
@@ -131,8 +133,9 @@ impl JournalCopy {
         Ok(files.log.insert(log))
     }
 
-    /// Closes the files and picks a new run ID. After a failed write their content is unknown, so
-    /// they must be read again.
+    /// Closes the files after a failed write, because their content is unknown until they are read
+    /// again. Also changes the copy's random run ID, so that other nodes treat it as if its node
+    /// had restarted.
     fn distrust(&self, files: &mut Files) {
         (files.log, files.journal) = (None, None);
         self.status.lock().copy.run = rand::random();
@@ -146,7 +149,8 @@ impl JournalCopy {
         Ok(())
     }
 
-    /// Leaves the files for the broker to open. Used for a journal that has never been replicated.
+    /// Reserves the files for the broker instance, which opens them itself. Used for a journal that
+    /// has never been replicated.
     pub(super) fn lend_unopened(&self) {
         self.files.lock().is_lent = true;
         self.is_read.store(true, Ordering::Release);
@@ -159,8 +163,8 @@ impl JournalCopy {
         Ok(history)
     }
 
-    /// Stops mirroring and lends the files to the broker instance that serves `epoch`. Fails if the
-    /// copy's run ID no longer matches `run`.
+    /// Stops mirroring and gives the files to the broker instance that serves `epoch`. Fails if the
+    /// copy's run ID, which changes when its files are reopened, no longer matches `run`.
     pub(super) fn begin(
         &self,
         epoch: u64,
@@ -180,8 +184,8 @@ impl JournalCopy {
         Ok((journal, history))
     }
 
-    /// Returns the journal that [`Self::begin`] will lend, unless the copy is truncated or closed
-    /// first.
+    /// Returns the journal that [`Self::begin`] will give to the broker instance, unless the copy
+    /// is truncated or closed first.
     pub(super) fn journal(&self) -> Option<Arc<HomeJournal>> {
         let mut files = self.files.lock();
         let reader = files.log.as_ref()?.reader();
@@ -197,7 +201,7 @@ impl JournalCopy {
         self.files.lock().log.as_ref().map_or(0, SegmentLog::bytes_on_disk)
     }
 
-    /// Takes the files back from the broker instance that they were lent to.
+    /// Resumes control of the files after the broker instance has stopped writing them.
     pub(super) fn end(&self, journal: &HomeJournal) {
         let mut files = self.files.lock();
         (files.is_lent, files.log) = (false, journal.take_files());
@@ -229,8 +233,8 @@ impl JournalCopy {
             Resume::Refuse => bail!("it follows a newer primary, or a newer connection"),
             Resume::Truncate(next) => self.opened(&mut files)?.truncate_from(next).map(|()| next),
             Resume::Reset(next) => {
-                // Clear the history first, or a crash could leave an empty copy that appears far
-                // ahead.
+                // Clear the epoch history first, or a crash could leave an empty copy whose old
+                // epochs make it appear up to date.
                 self.write_history(&mut files, History::default())?;
                 spanmq_segment::replace_file(&self.dir.join(FILLING), &[])?;
                 self.opened(&mut files)?.reset(next).map(|()| next)
@@ -264,7 +268,7 @@ impl JournalCopy {
             log.next()
         );
         let next = write(log, append, fsync).inspect_err(|error| {
-            // A write that failed for lack of space leaves the files unchanged.
+            // Close the files, unless the disk was merely full: that leaves them unchanged.
             if !error.is_no_space() {
                 self.distrust(&mut files);
             }
@@ -276,7 +280,7 @@ impl JournalCopy {
 
     fn reached(&self, files: &mut Files, next: u64) {
         if files.complete_at.take_if(|end| next >= *end).is_some() {
-            // Usually the marker file does not exist.
+            // Ignore errors: the marker file exists only if the copy was rebuilt from scratch.
             let _ = std::fs::remove_file(self.dir.join(FILLING));
         }
     }
@@ -302,7 +306,7 @@ impl JournalCopy {
         }
         self.distrust(&mut files);
         self.status.lock().position = Position::default();
-        // Remove the history first, so that files left by a crash rank below every other copy.
+        // Remove the epoch history first, so that a failover never prefers a half-deleted copy.
         let _ = std::fs::remove_file(self.dir.join(HISTORY));
         match std::fs::remove_dir_all(&self.dir) {
             Ok(()) => tracing::info!(dir = %self.dir.display(), "a spare copy was deleted"),

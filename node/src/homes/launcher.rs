@@ -22,10 +22,12 @@ use crate::wiring::broker::RaftPort;
 use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
 
-/// The home ID of a gateway instance. No node has this ID, so every route is treated as non-local.
+/// The home ID of a broker instance that only relays clients (a gateway). No node has this ID, so
+/// every route is treated as non-local.
 const NO_HOME: NodeId = 0;
-/// A home with a register announces its routes with this offset plus its epoch as the incarnation.
-/// The offset is higher than any node's restart count.
+/// A replicated home announces its routes with an incarnation number of its epoch plus this offset.
+/// An unreplicated home uses its node's restart count, which is always lower, so announcements made
+/// after replication began supersede the earlier ones.
 const EPOCH_INCARNATIONS: u64 = 1 << 32;
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
@@ -41,7 +43,8 @@ pub(crate) struct Launcher {
     pub(crate) lost_after: Duration,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
-    /// Each broker instance that is still shutting down holds a receiver.
+    /// Lets the node wait for stopping broker instances: each holds a receiver until it has
+    /// stopped.
     pub(crate) retiring: watch::Sender<()>,
 }
 
@@ -52,7 +55,8 @@ struct Planned {
     inherited: Inherited,
 }
 
-/// A standby broker instance that is ready to serve one epoch of a home from one journal.
+/// A broker instance that is started in advance, so that it can quickly begin to serve a home. It
+/// is valid only for this epoch and this journal of the home.
 pub(super) struct Prepared {
     pub(super) standby: Standby,
     planned: Planned,

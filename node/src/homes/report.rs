@@ -23,7 +23,7 @@ pub(super) struct Report {
     pub(super) standing: CopyStatus,
     /// Whether the node is willing to become the home's primary.
     pub(super) is_willing: bool,
-    /// The state of all copies if the node is the primary, otherwise empty.
+    /// The state of all of the home's copies if the reporting node is its primary, otherwise empty.
     copies: Vec<HomeCopy>,
 }
 
@@ -182,7 +182,8 @@ impl Homes {
         }
     }
 
-    /// Whether a home is about to go back to its own node.
+    /// Whether a home is about to move back to the node that it belongs to, from the node that is
+    /// its primary now.
     async fn is_returning(&self, home: &Home) -> bool {
         home.server != home.id
             && home.is_on(home.id)

@@ -24,7 +24,8 @@ const BARRIER_RETRY: Duration = Duration::from_secs(2);
 /// can reconnect first.
 const COMPARE_AFTER: Duration = Duration::from_millis(500);
 
-/// Keeps one broker instance and its home in sync with the session directory.
+/// Keeps the sessions of one home, and the broker that serves them, in sync with the session
+/// directory.
 #[derive(Clone)]
 pub(crate) struct DirectoryFollower {
     pub(crate) raft: RaftNode,
@@ -35,18 +36,18 @@ pub(crate) struct DirectoryFollower {
 }
 
 impl DirectoryFollower {
-    /// Keeps the broker instance in sync with the directory until it is fenced. The first
-    /// reconciliation completes before this returns, so that no client finds a session that belongs
-    /// to another home. With `is_in_step` it is deferred, because the instance was a standby of a
-    /// primary that was already in sync.
+    /// Keeps the home's sessions in sync with the directory until this node stops being the home's
+    /// primary. The first full comparison completes before this returns, so that no client finds a
+    /// session that belongs to another home. `is_in_step` means that the sessions were mirrored
+    /// from a primary that was already in sync; the comparison then runs later.
     pub(crate) async fn follow(
         self,
         lost_after: Duration,
         is_in_step: bool,
         supervisor: &Supervisor,
     ) {
-        // Subscribe before reconciling. The task's first run uses this stream; a restart reconciles
-        // again.
+        // Subscribe to directory events before reconciling, so that none is missed in between. If
+        // the task restarts, it subscribes and reconciles again.
         let mut first = Some(self.events());
         if is_in_step {
             let follower = self.clone();
@@ -90,7 +91,7 @@ impl DirectoryFollower {
     fn events(&self) -> Events {
         let (me, broker) = (self.home, self.broker.clone());
         self.raft.events(move |event| match event {
-            // A new client has no session or will on this node, so its claim is ignored.
+            // Ignore another node's claim for a new client, which has no session or will here.
             Event::SessionClaimed { client_id, claim, previous, .. } => {
                 claim.node != me && (previous.is_some() || broker.has_session(client_id))
             }
@@ -184,7 +185,8 @@ impl DirectoryFollower {
         if is_ours && self.broker.is_connected(&client_id, owner.epoch).await {
             let is_taken = self.raft.state().sessions().get(&client_id).is_some();
             if !is_taken {
-                // The cluster wrongly considered this node lost, so register the live client again.
+                // The directory dropped this connected client because the cluster wrongly
+                // considered this node lost, so register the client again.
                 return self.broker.confirm_presence(client_id, owner.epoch).await;
             }
         }
@@ -209,8 +211,8 @@ impl DirectoryFollower {
                     (session.owner, claim)
                 })
             };
-            // `forget_ended` handles sessions that the directory lacks: non-persistent or ended
-            // ones.
+            // Skip sessions that are not in the directory. They are non-persistent or have ended,
+            // and `forget_ended` handles them.
             let Some((owner, claim)) = found else { continue };
             if owner.node != me && owner.epoch > epoch {
                 match orphan(&self.raft, me, &client_id) {
@@ -221,7 +223,7 @@ impl DirectoryFollower {
                 self.broker.claimed_elsewhere(client_id, claim.epoch).await;
             }
         }
-        // A previous run delivered these sessions' late messages, but died before recording that.
+        // Finish the hand-overs that a previous run of this node did not record as complete.
         owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
     }
 

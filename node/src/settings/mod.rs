@@ -40,7 +40,7 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
         cluster.name.as_str(),
         cluster.listen.0,
     );
-    // With port 0, the actual port is known only after binding. The host comes from the node name.
+    // With port 0, leave the advertised address unset: the port is known only after binding.
     options.advertise = match (&cluster.advertise, cluster.listen.0.port()) {
         (Some(advertise), _) => Some(advertise.to_string()),
         (None, 0) => None,
@@ -261,8 +261,8 @@ fn unless_zero(limit: u64) -> u64 {
 /// Allowance for the topic and properties of a retained message, in addition to its payload.
 const RETAINED_OVERHEAD_BYTES: u64 = 128 << 10;
 
-/// Returns the limits that the replicated state enforces, with the configured values applied. All
-/// other limits keep their value from `now`.
+/// Returns the limits that the replicated state enforces, with the configured values applied.
+/// Limits that have no configuration key are copied from `now`, the limits currently in force.
 pub(crate) fn replicated_limits(
     config: &Config,
     now: spanmq_state::command::Limits,

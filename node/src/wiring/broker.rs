@@ -116,7 +116,8 @@ impl Routes for RaftPort {
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
-    /// Once raised, nothing is routed, not even the wills of clients that another node now serves.
+    /// A flag that is set when the home moves to another node. From then on this reader routes no
+    /// messages, not even the wills of the home's clients.
     fence: Fence,
     reader: ViewReader,
 }

@@ -66,11 +66,11 @@ pub(crate) struct LinkPort {
 
 #[derive(Default)]
 struct Early {
-    /// Publishes of local clients. They can match a link this early, because learnt routes are
-    /// available from the start.
+    /// Publishes of local clients, held until the links start. They can already match a link,
+    /// because the remotes' routes are restored at startup.
     published: Vec<(Vec<LinkForward>, Done<Outcomes>)>,
-    /// Publishes from remotes. Before the links are loaded, the node would refuse them permanently
-    /// (W-33).
+    /// Publishes from remotes, held until the links are loaded. Processing them earlier would
+    /// refuse them permanently (W-33).
     received: Vec<Received>,
     messages: usize,
 }
@@ -83,7 +83,8 @@ impl Early {
     }
 }
 
-/// Control publishes of one inbound connection.
+/// A batch of link protocol publishes from one connection of a remote, with the callback for their
+/// results.
 struct Received {
     client: Arc<LinkClient>,
     batch: Vec<mqtt::ControlPublish>,
@@ -125,7 +126,7 @@ impl LinkPort {
 
     fn serve(&self, Received { client, batch, done }: Received) {
         let Some(linking) = self.linking.get() else {
-            // The remote reconnects, and resends all unacknowledged messages.
+            // Links have not started: disconnect, so that the remote resends these messages later.
             let busy = mqtt::Verdict::Disconnect(ReasonCode::SERVER_BUSY);
             return done.answer(vec![busy; batch.len()]);
         };
@@ -310,8 +311,8 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // Topics are already validated. A record with an invalid topic counts as having no
-        // subscribers.
+        // Convert the link's records into broker messages. One with an invalid topic would get the
+        // outcome "no subscribers", but topics were already checked.
         let now = (spanmq_clock::wall_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
@@ -352,8 +353,8 @@ impl Learnt for LinkingPorts {
     fn routes_visible(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            // Ignore a timeout: the routes are stored anyway, and the remote delays a SUBACK no
-            // longer.
+            // Wait until all nodes use the remote's new routes. Ignore a timeout: the routes are
+            // stored anyway, and the remote no longer delays its client's SUBACK for them by then.
             let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
         })
     }
@@ -414,7 +415,8 @@ impl Leader for LinkingPorts {
     fn remote_nodes(&self, remote: &str) -> usize {
         let state = self.raft.state();
         let actors = state.remotes().peer(remote).into_iter().flat_map(|peer| peer.actors());
-        // EMQX also has an actor for its persistent sessions, whose name is not that of a node.
+        // Count only remote actors with a node name (`NAME@HOST`), which leaves out EMQX's extra
+        // actor for persistent sessions. Also skip the actors of link tests.
         actors.filter(|(name, _)| name.contains('@') && !name.starts_with(PROBE_ACTOR)).count()
     }
 

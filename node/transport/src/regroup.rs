@@ -12,14 +12,16 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerSlot;
 
-/// Delay between attempts to find another group member.
+/// Delay between attempts to reassign a message to another member of its shared subscription group.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A message is dropped after this many consecutive attempts find no group member in the cluster.
-/// Retries cover a session that is moving between nodes.
+/// A message is dropped after this many consecutive attempts find no member of its shared group in
+/// the cluster. One attempt is not enough, because a member is not found while its session moves
+/// between nodes.
 const EMPTY_ROUNDS_MAX: u32 = 10;
 
-/// Finds other group members for `items`, and sends the sequence numbers of settled items to
-/// `chosen`. The items stay in the peer queue until then, so its size bounds this work.
+/// Finds other shared group members for `items`, and sends the sequence numbers of reassigned or
+/// dropped items to `chosen`. The items stay in the peer queue until then, so its size bounds this
+/// work.
 pub(super) async fn choose_again(
     from: NodeId,
     broker: BrokerSlot,
@@ -39,7 +41,7 @@ pub(super) async fn choose_again(
             None => unreadable.push(item.sequence),
         }
     }
-    // The receiving queue stops only when the node does.
+    // Ignore a send error: the peer queue stops listening only when the node stops.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
         let outcomes = ask(&broker, &left).await;
@@ -50,7 +52,7 @@ pub(super) async fn choose_again(
     }
 }
 
-/// A message that is waiting to be assigned to a group member.
+/// A spooled message that is waiting to be reassigned to another member of its shared group.
 struct Held<F> {
     sequence: u64,
     forward: F,
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_for_an_empty_group_is_dropped_while_others_keep_retrying() {
+    fn only_messages_for_a_group_without_members_are_dropped_after_retries() {
         let held = |sequence| Held { sequence, forward: (), empty_rounds: 0 };
         let mut left = vec![held(1), held(2), held(3)];
         let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97.into()));

@@ -35,7 +35,7 @@ pub enum Stage {
 /// The step with which a restarted node resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Write the first entries of the cluster's log. This is idempotent.
+    /// Write the first entries of the new cluster's Raft log. Repeating this is harmless.
     Initialize,
     /// Repeat the join request: its response was lost, or the node stopped before the log arrived.
     /// The cluster either knows the node already or admits it now.
@@ -51,7 +51,8 @@ impl Stage {
         match self {
             Self::Bootstrapping => Resume::Initialize,
             Self::Joining if !has_log => Resume::AskAgain,
-            // A node with a log may be a voter. Without it there may be no quorum to answer a join.
+            // Do not repeat the join if the node has a log: it may be a voter, and the cluster may
+            // have no quorum to answer the join until this node runs.
             Self::Joining | Self::Member | Self::Left | Self::Bootstrapped | Self::Second => {
                 Resume::Serve
             }
@@ -68,7 +69,8 @@ impl Stage {
         }
     }
 
-    /// The stage after `cluster recover`, which exempts the node from duplicate-cluster detection.
+    /// The stage after `cluster recover`. The node counts as an ordinary member, so it no longer
+    /// stops when it finds an older cluster that lists it.
     #[must_use]
     pub fn after_recovery(self) -> Self {
         match self {
@@ -90,7 +92,7 @@ pub enum UnusableData {
     /// The Raft data is missing, and with it the node's vote.
     RaftDataGone,
     HasLeft,
-    /// See [`Stage::Second`].
+    /// The node bootstrapped a duplicate of an existing cluster; see [`Stage::Second`].
     IsSecond,
 }
 
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_keeps_the_first_cluster_it_adopts() {
+    fn node_stays_in_the_first_cluster_that_it_enters() {
         let mut cluster = None;
         adopt(&mut cluster, [1; 16], "east");
         assert!(!is_member(cluster.as_ref()), "no log entry has arrived yet");

@@ -10,9 +10,9 @@ use crate::NodeId;
 /// A node's entry in the Raft membership: its name, address and data directory ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// `NAME@HOST`.
+    /// The node's name, in the form `NAME@HOST`.
     pub name: String,
-    /// `host:port` of its cluster port.
+    /// `host:port` of the node's cluster port.
     pub addr: String,
     /// Random ID generated with the data directory. The same node ID with a different instance
     /// means that the node was wiped (J4).
@@ -98,7 +98,7 @@ pub fn admit<'a>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Learner {
     pub id: NodeId,
-    /// How far it is behind the leader, in entries.
+    /// How many log entries the learner is behind the leader.
     pub lag: Option<u64>,
     /// Whether the leader can currently reach the learner.
     pub answers: bool,
@@ -108,7 +108,7 @@ pub struct Learner {
 const VOTER_LAG_MAX: u64 = 100;
 
 /// Picks the learner to promote next, if there are fewer than `voters_max` voters. Unreachable
-/// learners are skipped: one that has just died also has a small lag, but would be a missing voter.
+/// learners are skipped: one that has just died still has a small lag, but could not vote.
 #[must_use]
 pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Option<NodeId> {
     if voters >= voters_max {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_move_to_a_free_address() {
+    fn member_may_change_to_an_address_that_no_other_member_has() {
         assert_eq!(ask(2, info("n2@b", "b:2", 2)), Ok(JoinDecision::Move));
         let refused = ask(2, info("n2@b", "a:1", 2));
         assert!(matches!(refused, Err(MembershipRefusal::AddressTaken { .. })));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn least_lagging_learner_is_promoted_below_the_voter_limit() {
+    fn least_lagging_learner_is_promoted_while_there_are_too_few_voters() {
         let learner = |id, lag| Learner { id, lag, answers: true };
         let learners =
             [learner(4, Some(101)), learner(5, Some(3)), learner(6, None), learner(7, Some(3))];

@@ -89,7 +89,8 @@ impl FrameIo {
     /// Moves the socket from the tokio runtime that created it to the current runtime.
     pub(crate) fn move_here(&mut self) -> io::Result<()> {
         if let Some(socket) = self.io.socket() {
-            // The TLS stream does not release its socket, so replace the socket with a duplicate.
+            // Register a duplicate of the socket with this runtime and swap it in, because the
+            // original cannot be moved out of the TLS stream.
             *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         }
         Ok(())
@@ -164,7 +165,7 @@ pub(crate) struct OutFrame {
 const HEAD_MAX: usize = 16;
 
 impl OutFrame {
-    /// `head` writes at most [`HEAD_MAX`] bytes.
+    /// Creates a frame. `head` writes its header, of at most [`HEAD_MAX`] bytes.
     pub(crate) fn new(kind: FrameKind, head: impl FnOnce(&mut &mut [u8]), body: Bytes) -> Self {
         let mut bytes = [0; HEAD_MAX];
         let mut rest = &mut bytes[..];
@@ -293,7 +294,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
                         break;
                     }
                 }
-                // Take one large frame at a time, so that a small frame waits for at most one.
+                // Take one low-priority frame at a time, so that a priority frame waits for at most
+                // one.
                 one = recv_one(&mut rest) => match one {
                     Some(frame) => self.push(&frame),
                     None => rest = None,

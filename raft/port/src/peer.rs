@@ -65,7 +65,7 @@ impl PeerState {
 pub(crate) struct PeerShared {
     pub(crate) context: PortContext,
     pub(crate) counters: Arc<Counters>,
-    /// `None` once the peer is removed.
+    /// The peer's node ID and the address to dial; `None` once the peer is removed.
     pub(crate) target: watch::Sender<Option<Target>>,
 }
 
@@ -167,7 +167,7 @@ enum StreamState {
     Down(Arc<str>),
 }
 
-/// A handle to one peer of the pool.
+/// A handle for sending requests to one peer over this node's connections to it.
 #[derive(Debug, Clone)]
 pub struct Peer(Arc<PeerInner>);
 
@@ -310,7 +310,8 @@ struct Driver {
     shared: Arc<PeerShared>,
     purpose: Purpose,
     stream: watch::Sender<StreamState>,
-    /// Publishes the peer's state. Only the driver of the raft connection has this.
+    /// Publishes whether the peer is reachable. Set only for the raft connection, not the query
+    /// one.
     public: Option<watch::Sender<PeerState>>,
 }
 

@@ -23,10 +23,10 @@ use crate::wire::{WireAcker, WireInbound, WireSession, WireTx};
 
 /// Maximum number of unread bytes of a pipe in one direction.
 const WINDOW: usize = 64 * 1024;
-/// Credit is returned in steps of half a window, so that the writer can use the other half
-/// meanwhile.
+/// The reader returns flow-control credit in steps of half a window, so that the writer can use the
+/// other half meanwhile.
 const CREDIT_STEP: usize = WINDOW / 2;
-/// Small pieces are batched into one frame up to about this size.
+/// Data and control messages of all pipes are batched into one frame up to about this size.
 const FRAME_BYTES: usize = 64 * 1024;
 const PIECES_AT_ONCE: usize = 1_024;
 
@@ -35,7 +35,8 @@ const BYTES: u8 = 2;
 const CREDIT: u8 = 3;
 const END: u8 = 4;
 
-/// One data or control message for a pipe: `u8 kind | u32 pipe | u32 length | body`.
+/// One data or control message for a pipe, which is one client's byte stream within a wire: `u8
+/// kind | u32 pipe | u32 length | body`.
 struct Piece {
     kind: u8,
     pipe: u32,
@@ -90,10 +91,11 @@ impl End {
 type SharedEnd = Arc<Mutex<End>>;
 
 struct Shared {
-    /// `None` once the wire has ended.
+    /// The local ends of the open pipes, by pipe number. `None` once the wire has ended.
     ends: Mutex<Option<HashMap<u32, SharedEnd>>>,
-    /// The outgoing pieces. The queue is bounded by the credit of all pipes and, for `OPEN` pieces,
-    /// by the number of clients that may be connecting.
+    /// The outgoing data and control messages of all pipes. The queue is bounded by the pipes'
+    /// flow-control credit and, for `OPEN` messages, by the number of clients that may be
+    /// connecting.
     out: mpsc::UnboundedSender<Piece>,
     next: AtomicU32,
 }
@@ -111,8 +113,8 @@ impl Shared {
         Some(Pipe { pipe, end, shared: Arc::clone(self) })
     }
 
-    /// Queues a piece for the wire. If the wire has ended, the piece is dropped; the pipe is then
-    /// closed too.
+    /// Queues a data or control message of a pipe for the wire. If the wire has ended, the message
+    /// is dropped; the pipe is then closed too.
     fn send_piece(&self, kind: u8, pipe: u32, body: Bytes) {
         drop(self.out.send(Piece { kind, pipe, body }));
     }
@@ -255,14 +257,14 @@ impl Pipe {
 impl Drop for Pipe {
     fn drop(&mut self) {
         let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
-        // If the pipe is no longer registered, the other side has closed it and needs no `END`.
+        // Send `END` only if the pipe was still registered; otherwise the other side has closed it.
         if known.is_some() {
             self.shared.send_piece(END, self.pipe, Bytes::new());
         }
     }
 }
 
-/// The side that opens pipes.
+/// The side of a wire that opens pipes (per-client byte streams) over it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Pipes")]
 pub struct Pipes(Arc<Shared>);
@@ -324,7 +326,7 @@ enum Out {
     Ack(WireAcker),
 }
 
-/// Writes the outgoing pieces of all pipes, batching many into one frame.
+/// Writes the outgoing data and control messages of all pipes, batching many into one frame.
 async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, out: Out) {
     let mut waiting = Vec::new();
     let mut frame = BytesMut::new();

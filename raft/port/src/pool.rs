@@ -1,4 +1,4 @@
-//! The pool of this node's peers, and one-off requests to nodes outside the pool.
+//! Keeps this node's request connections to its peers, and sends one-off requests to other nodes.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -142,7 +142,7 @@ async fn ask(
     let answer = tokio::select! {
         answer = &mut request => answer,
         _ = connection::run(io, outbox, context.tuning(), context.counters(), &mut sink) => {
-            // The response may have arrived just before the connection closed.
+            // Fail the request, unless its response arrived just before the connection closed.
             client.close();
             request.await
         }

@@ -39,7 +39,7 @@ pub(crate) struct Consensus {
 }
 
 impl Consensus {
-    /// Takes over a Raft instance that has just started on the given storage.
+    /// Wraps a newly started openraft instance and its storage. A sole voter elects itself at once.
     pub(crate) async fn start(
         me: NodeId,
         raft: Raft,
@@ -107,7 +107,8 @@ impl Consensus {
 
     /// Waits until a node other than `leader` is the leader.
     pub(crate) async fn led_by_another(&self, leader: NodeId) {
-        // Read the metrics, because the watched value may lag and still name an earlier leader.
+        // Take the leader from the Raft metrics, not from the watched `Topology`, which may lag and
+        // still name an earlier leader.
         let other = |_: &Topology| self.leader().is_some_and(|now| now != leader);
         if self.topology.clone().wait_for(other).await.is_err() {
             std::future::pending().await
@@ -148,7 +149,7 @@ impl Consensus {
         }
     }
 
-    /// Whether all members support numbered batches.
+    /// Whether all members support numbered proposal batches, which are deduplicated on a retry.
     pub(crate) fn numbers_batches(&self) -> bool {
         self.level() >= NUMBERED_LEVEL
     }
@@ -158,7 +159,7 @@ impl Consensus {
         self.replica.applied().wait_for(|next| *next > index).await.is_ok()
     }
 
-    /// Whether something is committed that this node has not applied yet.
+    /// Whether the log has committed entries that this node has not applied yet.
     pub(crate) fn is_behind(&self) -> bool {
         self.log.committed().is_some_and(|last| last.index >= *self.replica.applied().borrow())
     }

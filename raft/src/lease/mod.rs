@@ -1,5 +1,5 @@
-//! Leases: each member renews its lease with the leader, and the leader tracks the grants and
-//! collects the routes of members without one. The decisions are in `rules`.
+//! Leases: each member renews its lease with the leader. The leader tracks the grants and removes
+//! the routes of members whose lease has expired. The decisions are in `rules`.
 
 mod route_gc;
 mod rules;
@@ -23,7 +23,7 @@ use rules::{Grantor, Visibility, held_for};
 
 pub use rules::HeldLease;
 
-/// Minimum interval between progress reports to the leader for entries that change no route.
+/// Minimum interval between reports of the applied index to the leader, unless a route changed.
 const REPORT_GAP: Duration = Duration::from_millis(20);
 
 /// A member's lease renewal request, which also reports its applied index.
@@ -40,11 +40,11 @@ struct LeaseAnswer {
     granted_ms: Option<u64>,
 }
 
-/// This node lost its leadership during the wait.
+/// This node lost its leadership while waiting for the lease holders to apply a change.
 #[derive(Debug)]
 pub(crate) struct NotLeader;
 
-/// State that the leader keeps for one term.
+/// The lease bookkeeping that the leader keeps for one Raft term.
 struct LeaderState {
     term: u64,
     grantor: Grantor,
@@ -110,7 +110,9 @@ impl Leases {
         let mut others = self.port.known().ids();
         others.extend(self.consensus.members().into_keys());
         others.remove(&self.consensus.me());
-        // A recently removed member may still hold a lease, so the set of holders may be unknown.
+        // Treat the set of lease holders as known only if there are no other nodes, or the list of
+        // nodes has been complete for a whole lease period. Before that, a removed member that is
+        // missing from the list may still hold a lease.
         let is_known =
             others.is_empty() || now.since(self.port.known().complete_since()) >= options.lease;
         let last = self.consensus.metrics().last_log_index.unwrap_or(0);
@@ -135,8 +137,8 @@ impl Leases {
                 }
                 tokio::time::sleep(pause).await;
             } else {
-                // Use a timeout: the node may have become leader between the check above and this
-                // wait.
+                // Wait for a leadership change, but with a timeout: the notification is missed if
+                // the node became leader between the check above and this wait.
                 let _ = tokio::time::timeout(pause, self.leader_state_changed.notified()).await;
             }
         }
@@ -151,7 +153,8 @@ impl Leases {
             (self.consensus.replica().applied(), self.consensus.replica().routed());
         let mut topology = self.consensus.watch_topology();
         loop {
-            // `routed` is updated before `applied`, so take the maximum of both.
+            // Report the next log index to apply. Take the larger of the two counters, because
+            // `routed` (the progress of route changes) is updated before `applied`.
             let next = *routed.borrow_and_update();
             let next = next.max(*applied.borrow_and_update());
             let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
@@ -188,7 +191,7 @@ impl Leases {
         }
     }
 
-    /// Members that have been without a lease for at least `gone_after`. Empty except on the
+    /// Members whose lease expired at least `RaftOptions::gone_after` ago. Empty except on the
     /// leader.
     pub(crate) fn without_lease(&self) -> Vec<NodeId> {
         let leader_state = self.leader_state.lock();
@@ -218,15 +221,16 @@ impl Leases {
         Ok(codec::encode(&LeaseAnswer { granted_ms }).into())
     }
 
-    /// On the leader, waits until every lease holder has applied the change at `index`. The member
-    /// `without` is skipped once it is silent.
+    /// On the leader, waits until every lease holder has applied the change at `index`. Does not
+    /// wait for the member `without` if it has stopped sending lease requests.
     pub(crate) async fn await_visible(
         &self,
         index: u64,
         without: Option<NodeId>,
     ) -> Result<(), NotLeader> {
         let term = self.leader_state.lock().as_ref().map(|leader_state| leader_state.term);
-        // The previous leader may have committed the change, so it may not be applied here yet.
+        // First wait until this node has applied the change itself. It may not have yet, if the
+        // previous leader committed it.
         let applied =
             tokio::time::timeout(self.options.propose_timeout, self.consensus.applied(index));
         if applied.await != Ok(true) {
@@ -246,8 +250,9 @@ impl Leases {
                 Visibility::Yes => return Ok(()),
                 Visibility::NotBefore(then) => {
                     let wait = then.since(LeaseTime::now()) + Duration::from_millis(1);
-                    // Progress reported after the check above is not missed, because `progress` was
-                    // created before the check.
+                    // Wait for a member's next report, or until `then`. A report that arrived after
+                    // the check above is not missed, because `progress` was created before the
+                    // check.
                     let _ = tokio::time::timeout(wait, progress).await;
                 }
             }

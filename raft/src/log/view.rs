@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::types::{Entry, LogId};
 
-/// The newest entries, kept for replication and apply.
+/// The newest Raft log entries, cached in memory for replicating and applying them.
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// The last entry, or the last purged one when there is none.
@@ -26,12 +26,12 @@ impl View {
         self.last.map_or(0, |id| id.index + 1)
     }
 
-    /// The oldest index that is kept.
+    /// The index of the oldest entry that has not been purged.
     pub(super) fn first(&self) -> u64 {
         self.purged.map_or(0, |id| id.index + 1)
     }
 
-    /// Indexes from here on are in the cache.
+    /// The index of the oldest cached entry. All later entries are cached too.
     pub(super) fn cached_from(&self) -> u64 {
         self.cache.front().map_or(u64::MAX, |(entry, _)| entry.log_id.index)
     }

@@ -4,6 +4,7 @@
 //! for every change. The database is filled anew in every run: the snapshots and the Raft log are
 //! what makes retained messages durable.
 
+mod backend;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -21,11 +22,16 @@ use spanmq_state::{MovablePayload, StoredPayload};
 use crate::fatal::{FatalCause, FatalHook};
 use file::PayloadFile;
 
-/// Payload bytes that one transaction writes at most, plus one payload.
+/// A database transaction stops adding payloads once it has this many bytes, so it exceeds the
+/// limit by at most one payload.
 const TRANSACTION_BYTES: usize = 2 << 20;
-/// Number of obsolete payloads that are worth a transaction of their own.
+/// Once this many payloads on disk are no longer referenced, they are deleted without waiting for
+/// the next write transaction.
 const OBSOLETE_MAX: usize = 1_024;
-/// With less free disk space, payloads stay in memory, so that the logs keep what is left.
+/// Entries of replaced payloads are removed from the in-memory queue only if it is longer than
+/// this.
+const PRUNE_FROM: usize = if cfg!(test) { 1_000 } else { 100_000 };
+/// Below this much free disk space, payloads stay in memory, to leave the space to the logs.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// How often the free space is checked while it is too low.
 const RETRY: Duration = Duration::from_secs(1);
@@ -39,25 +45,42 @@ pub struct PayloadStore {
     budget_bytes: usize,
     free_bytes_min: AtomicU64,
     fatal: FatalHook,
-    /// Created with the first payload that is moved.
+    /// The payload database, created when the first payload is moved to disk.
     file: OnceLock<PayloadFile>,
     recent: Mutex<Recent>,
-    /// Keys of stored payloads that no handle refers to.
+    /// Keys of payloads on disk that are no longer referenced and can be deleted.
     obsolete: Mutex<Vec<u64>>,
-    /// The key of the next payload. Locked for a whole transaction.
+    /// The database key for the next payload. The lock is held for a whole write transaction.
     next_key: Mutex<u64>,
     stored_bytes: AtomicU64,
     is_short_of_space: AtomicBool,
     wake_writer: mpsc::SyncSender<()>,
-    /// Holds at most one job for each session.
+    /// Job queue of the thread that reads payloads from disk. It needs no size limit: each client
+    /// connection has one job in it at a time, and stops reading packets when too many of its
+    /// UNSUBACKs wait for that job.
     reads: mpsc::Sender<ReadJob>,
 }
 
-/// The payloads that have not been moved yet, oldest first. Replaced ones count until their turn.
+/// The payloads not yet moved to disk, oldest first. A payload that has been replaced still counts
+/// in `bytes` until it is dequeued.
 #[derive(Default)]
 struct Recent {
     payloads: VecDeque<MovablePayload>,
     bytes: usize,
+    /// The length of `payloads` after the entries of replaced payloads were last removed.
+    pruned_len: usize,
+}
+
+impl Recent {
+    /// Drops the entries of replaced payloads, which pile up while nothing can be written. It waits
+    /// until the queue has doubled, so the cost for each payload is constant.
+    fn prune(&mut self) {
+        if self.payloads.len() > PRUNE_FROM.max(2 * self.pruned_len) {
+            self.payloads.retain(|payload| payload.in_memory().is_some());
+            self.bytes = self.payloads.iter().map(MovablePayload::size).sum();
+            self.pruned_len = self.payloads.len();
+        }
+    }
 }
 
 impl PayloadStore {
@@ -68,7 +91,6 @@ impl PayloadStore {
         budget_bytes: usize,
         fatal: FatalHook,
     ) -> std::io::Result<Arc<Self>> {
-        // If this fails, creating the file truncates it.
         let _ = std::fs::remove_file(&path);
         let ((wake_writer, wakes), (reads, jobs)) = (mpsc::sync_channel(1), mpsc::channel());
         let store = Arc::new(Self {
@@ -91,7 +113,7 @@ impl PayloadStore {
         Ok(store)
     }
 
-    /// Starts a thread whose panic stops the node, because replays would wait for it forever.
+    /// Starts a store thread. Its panic stops the node, or retained replays would wait forever.
     fn spawn(
         &self,
         name: &'static str,
@@ -114,13 +136,16 @@ impl PayloadStore {
         let mut recent = self.recent.lock();
         recent.bytes += payloads.iter().map(MovablePayload::size).sum::<usize>();
         recent.payloads.extend(payloads);
-        // Wait for an eighth more than the budget, so that one transaction writes many payloads.
+        recent.prune();
+        // Wake the writer thread only once the payloads in memory exceed their budget by an eighth,
+        // so that it writes many at a time.
         if recent.bytes > self.budget_bytes.saturating_add(self.budget_bytes / 8) {
             let _ = self.wake_writer.try_send(());
         }
     }
 
-    /// Like [`Self::add`], but waits for the disk, so that loading a snapshot takes little memory.
+    /// Like [`Self::add`], but waits until the payloads over the memory budget are on disk, so that
+    /// loading a snapshot takes little memory.
     pub(crate) fn add_and_wait(self: &Arc<Self>, payloads: Vec<MovablePayload>) {
         self.add(payloads);
         if self.recent.lock().bytes > self.budget_bytes.saturating_add(2 * TRANSACTION_BYTES) {
@@ -138,30 +163,55 @@ impl PayloadStore {
         self.stored_bytes.load(Ordering::Relaxed)
     }
 
-    /// Moves the oldest payloads until the rest fit the budget, and deletes obsolete ones.
+    /// Moves the oldest payloads to disk until the rest fit the memory budget, and deletes the
+    /// payloads on disk that are no longer referenced.
     fn write_excess(self: &Arc<Self>) {
-        while self.check_space() {
-            let mut next_key = self.next_key.lock();
-            let (batch, obsolete) =
-                (self.take_excess(), std::mem::take(&mut *self.obsolete.lock()));
-            if batch.is_empty() && obsolete.is_empty() {
-                return;
-            }
-            let keys = *next_key..;
-            *next_key += batch.len() as u64;
-            let added = keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..]));
-            if let Err(error) = self.file().and_then(|file| file.update(added, &obsolete)) {
-                return self.fail("written", &error);
-            }
-            for (key, (payload, bytes)) in keys.zip(batch) {
-                let len = bytes.len() as u64;
-                self.stored_bytes.fetch_add(len, Ordering::Relaxed);
-                payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+        loop {
+            match self.write_transaction() {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => return self.fail("written", &error),
             }
         }
     }
 
-    /// Takes the payloads for one transaction.
+    /// Runs one database transaction, which writes payloads that exceed the memory budget and
+    /// deletes unreferenced ones. Returns whether it ran; it does not if there is no work or no
+    /// disk space.
+    fn write_transaction(self: &Arc<Self>) -> Result<bool, redb::Error> {
+        let mut next_key = self.next_key.lock();
+        let is_flushed = self.file.get().map_or(Ok(true), |file| file.backend.flush())?;
+        let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
+        let has_space = is_flushed && file::free_bytes(&self.path) >= free_bytes_min;
+        let batch = if has_space { self.take_excess() } else { Vec::new() };
+        // Delete unreferenced payloads even if disk space is low, because that makes room in the
+        // file.
+        let obsolete =
+            if is_flushed { std::mem::take(&mut *self.obsolete.lock()) } else { Vec::new() };
+        if batch.is_empty() && obsolete.is_empty() {
+            self.note_space(has_space);
+            return Ok(false);
+        }
+        let file = match self.file() {
+            Err(redb::Error::Io(error)) if backend::is_no_space(&error) => {
+                self.add(batch.into_iter().map(|(payload, _)| payload).collect());
+                self.note_space(false);
+                return Ok(false);
+            }
+            file => file?,
+        };
+        let keys = *next_key..;
+        *next_key += batch.len() as u64;
+        file.update(keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..])), &obsolete)?;
+        for (key, (payload, bytes)) in keys.zip(batch) {
+            let len = bytes.len() as u64;
+            self.stored_bytes.fetch_add(len, Ordering::Relaxed);
+            payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+        }
+        Ok(true)
+    }
+
+    /// Dequeues the oldest payloads that exceed the memory budget, up to one transaction's worth.
     fn take_excess(&self) -> Vec<(MovablePayload, Bytes)> {
         let (mut recent, mut batch, mut batch_bytes) = (self.recent.lock(), Vec::new(), 0);
         while recent.bytes > self.budget_bytes
@@ -177,26 +227,20 @@ impl PayloadStore {
         batch
     }
 
-    /// Whether the disk has enough free space. If not, forgets the replaced payloads, which would
-    /// otherwise pile up.
-    fn check_space(&self) -> bool {
-        let is_short = file::free_bytes(&self.path) < self.free_bytes_min.load(Ordering::Relaxed);
-        if self.is_short_of_space.swap(is_short, Ordering::Relaxed) != is_short && is_short {
+    /// Records whether the disk is short of space, in which case the writer thread retries later.
+    /// Logs a warning when a shortage begins.
+    fn note_space(&self, has_space: bool) {
+        if !self.is_short_of_space.swap(!has_space, Ordering::Relaxed) && !has_space {
             tracing::warn!(
                 file = %self.path.display(),
-                "less than 256 MB of disk space is free; retained payloads stay in memory until \
-                 there is more"
+                "the disk has less than 256 MB free, or its quota is used up; retained payloads \
+                 stay in memory until there is more space"
             );
         }
-        if is_short {
-            let mut recent = self.recent.lock();
-            recent.payloads.retain(|payload| payload.in_memory().is_some());
-            recent.bytes = recent.payloads.iter().map(MovablePayload::size).sum();
-        }
-        !is_short
     }
 
-    /// The database. Only the holder of `next_key` may create it.
+    /// Returns the payload database, creating it on first use. A caller that may create it must
+    /// hold the `next_key` lock.
     fn file(&self) -> Result<&PayloadFile, redb::Error> {
         match self.file.get() {
             Some(file) => Ok(file),
@@ -204,7 +248,8 @@ impl PayloadStore {
         }
     }
 
-    /// Stops the node, because the database is unusable after an I/O error. Nothing is lost.
+    /// Stops the node after an I/O error of the payload database. A restart rebuilds the database
+    /// from the snapshot and the Raft log.
     fn fail(&self, verb: &str, error: &redb::Error) {
         self.fatal.stop(&FatalCause::Disk(format!(
             "{} cannot be {verb}: {error}; check the disk and start the node again, which rebuilds \

@@ -30,16 +30,16 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
-/// Loads with a payload store that keeps nothing in memory.
-fn load(dir: &Path) -> Loaded {
-    let payloads = PayloadStore::start(dir.join("retained.redb"), 0, FatalHook::default());
-    load_newest(&dir.join("snapshots"), payloads.unwrap()).unwrap()
+/// Starts a state machine whose payload store keeps nothing in memory.
+fn start(dir: &Path, fatal: FatalHook) -> (StateMachine, Arc<Replica>) {
+    let payloads = PayloadStore::start(dir.join("retained.redb"), 0, fatal.clone()).unwrap();
+    let loaded = load_newest(&dir.join("snapshots"), |new| payloads.add_and_wait(new)).unwrap();
+    let (machine, replica, _) = StateMachine::new(loaded, payloads, fatal);
+    (machine, replica)
 }
 
 fn machine(dir: &Path) -> (StateMachine, Arc<Replica>) {
-    let loaded = load(dir);
-    let (machine, replica, _) = StateMachine::new(loaded, FatalHook::default());
-    (machine, replica)
+    start(dir, FatalHook::default())
 }
 
 #[test]
@@ -60,7 +60,7 @@ async fn snapshot_of(machine: &mut StateMachine) -> crate::types::Snapshot {
 }
 
 #[tokio::test]
-async fn a_restarted_machine_begins_with_its_newest_snapshot() {
+async fn restarted_state_machine_loads_its_newest_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let (mut first, replica) = machine(dir.path());
     first.apply([setting(1, "1")]).await.unwrap();
@@ -91,7 +91,7 @@ async fn damaged_snapshot_falls_back_to_an_older_one() {
 }
 
 #[tokio::test]
-async fn routed_index_advances_only_when_the_route_view_changes() {
+async fn last_route_change_index_ignores_entries_that_change_no_route() {
     let dir = tempfile::tempdir().unwrap();
     let (mut machine, replica) = machine(dir.path());
     let route = |index| {
@@ -109,7 +109,7 @@ async fn routed_index_advances_only_when_the_route_view_changes() {
 }
 
 #[tokio::test]
-async fn an_installed_snapshot_replaces_state_view_and_position() {
+async fn installing_a_snapshot_replaces_the_state_and_the_applied_index() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, leader_replica) = machine(leader_dir.path());
     leader.apply([setting(7, "seven")]).await.unwrap();
@@ -132,7 +132,7 @@ async fn an_installed_snapshot_replaces_state_view_and_position() {
 /// openraft requests the purge while the snapshot is still being installed (0.9.25,
 /// `install_full_snapshot`).
 #[tokio::test]
-async fn purge_is_deferred_until_the_snapshot_is_installed() {
+async fn log_purge_is_deferred_until_the_covering_snapshot_is_installed() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, _) = machine(leader_dir.path());
     leader.apply([setting(7, "seven")]).await.unwrap();
@@ -143,7 +143,7 @@ async fn purge_is_deferred_until_the_snapshot_is_installed() {
     log.blocking_append((1..4).map(|index| setting(index, "old"))).await.unwrap();
     log.purge(log_id(1, 1, 7)).await.unwrap();
     assert_eq!(log.purged(), None, "a crash now would leave neither log nor snapshot");
-    // A new leader may send more entries before the snapshot is installed.
+    // Append an entry before the snapshot is installed, as a new leader may. The append must wait.
     let appending = {
         let mut log = log.clone();
         tokio::spawn(async move { log.blocking_append([setting(8, "eight")]).await })
@@ -161,7 +161,7 @@ async fn purge_is_deferred_until_the_snapshot_is_installed() {
 }
 
 #[tokio::test]
-async fn append_fails_if_the_awaited_snapshot_is_never_installed() {
+async fn log_append_after_a_purge_fails_if_the_covering_snapshot_is_never_installed() {
     let dir = tempfile::tempdir().unwrap();
     let (follower, _) = machine(dir.path());
     let log = LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();
@@ -192,8 +192,7 @@ async fn entry_with_a_newer_version_stops_the_node_without_applying() {
         let stopped = stopped.clone();
         FatalHook::new(move |cause| *stopped.lock() = Some(cause.clone()))
     };
-    let loaded = load(dir.path());
-    let (mut machine, replica, _) = StateMachine::new(loaded, hook);
+    let (mut machine, replica) = start(dir.path(), hook);
     let batch = Batch { version: 99, ..Batch::new(vec![]) };
     let entry = Entry { log_id: log_id(1, 1, 1), payload: EntryPayload::Normal(batch) };
     assert!(machine.apply([entry]).await.is_err());

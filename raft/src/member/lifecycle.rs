@@ -20,7 +20,8 @@ pub enum Phase {
     Member,
     /// The node was removed from its cluster, or has left it.
     Removed,
-    /// The node gave up. The message gives the reason and the remedy.
+    /// The node has given up creating, joining or rejoining a cluster. The message gives the reason
+    /// and the remedy.
     Failed(String),
 }
 
@@ -47,7 +48,7 @@ impl Lifecycle {
         self.phase.send_replace(phase);
     }
 
-    /// Logs `error`, and gives up.
+    /// Logs `error`, and moves the node to the `Failed` phase.
     pub(crate) fn fail(&self, error: &JoinError) {
         let text = with_causes(error);
         tracing::error!(reason = %text, "this node could not bootstrap or join its cluster");

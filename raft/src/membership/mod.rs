@@ -1,4 +1,5 @@
-//! The leader's side of the membership: admitting, moving, promoting and removing members.
+//! The leader's side of membership changes: admitting a node, changing a member's address,
+//! promoting it to voter, and removing it.
 
 mod address_change;
 mod reconfigure;
@@ -96,13 +97,15 @@ impl Reconfigurer {
         Ok(())
     }
 
-    /// Returns permission to withhold routes, if this node is the only member and the routes have
-    /// not been needed since it started.
+    /// Returns a permit to skip writing this node's routes to the replicated state. `None` if the
+    /// cluster has other members, or if something has required the routes there since the node
+    /// started.
     pub(crate) fn withhold_routes(&self) -> Option<Withholding> {
         self.withheld.permit(|| self.consensus.members().into_keys().eq([self.consensus.me()]))
     }
 
-    /// Ends the withholding of routes.
+    /// Requires all routes to be in the replicated state from now on, even in a single-node
+    /// cluster.
     pub(crate) fn need_routes(&self) {
         self.withheld.request();
     }

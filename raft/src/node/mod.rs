@@ -66,7 +66,7 @@ impl RaftNode {
             .build()
             .map_err(StartError::Runtime)?;
         let handle = runtime.handle().clone();
-        // Not `block_on`: the caller may be inside of another runtime.
+        // Wait on a channel, because `block_on` panics if the caller is inside another runtime.
         let (sender, receiver) = std_mpsc::sync_channel(1);
         handle.spawn(async move {
             // The send cannot fail, because the caller is waiting on the receiver.
@@ -77,8 +77,8 @@ impl RaftNode {
             match opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into()))) {
                 Ok(opened) => opened,
                 Err(error) => {
-                    // Dropping the runtime would block, which is not allowed inside another
-                    // runtime.
+                    // Shut the runtime down in the background, because dropping it would block,
+                    // which is not allowed inside another runtime.
                     runtime.shutdown_background();
                     return Err(error);
                 }
@@ -132,7 +132,7 @@ impl RaftNode {
             core.port.close().await;
             core.consensus.close_log().await;
         });
-        // The runtime may be gone already: then there is nothing to stop.
+        // Ignore an error: it means that the runtime is gone already, so there is nothing to stop.
         let _ = stopped.await;
         if let Some(runtime) = self.0.runtime.lock().take() {
             runtime.shutdown_background();

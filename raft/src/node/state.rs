@@ -52,7 +52,8 @@ impl RaftNode {
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
         let core = self.0.core.clone();
         let request = LeaderRequest::visible(&core.consensus, index, without);
-        // Allow for a lagging member's lease to expire, plus one more lease after a leader change.
+        // Set the timeout long enough for a lagging member's lease to expire, plus one more lease
+        // period in case the leader changes.
         let limit = core.options.lease * 2 + core.options.lag_max + core.options.propose_timeout;
         let waited = self.0.handle.spawn(async move { core.client.ask(request, limit).await });
         match waited.await {
@@ -109,18 +110,19 @@ impl RaftNode {
         self.0.core.consensus.replica().events(wants)
     }
 
-    /// Whether something is committed that this node has not applied yet.
+    /// Whether the log has committed entries that this node has not applied yet.
     pub fn is_behind(&self) -> bool {
         self.0.core.consensus.is_behind()
     }
 
-    /// Returns permission to withhold routes, if this node is the only member and the routes have
-    /// not been needed since it started.
+    /// Returns permission to keep routes out of the replicated state, if this node is the only
+    /// member and nothing has needed them there since it started.
     pub fn withhold_routes(&self) -> Option<Withholding> {
         self.0.core.reconfigurer.withhold_routes()
     }
 
-    /// Ends the withholding of routes: from now on, all routes must be in the replicated state.
+    /// Revokes the permission that lets a single-node cluster keep its routes out of the replicated
+    /// state. From now on, all routes must be stored there.
     pub fn need_routes(&self) {
         self.0.core.reconfigurer.need_routes();
     }

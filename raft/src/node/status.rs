@@ -40,7 +40,7 @@ pub struct MemberStatus {
 pub struct Status {
     pub node_id: NodeId,
     pub cluster_name: String,
-    /// 32 hexadecimal digits, once the node belongs to a cluster.
+    /// The cluster ID as 32 hexadecimal digits; `None` until the node belongs to a cluster.
     pub cluster_id: Option<String>,
     pub incarnation: u64,
     pub role: Role,
@@ -82,7 +82,7 @@ impl RaftNode {
         self.0.core.identity.incarnation()
     }
 
-    /// Whether this run started from a data directory that is older than the node's previous run.
+    /// Whether this run started from an old copy of the data directory, such as a restored backup.
     pub fn was_restored(&self) -> bool {
         self.0.core.identity.was_restored()
     }

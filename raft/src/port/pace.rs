@@ -32,7 +32,7 @@ impl Pace {
         Some(last)
     }
 
-    /// How many of the `waiting` entries to send in the next request.
+    /// How many of the `waiting` log entries to send in the next replication request.
     pub(crate) fn take(&self, waiting: usize) -> usize {
         waiting.min(self.entries_max)
     }
@@ -48,7 +48,8 @@ impl Pace {
         }
     }
 
-    /// Records that the member answered the probe that follows a timeout.
+    /// Records that, after a request timed out, the member has answered whether its entries
+    /// arrived.
     pub(crate) fn settled(&mut self) {
         self.unanswered = None;
     }

@@ -16,7 +16,7 @@ use crate::types::{NodeId, Raft, Snapshot, SnapshotFile, Vote};
 use crate::{codec, kinds};
 
 const PART_BYTES: usize = 512 << 10;
-/// How long the member may take to store a part that has arrived.
+/// How long the receiving member may take to store one snapshot part after it has arrived.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for installing a snapshot. Reading one with millions of routes takes seconds.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(110);
@@ -124,7 +124,8 @@ impl SnapshotReceiver {
         if part.offset != receiving.received || end > receiving.total {
             return Err(out_of_place());
         }
-        // Writing half a megabyte to the page cache is too quick to need `spawn_blocking`.
+        // Write on this thread instead of using `spawn_blocking`, because half a megabyte goes into
+        // the page cache quickly.
         let written = block_in_place(|| receiving.file.write_all(&part.data));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;

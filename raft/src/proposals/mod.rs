@@ -37,7 +37,8 @@ pub enum ProposeError {
     DiskFull,
     #[error("too many proposals are waiting for the leader; try again later")]
     Busy,
-    /// The change is committed, but this node or an awaited member did not apply it in time.
+    /// The change is committed, but was not applied in time by this node, or by another member that
+    /// the caller waits for.
     #[error("the change was made, but is not yet visible on all required nodes")]
     NotVisible,
     #[error("this node is stopping")]
@@ -74,7 +75,7 @@ impl Proposal {
     }
 }
 
-/// The callers' end of a [`Pipeline`].
+/// The handle through which callers submit proposals to a [`Pipeline`].
 pub(crate) struct Proposer {
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
@@ -94,7 +95,8 @@ impl Proposer {
         }
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal { commands, reply };
-        // The first poll fixes the order, so it must not yield when the task's budget is used up.
+        // Exempt the send from tokio's cooperative budget, because yielding here could queue
+        // proposals out of call order.
         let sending = tokio::task::unconstrained(self.proposals.send(proposal));
         sending.await.map_err(|_| ProposeError::Stopping)?;
         answer.await.unwrap_or(Err(ProposeError::Stopping))

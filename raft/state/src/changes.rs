@@ -36,9 +36,9 @@ pub enum Event {
         /// Whether the existing session is resumed. If not, the previous owner deletes its state.
         session_present: bool,
     },
-    /// The claimant has become the session's owner. After a complete hand-over the previous owner
-    /// deletes its copy. If it was unreachable, it must send its queued messages to the new owner
-    /// later.
+    /// The node that claimed the session has become its owner. After a complete hand-over the
+    /// previous owner deletes its copy. If the previous owner was unreachable, it must send its
+    /// queued messages to the new owner later.
     SessionInstalled {
         client_id: Arc<str>,
         /// The new owner.
@@ -68,7 +68,7 @@ pub enum Event {
         /// True if the subscription was added, false if it was removed.
         present: bool,
     },
-    /// A remote cluster's actors changed, or its routes were put on hold or released from it.
+    /// A remote cluster's actors changed, or all of them went silent or were heard from again.
     Remote {
         /// The remote cluster's name.
         peer: Arc<str>,
@@ -94,12 +94,12 @@ pub enum ViewOp {
     /// A remote cluster added or removed its interest in a filter.
     Learnt {
         filter: Arc<str>,
-        /// The remote's slot number in the view.
+        /// The number that identifies the remote's link in the view.
         slot: u16,
         /// True if the remote wants the filter, false if it no longer does.
         present: bool,
     },
-    /// Assigns a slot number to a link, and sets whether its routes are matched.
+    /// Assigns a link its number in the view, and sets whether messages are routed to it.
     Link {
         slot: u16,
         /// The link's name.
@@ -107,6 +107,6 @@ pub enum ViewOp {
         /// Whether messages are routed to the link; false while it is disabled.
         matched: bool,
     },
-    /// Frees a link's slot number. Earlier operations have removed its filters.
+    /// Frees a deleted link's number in the view. Earlier operations have removed its filters.
     LinkGone { slot: u16 },
 }

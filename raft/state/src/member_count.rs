@@ -1,7 +1,8 @@
 //! The member counts of a shared group on one node, packed into the single number that a route
 //! stores.
 
-/// Flag bit of a number that packs both the total and the online count. Requires feature level 8.
+/// Flag bit that marks a stored member count as packing both the total and the online count.
+/// Requires feature level 8.
 const HAS_OFFLINE: u32 = 1 << 31;
 
 /// The members of a shared group on one node.
@@ -14,8 +15,8 @@ pub struct MemberCount {
 }
 
 impl From<MemberCount> for u32 {
-    /// Encodes the plain total if all members are online. Otherwise both counts are clamped and
-    /// packed; clamping only skews the load distribution.
+    /// Encodes just the total if all members are online. Otherwise both counts are clamped to fit
+    /// into one number; clamping only skews how the group's messages are spread over the nodes.
     fn from(MemberCount { all, online }: MemberCount) -> Self {
         if online >= all { all } else { HAS_OFFLINE | online.min(0x7FFF) << 16 | all.min(0xFFFF) }
     }
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_counts_round_trip_and_plain_number_means_all_online() {
+    fn member_counts_survive_encoding_and_are_just_the_total_if_all_are_online() {
         for (all, online) in [(0, 0), (1, 0), (3, 2), (100_000, 100_000)] {
             assert_eq!(
                 MemberCount::from(u32::from(MemberCount { all, online })),

@@ -18,7 +18,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Runner {
     pub(super) jobs: usize,
-    /// A test that takes longer is killed and fails.
+    /// The time limit of one test. A test that exceeds it is killed and fails.
     pub(super) time_max: Duration,
     /// Holds a folder for each running or failed test, with its output and its temporary files.
     pub(super) folder: PathBuf,
@@ -33,7 +33,7 @@ struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        // The test has usually exited already. Its nodes exit when their standard input closes.
+        // Kill the test if it still runs. Its nodes exit when their standard input closes.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -87,7 +87,8 @@ impl Runner {
         let failure = match status {
             None => Some(format!("killed after {} s", took.as_secs())),
             Some(status) if !status.success() => Some(status.to_string()),
-            // A test binary also exits with 0 if the name matches nothing, or if the test exits early.
+            // Require the result line in the output, because a test binary also exits with 0 if the
+            // name matches no test, or if the test exits the process early.
             Some(_) if !output.contains("test result: ok. 1 passed") => {
                 Some("no result".to_owned())
             }

@@ -82,7 +82,7 @@ impl Reader<'_> {
 
     fn note(&mut self, path: &[syn::Ident]) {
         let Some(last) = path.last() else { return };
-        // A single lower-case name is usually a variable.
+        // Skip a path that is a single lower-case name, because it is usually a variable.
         if path.len() > 1 || last.to_string().starts_with(char::is_uppercase) {
             let place = format!("{}:{}", self.file, last.span().start().line);
             self.module().paths.push((segments(path), place));
@@ -232,8 +232,8 @@ impl Resolver<'_> {
         }
         let module = self.modules.get(at)?;
         let alias = module.aliases.get(name);
-        // A sibling's re-export is attributed to that sibling. An ancestor's re-export is followed
-        // to its source.
+        // A name re-exported by a sibling module counts as that sibling's. One re-exported by an
+        // ancestor module is followed to its source.
         if module.items.contains(name) || (alias.is_some() && !self.user.starts_with(at)) {
             return Some(at.to_vec());
         }
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_path_to_a_sibling_module_is_an_edge() {
+    fn import_graph_has_an_edge_for_every_kind_of_path_to_a_sibling_module() {
         for a in [
             "use crate::b::B;",
             "use super::{b::{self}};",
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_comments_ancestors_and_other_crates_are_not_edges() {
+    fn import_graph_ignores_tests_comments_ancestor_modules_and_other_crates() {
         for a in [
             "#[cfg(test)] mod tests { use crate::b; }",
             "impl A { #[cfg(test)] fn g(_: crate::B) {} }",
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_modules_are_compared_where_their_paths_fork() {
+    fn import_between_nested_modules_is_an_edge_between_their_sibling_ancestors() {
         let files = [
             ("main.rs", "mod a { mod x; mod y {} } mod b { mod z {} }"),
             ("a/x.rs", "use super::y::Y; use crate::b::z::Z;"),

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undefined_id_is_reported_with_its_line() {
+    fn checker_reports_an_undefined_rule_id_with_its_line_number() {
         let code = "/// See W-1, W-2.\nrun(); // L3\n/** A form (U-3). */";
         assert_eq!(missing(code, "| W-1 | x |"), ["f.rs:1: W-2", "f.rs:2: L3", "f.rs:3: U-3"]);
     }
@@ -107,18 +107,18 @@ mod tests {
     }
 
     #[test]
-    fn ids_with_and_without_a_dash_differ() {
+    fn rule_id_with_a_dash_is_not_defined_by_the_same_id_without_one() {
         assert_eq!(missing("// A7, A-7", "| A7 | x |"), ["f.rs:1: A-7"]);
     }
 
     #[test]
-    fn a_range_includes_the_ids_between_its_ends() {
+    fn range_of_rule_ids_includes_the_ids_between_its_ends() {
         assert!(missing("// N4", "| N3–N6 faults | x |").is_empty());
         assert_eq!(missing("// W-1…W-3", "| W-1, W-3 | x |"), ["f.rs:1: W-2"]);
     }
 
     #[test]
-    fn code_and_similar_words_are_not_citations() {
+    fn rule_id_lookalikes_in_code_strings_or_other_names_are_ignored() {
         let code = "f(Profile::P6, \"a // K9\");\n// SHA-1, [MQTT-3.1.0-1], P256, %C3, `L2` cache";
         assert!(missing(code, "").is_empty());
         assert!(missing("f(\"\\\" // K9\")", "").is_empty());

@@ -51,7 +51,8 @@ pub(super) fn endpoints(table: &mut Table) {
     );
 }
 
-/// Nodes that do not respond are omitted, and listed in the `x-spanmq-unreachable` header.
+/// Lists the access rules of each node. Nodes that do not respond are omitted, and listed in the
+/// `x-spanmq-unreachable` header.
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
     let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
     rules_response(&shared, rows, &unreachable)
@@ -82,7 +83,8 @@ async fn replace(
 ) -> ApiResult<HttpResponse> {
     Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
-    // The ETag "0" means that the cluster has no rules.
+    // Read the expected revision from `If-Match`. "0" means that the cluster must have no rules
+    // yet.
     let expected = if_match(&request)?;
     let command = AccessCommand::Put {
         kind: AccessKind::Acl,

@@ -1,4 +1,5 @@
-//! `POST /sites`: adds the hub's addresses and CA to the invitation's terms, and issues the token.
+//! `POST /sites`: invites a site. It completes the requested settings with the hub's addresses and
+//! CA certificates, and issues the invitation token.
 
 use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
@@ -33,7 +34,8 @@ pub(super) async fn invite(
     check_can_invite(&state, &new, previous.is_some())?;
     let terms = terms(&shared, &state, new.clone(), previous.as_ref()).await?;
     let now_ms = spanmq_mqtt::unix_ms();
-    // The new invitation must be dated after the previous one, even if the members' clocks differ.
+    // Date the new invitation after the site's previous one, even if that was issued by a node
+    // whose clock is ahead.
     let issued_ms = previous.as_ref().map_or(now_ms, |previous| now_ms.max(previous.issued_ms + 1));
     let hub = Identity::of(&state).ok_or(NoQuorum)?;
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
@@ -126,8 +128,8 @@ fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
     }
 }
 
-/// The root CAs of this node's listener certificates that are valid for at least one address in
-/// `server`. The other addresses may belong to other members.
+/// The root CAs that an invited site must trust: those of this node's listener certificates that
+/// are valid for at least one address in `server`. The other addresses may belong to other members.
 async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<CertificateDer<'static>>> {
     let servers = Servers::parse(server)
         .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;

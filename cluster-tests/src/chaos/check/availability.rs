@@ -1,13 +1,14 @@
 //! P13: availability, so that a broker cannot pass by refusing everything. Publishes through nodes
 //! that no fault affects must be acknowledged within one second, scaled by the machine's slowness
-//! factor. A window around the start and the end of each fault is exempt.
+//! factor. Publishes shortly before or after the start or end of a fault are not checked.
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
 
-/// Minimum number of publishes for the success rate to be checked.
+/// Minimum number of publishes in a run. With fewer, their success rate is not checked.
 const PUBLISHES_MIN: usize = 50;
-/// Grace period after a fault starts or ends, on top of the lease time. It allows for an election.
+/// How long after a fault starts or ends publishes may be slow or fail, in addition to the lease
+/// time. It allows for a leader election.
 const AFTER_US: u64 = 2_000_000;
 const IN_TIME_US: u64 = 1_000_000;
 
@@ -46,7 +47,8 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
     let until = phase(history, "drain").unwrap_or(u64::MAX);
     let excused = |o: &Operation<'_>| {
         let (start, node) = (o.start_us(), o.invoke.node.as_str());
-        // While two faults overlap, the majority side cannot be determined, so exempt the publish.
+        // Do not check publishes made during overlapping faults, because it is then unknown which
+        // nodes have a majority.
         let active = faults.iter().filter(|(begun, ended, _)| (*begun..*ended).contains(&start));
         if active.count() > 1 {
             return true;
@@ -106,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn refusals_without_a_fault_are_a_violation() {
+    fn availability_checker_reports_publishes_refused_without_a_fault() {
         assert_eq!(check(&publishes(5_000), 3_000, 1.0), []);
         assert_eq!(check(&publishes(900), 3_000, 1.0).len(), 1);
         assert_eq!(longest_pause_ms(&publishes(5_000)), 10);
     }
 
     #[test]
-    fn refusals_near_a_fault_are_exempt() {
+    fn availability_checker_allows_refused_publishes_around_the_time_of_a_fault() {
         let mut history = publishes(900);
         history.push(event(880, Kind::Nemesis, "n", Op::Fault, "1", json!({})));
         assert_eq!(check(&history, 3_000, 1.0), []);

@@ -1,5 +1,6 @@
-//! P7 under a bandwidth limit: the limit alone must not make a link reconnect or lose a QoS 0
-//! message. Other checkers cover loss at QoS 1 and 2, duplicates and order.
+//! Checks link delivery (P7) under a bandwidth limit: the limit alone must not make a link
+//! reconnect or lose a QoS 0 message. Other checkers cover loss at QoS 1 and 2, duplicates and
+//! order.
 
 use std::collections::HashSet;
 
@@ -7,7 +8,8 @@ use super::sessions::{Overview, Receipt};
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, dials};
 
-/// Another fault may cause a reconnect up to this long after it ends. Exceeds every link timeout.
+/// How long after the end of another fault a link reconnect is still attributed to that fault. It
+/// exceeds every link timeout.
 const AFTERMATH_US: u64 = 60_000_000;
 /// Time that a link gets to send its backlog after the bandwidth limit is lifted.
 const CATCH_UP_US: u64 = 3_000_000;
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn reconnect_under_bandwidth_limit_fails_unless_another_fault_explains_it() {
+    fn checker_reports_a_link_reconnect_if_a_bandwidth_limit_is_the_only_fault() {
         let mut history = slow_line();
         history.push(dial(500));
         assert_eq!(check(&history), []);
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_0_must_reach_a_subscriber_that_stays_connected() {
+    fn checker_reports_a_lost_qos_0_message_unless_the_subscriber_disconnected() {
         let mut history = slow_line();
         history.pop();
         assert_eq!(check(&history).len(), 1);
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn bandwidth_limit_does_not_excuse_a_duplicate() {
+    fn checker_reports_a_duplicate_even_under_a_bandwidth_limit() {
         let mut history = slow_line();
         history.push(delivery(9_200));
         assert_eq!(crate::chaos::check::delivery::check(&history).0.len(), 1);

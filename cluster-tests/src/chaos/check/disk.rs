@@ -5,8 +5,8 @@ use super::sessions::Overview;
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, faults};
 
-/// A node must answer a status request during any disk fault longer than this. It is polled five
-/// times a second.
+/// During any disk fault longer than this, the node must answer at least one status request. The
+/// observer sends five a second.
 const SILENT_US: u64 = 2_500_000;
 const EXAMPLES: usize = 5;
 
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgement_while_the_disk_is_full_is_a_violation() {
+    fn checker_reports_a_publish_acknowledged_while_the_disk_is_full() {
         assert_eq!(check(&history(150, Kind::Ok)).len(), 1);
         assert_eq!(check(&history(150, Kind::Fail)), []);
         assert_eq!(check(&history(250, Kind::Ok)), []);
     }
 
     #[test]
-    fn session_that_may_have_left_the_full_node_is_ignored() {
+    fn checker_accepts_an_ack_on_a_full_disk_if_the_session_may_be_on_another_node() {
         let mut elsewhere = history(150, Kind::Ok);
         let again = json!({"persistent": true, "present": true});
         elsewhere.push(event(20, Kind::Info, "sub", Op::Connect, "", again).on("a/n2"));

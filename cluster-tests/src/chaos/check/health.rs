@@ -7,7 +7,8 @@ use crate::chaos::history::{Event, Op};
 
 /// Maximum number of errors per minute that a node may log during the faults.
 const ERRORS_PER_MINUTE: u64 = 600;
-/// Allowed growth of each resource from before the load to after the drain, on top of 20 %.
+/// For each resource, how much a node's usage may grow between the start and the end of a run, in
+/// addition to 20 %, before it counts as a leak.
 const SLACK: [(&str, u64); 3] = [("descriptors", 64), ("threads", 8), ("rss_kib", 96 * 1024)];
 
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
@@ -26,7 +27,8 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
         if event.number("pid") == 0 {
             continue;
         }
-        // Key the baseline by PID, so that a restarted process is not compared with the old one.
+        // Store each node's initial resource usage by PID, so that a restarted process is not
+        // compared with the old one.
         let before = first.entry((&event.node, event.number("pid"))).or_insert(event);
         for (what, slack) in SLACK {
             let (was, is) = (before.number(what), event.number(what));
@@ -50,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn leaks_panics_and_error_floods_are_reported() {
+    fn checker_reports_leaks_panics_and_error_floods() {
         let start = health(json!({"pid": 7, "descriptors": 100, "threads": 20, "rss_kib": 50_000}));
         let end = health(json!({"pid": 7, "descriptors": 120, "threads": 20, "rss_kib": 90_000}));
         assert_eq!(check(&[start.clone(), end]), []);

@@ -57,12 +57,12 @@ impl Verdict {
     }
 }
 
-/// Everything that the checkers found in one history.
+/// Everything that the checkers found in the recorded events (history) of one chaos run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Findings {
     pub verdict: Verdict,
     pub violations: Vec<Violation>,
-    /// Violations that the plan exempts. They are reported but do not fail the run.
+    /// Violations that this run is configured to tolerate. They are reported but do not fail it.
     pub not_claimed: Vec<Violation>,
     pub gaps: Vec<Gap>,
     pub counts: Counts,
@@ -85,7 +85,7 @@ pub struct Counts {
     pub recovered_ms: Vec<(String, u64)>,
 }
 
-/// Runs every checker. Violations that the plan exempts are reported but do not affect the verdict.
+/// Runs every checker. Violations that `plan` tolerates are reported but do not affect the verdict.
 #[must_use]
 pub fn all(history: &[Event], plan: &Plan) -> Findings {
     if plan.is_external() {
@@ -125,7 +125,8 @@ fn judge(plan: &Plan, mut found: Vec<Violation>, gaps: Vec<Gap>, counts: Counts)
     Findings { verdict, violations, not_claimed, gaps, counts }
 }
 
-/// Runs the checks that need only the clients' view (P1–P3, P7 and P8), for an external cluster.
+/// Runs only the checks that rely on what MQTT clients observed (P1–P3, P7 and P8). Used for a
+/// cluster that the chaos suite did not start itself.
 fn check_external(history: &[Event], plan: &Plan) -> Findings {
     let (mut found, mut counts) = delivery::check(history);
     let order = order::check(history);

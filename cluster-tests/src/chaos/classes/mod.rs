@@ -38,10 +38,10 @@ const COUNTS: [(Class, usize, usize); 6] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hit {
     ResetLine,
-    /// Kill the node that has the backlog with SIGKILL, and restart it.
+    /// Kill the node that has buffered the link's messages with SIGKILL, and restart it.
     KillSender,
     KillLeader,
-    /// Kill the node that has the backlog and delete its data, without a restart.
+    /// Kill the node that has buffered the link's messages, and delete its data, without a restart.
     LoseSender,
 }
 
@@ -170,14 +170,15 @@ impl Run {
         self.link_is(false)?;
         self.publish(sender, round, false, random)?;
         self.hit(hits[0], sender)?;
-        // Wait until the whole backlog is buffered. If the sender was lost, another node takes it
-        // over.
+        // Wait until the whole backlog is buffered. If the sending node was lost, that happens only
+        // once another node has recovered its messages.
         for (class, count, _) in COUNTS.into_iter().filter(|it| it.0.is_lossless()) {
             self.class_becomes(class, |it| {
                 it["buffer"]["messages"].as_u64() >= Some(count as u64)
             })?;
         }
-        // Wait until all messages count as backlog and those with a `max_age` have expired.
+        // Wait so that the messages of the `max_age` class expire, and those of the `live_first`
+        // class become old enough for new messages to overtake them.
         std::thread::sleep(Duration::from_millis(1_500));
         self.line.set(Fault::bandwidth(20_000));
         self.link_is(true)?;

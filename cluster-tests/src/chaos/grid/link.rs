@@ -1,4 +1,5 @@
-//! Creates the kind of link that the plan specifies between the two test clusters.
+//! Creates the link between the two test clusters, of the kind that the chaos run is configured
+//! for.
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use crate::harness::{Rest, RestResponse, within};
 const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
 
-/// The link that link faults pause, edit, disable or recreate.
+/// The link between the two test clusters, which faults may pause, edit, disable or recreate.
 pub(in crate::chaos) struct Link {
-    /// REST path of the link, in the dialing cluster.
+    /// REST path of the link, in the cluster that opens the link's connections.
     pub(in crate::chaos) path: String,
     /// The link's initial settings.
     pub(in crate::chaos) settings: Value,
@@ -25,7 +26,7 @@ pub(in crate::chaos) struct Link {
 }
 
 impl Link {
-    /// Creates all links that `kind` needs, and returns the first.
+    /// Creates a link of this kind in each cluster that needs one, and returns the first of them.
     pub(in crate::chaos) fn start(grid: &Grid, kind: LinkKind) -> anyhow::Result<Self> {
         let mut links = Vec::new();
         for (from, to) in kind.halves() {

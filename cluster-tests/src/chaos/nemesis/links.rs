@@ -23,8 +23,8 @@ const REST_LIMIT: Duration = Duration::from_secs(12);
 const BULK_BYTES_MAX: u64 = 1_000_000;
 
 impl Act<'_> {
-    /// Limits the bandwidth of all links, and sends one message each way that takes 90 % of the
-    /// step to transfer.
+    /// Limits the bandwidth of all links, and sends one message each way, sized so that its
+    /// transfer takes 90 % of the fault's duration.
     pub(super) fn bandwidth(&self, bytes_per_s: u32) {
         let grid = &self.arena.grid;
         let links = |hop: Hop| matches!(hop, Hop::Link { .. });
@@ -53,7 +53,8 @@ impl Act<'_> {
             self.begin(&[]);
             return self.end(false, json!("the plan has no remote cluster"));
         };
-        // An MQTT link has one connection, which may lead to any node.
+        // For an MQTT link, apply the fault to the proxies of all nodes, because its single
+        // connection may lead to any of them.
         let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
         let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if is_mqtt || to == remote);
         let path = &link.path;
@@ -91,9 +92,9 @@ impl Act<'_> {
         }
     }
 
-    /// Changes the link for the duration of the step, then reverts the change. If the change
-    /// `drops` buffered messages, this first waits for all earlier messages to arrive, and ends the
-    /// fault only when messages cross the link again.
+    /// Changes the link for the duration of the fault, then reverts the change. If the change
+    /// discards buffered messages (`drops`), this first waits for all earlier messages to arrive,
+    /// and ends the fault only when messages cross the link again.
     fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<RestResponse>) {
         self.begin(&[]);
         let begun = Instant::now();
@@ -133,8 +134,9 @@ impl Act<'_> {
         })
     }
 
-    /// Waits until `cluster` has received all messages that `remote` has acknowledged so far. They
-    /// are queued in the MQTT link's session, which is deleted with the link.
+    /// Waits until `cluster` has received all messages that `remote` has acknowledged to its
+    /// publishers so far. Until then they wait in the MQTT link's session at `remote`, which is
+    /// deleted with the link.
     fn fetched(&self, cluster: &str, remote: &str) -> anyhow::Result<()> {
         let (publishers, subscriber) = (format!("link-{remote}-"), format!("link-{cluster}-s0"));
         let history = self.arena.recorder.history();

@@ -1,10 +1,10 @@
-//! The faults that a plan can contain (docs/dev/chaos.md).
+//! The faults that a chaos run can inject (docs/dev/chaos.md).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The prefix of the name of [`Fault::Bandwidth`] in a history.
+/// The prefix of the name under which a [`Fault::Bandwidth`] is recorded in a run's history.
 pub const BANDWIDTH: &str = "N6 link limited to";
 
 /// The node that a fault targets. It is resolved when the fault begins, because the leader can
@@ -74,7 +74,7 @@ pub enum DiskFault {
     Slow,
 }
 
-/// A fault that a plan can inject. The N numbers refer to docs/dev/chaos.md.
+/// A fault that a chaos run can inject. The N numbers refer to docs/dev/chaos.md.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Fault {
@@ -92,7 +92,8 @@ pub enum Fault {
     Flapping { target: Target, period_ms: u64 },
     /// N6: the target's peer traffic is delayed and fragmented into small pieces.
     Slow { target: Target, delay_ms: u64, slice_bytes: usize },
-    /// N6: the links' bandwidth is limited in each direction, and a large message saturates it.
+    /// N6: the bandwidth between the linked clusters is limited in each direction, and a large
+    /// message saturates it.
     Bandwidth { bytes_per_s: u32 },
     /// N7: `percent` % of the packets to and from the target are dropped. Needs `--netns`.
     Loss { target: Target, percent: u8 },
@@ -102,7 +103,7 @@ pub enum Fault {
     KillMajority,
     /// N8: kill -9 of all nodes at once.
     KillAll,
-    /// N9: SIGSTOP, then SIGCONT.
+    /// N9: the target's process is frozen with SIGSTOP, and later resumed with SIGCONT.
     Pause { target: Target },
     /// N9: the target replicates and votes normally, but applies committed entries late.
     Lag { target: Target },
@@ -115,7 +116,7 @@ pub enum Fault {
     /// N13: a stopped follower's Raft log is corrupted. The node must report it and refuse to
     /// start.
     Damage { follower: u8 },
-    /// N14: a fourth member joins, and is removed.
+    /// N14: a fourth node joins the cluster, and is then removed again.
     Guest,
     /// N14: Raft leadership is transferred to another node.
     Transfer,

@@ -18,7 +18,7 @@ const NAME: u64 = 13;
 const NAME_ROWS: u64 = 5;
 /// Maximum number of marks drawn per kind. More would slow the page down and add no information.
 const DOTS_MAX: usize = 4_000;
-/// The time span that the mark for one Raft sample covers on the timeline.
+/// The width, in microseconds of the timeline, of the mark for one sample of a node's Raft state.
 const SAMPLE_US: u64 = 280_000;
 
 pub(super) fn page(done: &Done, history: &[Event]) -> String {
@@ -27,11 +27,12 @@ pub(super) fn page(done: &Done, history: &[Event]) -> String {
         history.iter().map(|e| e.node.as_str()).filter(|n| !n.is_empty()).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    // Below the node rows come one row per link direction, if there is a link, and then the routes.
+    // Below the node rows, reserve one row per link direction if there is a link. The row for
+    // routes follows them.
     let links = 2 * u64::from(nodes.iter().any(|node| node.starts_with("b/")));
     let below = nodes.len() as u64 + links;
     let bottom = ROW * (below + 3) + ROW / 2;
-    // Below the publishes come the fault labels and then the time axis.
+    // The fault labels are drawn below the chart of publishes, and the time axis below the labels.
     let names = bottom + NAME;
     let height = names + NAME * (NAME_ROWS + 1);
     let mut svg = String::new();

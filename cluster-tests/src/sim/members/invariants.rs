@@ -8,7 +8,7 @@ use spanmq_membership::Stage;
 use super::group::ClusterId;
 use super::{World, empty_disk};
 
-/// Duration of a fault-free period. It is longer than every wait of a node.
+/// Duration of a fault-free period. It is longer than every timeout of a simulated node.
 const QUIET_MS: u64 = 30_000;
 const BEAT_MS: u64 = 150;
 /// Number of rounds in which the operator cleans up and restarts stopped nodes.
@@ -147,8 +147,8 @@ impl World {
         }
         for node in self.nodes.iter_mut().filter(|node| node.process.is_none()) {
             let cluster = node.disk.cluster.as_ref();
-            // A node that was admitted but removed before it received the log is refused at the
-            // handshake.
+            // Also wipe a stopped node that never finished joining. It may have been removed before
+            // it received the Raft log, and the cluster would then refuse its handshake.
             let is_refused = cluster.is_some_and(|known| known.stage == Stage::Joining);
             let start = spanmq_membership::check_start(cluster, !node.disk.has_raft);
             if is_refused || start.is_err() {

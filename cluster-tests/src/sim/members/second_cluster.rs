@@ -33,7 +33,8 @@ impl World {
     /// Makes each member dial the members in its Raft log. A dialed node exits if it finds that it
     /// runs a second cluster.
     pub(super) fn dial(&mut self) {
-        // With only one cluster, there is no second cluster to detect.
+        // Do nothing if there is only one cluster, or if the planted bug disables the detection of
+        // a second one.
         if self.planted == Planted::MissesOriginal || self.groups.len() < 2 {
             return;
         }
@@ -59,7 +60,7 @@ impl World {
         }
     }
 
-    /// Whether the first node serves a second cluster.
+    /// Whether the `--init` node is serving a second cluster that it bootstrapped by accident.
     pub(super) fn serves_second(&self) -> bool {
         let first = &self.nodes[FIRST];
         let cluster = first.disk.cluster.as_ref();

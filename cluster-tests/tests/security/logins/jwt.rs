@@ -44,7 +44,7 @@ fn signed_by(id: u8, claims: &Value) -> Connect {
 }
 
 #[test]
-fn jwks_keys_rotate_and_survive_an_outage_and_bad_tokens_log_their_cause() -> Result<()> {
+fn jwt_login_accepts_only_valid_tokens_across_jwks_rotation_and_outage() -> Result<()> {
     let current = Arc::new(Mutex::new(1_u8));
     let served = current.clone();
     let server = Server::start(move |_, out| {
@@ -170,7 +170,7 @@ fn jwt_is_verified_with_a_public_key_file_that_can_be_reloaded() -> Result<()> {
 }
 
 #[test]
-fn deny_after_expire_keeps_the_client_connected_without_permissions() -> Result<()> {
+fn client_with_expired_jwt_stays_connected_without_rights_if_so_configured() -> Result<()> {
     let config = format!(
         "authentication = [{{ mechanism = jwt, algorithm = hmac-based, secret = {SECRET:?}
            disconnect_after_expire = false, deny_after_expire = true }}]"

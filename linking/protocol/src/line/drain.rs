@@ -30,7 +30,8 @@ impl Drain {
         self.totals.sent += bytes as u64;
     }
 
-    /// Records the current totals. Call it about once a second.
+    /// Records how many bytes were added to the buffer and sent so far. Call it about once a
+    /// second.
     pub fn sample(&mut self, now: Instant) {
         // Discard samples from an outage, when nothing was sent: they would distort the rate.
         if self.samples.front().is_some_and(|(_, then)| then.sent == self.totals.sent) {
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drain_estimate_allows_for_higher_priorities_and_ignores_outages() {
+    fn drain_estimate_after_an_outage_subtracts_higher_priority_traffic() {
         let (start, mut drain) = (Instant::now(), Drain::default());
         for second in 0..64 {
             drain.added(9, 400);

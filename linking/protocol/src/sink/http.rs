@@ -82,7 +82,8 @@ pub struct HttpRequest<'a> {
 }
 
 impl<'a> HttpRequest<'a> {
-    /// Creates a request without messages. Each placeholder in its URL is initially `test`.
+    /// Creates a request without messages. Until a message is added, each placeholder in the URL is
+    /// filled with the word `test`.
     pub fn new(http: &'a HttpOptions, credentials: &HttpCredentials) -> Self {
         let (url, mut headers) =
             (http.origin.clone() + &http.target.filled(|_| "test"), credentials.headers.clone());
@@ -111,7 +112,8 @@ impl<'a> HttpRequest<'a> {
             has_gap |= value.is_empty() && !out.contains('?');
             out.extend(utf8_percent_encode(value, IN_URL));
         });
-        // Proxies resolve `..` even if its slashes are encoded.
+        // Decode slashes before checking for `..`: proxies also resolve `..` between encoded
+        // slashes.
         let path =
             target.split('?').next().unwrap_or_default().replace("%2F", "/").replace("%5C", "/");
         let has_dots = path.split('/').any(|level| [".", ".."].contains(&level));
@@ -135,7 +137,8 @@ impl<'a> HttpRequest<'a> {
                 "the URL or a header would exceed 8,000 bytes",
             ));
         }
-        // Ignore the publisher's content type: a 415 response to it would block all other messages.
+        // Do not use the publisher's content type, because the receiver might refuse it with 415,
+        // and retrying that request would block the link.
         let content_type = match event.is_raw_in(&http.body) {
             false => "application/json",
             true if http.body.is_base64 => "text/plain",
@@ -149,7 +152,8 @@ impl<'a> HttpRequest<'a> {
         Ok(())
     }
 
-    /// Adds the headers of Standard Webhooks, and returns the body. None: no message was added.
+    /// Adds the Standard Webhooks headers and returns the body; `None` if the request has no
+    /// message.
     pub fn finish(&mut self, credentials: &HttpCredentials, now_s: u64) -> Option<Bytes> {
         let (mut id, last) = self.ids.take()?;
         let body = match &self.bodies[..] {

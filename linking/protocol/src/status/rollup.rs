@@ -8,13 +8,14 @@ use crate::retained::SyncReport;
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-/// The set of status values that an API response uses.
+/// Selects the vocabulary for a link's status in a REST response: EMQX's or the user guide's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// EMQX's values, which depend only on the forwarding pool.
+    /// EMQX's status values, which depend only on the state of the connections that forward
+    /// messages.
     Emqx,
-    /// The user guide's values: `running` also needs online replication and no stalled backlog
-    ///
+    /// The status values of the user guide. A link is `running` only if its forwarding connections
+    /// are up, its routes are being replicated, and its buffer is not stalled.
     Guide,
 }
 
@@ -31,7 +32,8 @@ pub enum PoolState {
 }
 
 impl PoolState {
-    /// Connected when every connection is, disconnected when any is down (R-5, W-35).
+    /// Combines the states of a link's forwarding connections: connected if all are connected, and
+    /// disconnected if any is down (R-5, W-35).
     pub fn of(connections: impl IntoIterator<Item = ConnectionState>) -> PoolState {
         let mut worst = None;
         for state in connections {
@@ -50,7 +52,7 @@ impl PoolState {
     }
 }
 
-/// A reason as it appears in an API response.
+/// The reason for a link's failure or warning, as it appears in a REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonReport {
     /// The machine-readable reason code.
@@ -86,10 +88,12 @@ impl ReasonReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     pub pool: PoolState,
-    /// The replication phase of the node's least healthy actor.
+    /// The state of sending routes to the remote. If the node has several actors that send routes,
+    /// this is the state of the least healthy one.
     pub replication: Phase,
     pub enabled: bool,
-    /// The last failure reason of route replication, or else of the forwarding pool.
+    /// Why sending routes to the remote last failed, or else why a forwarding connection last
+    /// failed.
     #[serde(default)]
     pub reason: Option<ReasonReport>,
     /// When the current state began, in RFC 3339 format.
@@ -101,7 +105,8 @@ pub struct NodeReport {
     /// The session at the remote; set only by the node that runs the connection of an MQTT link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
-    /// Progress of retained sync; set only by the node that runs the comparison.
+    /// Progress of synchronising retained messages with the remote; set only by the node that
+    /// compares the retained messages of both sides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<SyncReport>,
 }
@@ -113,7 +118,7 @@ pub struct NodeLinkState {
     pub report: Option<NodeReport>,
 }
 
-/// One row of `node_status`.
+/// A link's status on one node: an element of `node_status` in the REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub node: String,
@@ -125,7 +130,7 @@ pub struct NodeStatus {
     pub since: Option<String>,
 }
 
-/// The status part of a link object.
+/// The cluster-wide status fields of a link in a REST response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     pub status: String,
@@ -220,8 +225,8 @@ fn row(state: NodeLinkState, dialect: Dialect) -> NodeStatus {
     }
 }
 
-/// The value that all nodes share, or `inconsistent`. A node that did not respond always makes the
-/// result `inconsistent`, even if no node responded.
+/// Returns the status value that all nodes report, or `inconsistent` if they differ. A node that
+/// did not respond always makes the result `inconsistent`, even if no node responded.
 fn common(rows: &[NodeStatus], word: impl Fn(&NodeStatus) -> &String) -> String {
     match rows.first() {
         None => "disconnected".to_owned(),

@@ -18,7 +18,7 @@ fn check(claims: Value, leeway_ms: u64) -> Result<Accepted, BadToken> {
 
 /// `signed.json` holds throwaway keys in each format, and tokens that PyJWT signed with them.
 #[test]
-fn only_the_signing_key_verifies_in_every_algorithm_and_format() {
+fn token_verifies_only_with_its_own_key_for_every_algorithm_and_key_format() {
     let signers: Vec<Value> = serde_json::from_str(include_str!("signed.json")).unwrap();
     let texts = |list: &Value| list.as_array().unwrap().iter().map(plain).collect::<Vec<_>>();
     for owner in &signers {
@@ -51,7 +51,7 @@ fn unsigned_tokens_and_critical_extensions_are_refused() {
 }
 
 #[test]
-fn expected_claim_matches_number_or_list_but_must_be_present() {
+fn token_is_accepted_only_if_its_claim_equals_or_lists_the_expected_value() {
     for audience in [json!("7"), json!(7), json!(["a", "7"])] {
         assert!(check(json!({ "aud": audience }), 0).is_ok());
     }

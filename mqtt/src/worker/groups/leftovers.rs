@@ -10,7 +10,8 @@ use spanmq_topic::SharedFilter;
 
 use crate::ports::Outcome;
 
-/// Maximum number of messages in flight to other members, like a publisher's send window.
+/// Maximum number of an ended session's shared-subscription messages that may be on their way to
+/// other group members at a time, counted per worker.
 const WINDOW: usize = 128;
 /// Maximum total size of the queued messages per worker. Further ones are dropped and counted.
 const WEIGHT_MAX: usize = 256 << 20;
@@ -19,7 +20,8 @@ const WEIGHT_MAX: usize = 256 << 20;
 pub(crate) struct Leftovers {
     waiting: VecDeque<(Arc<SharedFilter>, Arc<Message>)>,
     weight: usize,
-    /// Number of routed messages without an outcome yet, plus pending loads from the store.
+    /// Number of messages rerouted to other group members that have no outcome yet, plus the number
+    /// of unfinished reads of such messages from the session store.
     in_flight: usize,
 }
 
@@ -32,7 +34,8 @@ impl Leftovers {
         !self.waiting.is_empty()
     }
 
-    /// Notes that spilled messages are being loaded from the store.
+    /// Notes that a read of an ended session's messages from disk has begun. It counts as one
+    /// message in flight until it ends.
     pub(crate) fn begin_load(&mut self) {
         self.in_flight += 1;
     }
@@ -41,8 +44,9 @@ impl Leftovers {
         self.in_flight -= 1;
     }
 
-    /// Queues a message; `None` stands for one that could not be loaded. The error is the drop to
-    /// count.
+    /// Queues an ended session's message for rerouting to another member of its shared group. Fails
+    /// with the drop reason for the metrics if this queue is full, or if `message` is `None`
+    /// because it could not be read from disk.
     pub(crate) fn push(
         &mut self,
         filter: Arc<SharedFilter>,
@@ -57,7 +61,7 @@ impl Leftovers {
         Ok(())
     }
 
-    /// The number of messages that may be routed now.
+    /// The number of messages that may be rerouted now without exceeding the in-flight limit.
     pub(crate) fn room(&self) -> usize {
         WINDOW.saturating_sub(self.in_flight)
     }
@@ -70,13 +74,15 @@ impl Leftovers {
         Some((filter, message))
     }
 
-    /// Returns the drop to count, if the message was not accepted.
+    /// Records the outcome of a rerouted message. Returns a drop reason if the caller must count it
+    /// as dropped.
     pub(crate) fn on_outcome(&mut self, outcome: Outcome) -> Option<DropReason> {
         self.in_flight -= 1;
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new();
         }
-        // A drop at a full group (`QUOTA_EXCEEDED`) has been counted already.
+        // Do not report a message that a full group refused (`QUOTA_EXCEEDED`) as dropped, because
+        // that drop has been counted already.
         let is_settled =
             matches!(outcome, Outcome::Held | Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         (!is_settled).then_some(DropReason::Offline)
@@ -89,7 +95,7 @@ mod tests {
     use crate::worker::groups::sample;
 
     #[test]
-    fn routed_message_occupies_the_window_until_its_outcome() {
+    fn rerouted_message_counts_as_in_flight_until_its_outcome_arrives() {
         let ((message, filter), mut leftovers) = (sample(), Leftovers::default());
         leftovers.push(filter, Some(message)).unwrap();
         leftovers.pop().unwrap();

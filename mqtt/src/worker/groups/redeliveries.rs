@@ -1,4 +1,5 @@
-//! Tracks the messages that disconnected group members are passing to other members.
+//! Tracks the shared-subscription messages that are on their way from the session of a disconnected
+//! group member to another member.
 
 use hashbrown::HashMap;
 use spanmq_session::Redispatch;
@@ -16,7 +17,8 @@ struct Redelivery {
 #[derive(Default)]
 pub(crate) struct Redeliveries {
     open: slab::Slab<Redelivery>,
-    /// The indexes in `open` that are not cancelled, by session and oldest first.
+    /// For each session, the indexes in `open` of its redeliveries that are not cancelled, oldest
+    /// first.
     by_session: HashMap<SlotKey, Vec<u32>>,
 }
 
@@ -25,7 +27,8 @@ impl Redeliveries {
         self.open.is_empty()
     }
 
-    /// Records that a message has left a session. Returns the index for [`Self::end`].
+    /// Records that a session's shared-subscription message is on its way to another group member.
+    /// Returns the index for [`Self::end`].
     pub(crate) fn begin(&mut self, key: SlotKey, back: Redispatch) -> u32 {
         let index = self.open.insert(Redelivery { key, back: Some(back) });
         let index = u32::try_from(index).expect("fewer than 2^32 messages");
@@ -59,7 +62,7 @@ mod tests {
     use crate::worker::groups::sample;
 
     #[test]
-    fn each_message_is_returned_once_by_end_or_cancel() {
+    fn ending_or_cancelling_a_redelivery_returns_its_message_exactly_once() {
         let ((message, filter), mut redeliveries) = (sample(), Redeliveries::default());
         let back = Redispatch { qos: message.qos, filter, message, op: None };
         let key = SlotKey { index: 0, generation: 0 };

@@ -36,7 +36,8 @@ impl Replayer {
         self.subscribes
     }
 
-    /// Records a live retained message before it goes to this worker's plain subscribers.
+    /// Remembers a newly published retained message, so that replays can stay in order with it.
+    /// Call this before delivering it to this worker's non-shared subscriptions.
     #[inline]
     pub(super) fn note_live(&mut self, now: Instant, message: &Message) {
         if message.retain {
@@ -44,12 +45,12 @@ impl Replayer {
         }
     }
 
-    /// Forgets the live messages that are too old to affect a replay.
+    /// Forgets the recently published retained messages that are now too old to affect a replay.
     pub(super) fn expire(&mut self, now: Instant) {
         self.recent.expire(now);
     }
 
-    /// The argument for the methods of a session's [`Replays`].
+    /// Bundles the time, session and retained-message state that a session's [`Replays`] read.
     pub(super) fn context<'a>(&'a self, now: Instant, session: &'a Session) -> Context<'a> {
         Context { now, session, recent: &self.recent, source: &*self.source }
     }

@@ -1,4 +1,4 @@
-//! One session's pending replays, and the decision of what it gets next.
+//! One session's pending replays, and the choice of the next retained message to send to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,18 +18,23 @@ use crate::ports::{Retained, RetainedSource};
 
 /// Number of retained messages read from the replicated state at a time.
 const PORTION: usize = 256;
-/// How long a live message may wait for the lock on the retained store.
+/// How long the delivery of a live message may wait for the lock on the retained store, in order to
+/// send the topic's retained message first.
 const LOCK_WAIT: Duration = Duration::from_millis(5);
-/// Maximum number of a session's replays or subscriptions that a live message is compared with.
+/// Limit on the work per message: the maximum number of a session's replays or subscriptions whose
+/// filters are matched against the message's topic.
 const COMPARED_MAX: usize = 64;
-/// Maximum number of topics per session that are tracked as replayed early, and as sent ahead of
-/// their live messages.
+/// Maximum number of topics in each of two per-session sets: topics whose retained message was sent
+/// out of turn, to precede a live message, and topics whose replayed retained message may be newer
+/// than live messages that are still in transit.
 const REMEMBERED_MAX: usize = 100_000;
 /// Maximum number of times that a replay restarts because the session's queue overflowed during it.
 const RESTARTS_MAX: u8 = 2;
-/// Replays allowed per session beyond twice its subscription count, before duplicates are merged.
+/// Duplicate replays are removed once a session's pending replays exceed twice its number of
+/// subscriptions plus this number.
 const REPEATS_MAX: usize = 1_024;
-/// Payload bytes that are read from disk at a time for one session, plus one payload.
+/// A disk read for one session's replay stops adding retained payloads once it has this many bytes,
+/// so it exceeds the limit by at most one payload.
 const READ_BYTES: usize = 64 << 10;
 
 /// Everything that a session's replays read but do not own.
@@ -46,7 +51,7 @@ impl Context<'_> {
     }
 }
 
-/// What the worker must do for one stored value.
+/// What the worker must do after a replay has processed one stored retained message.
 #[derive(Default)]
 pub(crate) struct Actions {
     /// Set a timer that calls [`Replays::on_timer`] as soon as possible.
@@ -58,9 +63,9 @@ pub(crate) struct Actions {
 pub(crate) enum Next {
     /// Perform the actions, and take another step if the session has room.
     Continue(Actions),
-    /// Run this on a thread that may block, and pass the result to [`Replays::on_read`].
+    /// Run this disk read on a thread that may block, and pass the result to [`Replays::on_read`].
     Read(DiskRead),
-    /// Continue in the next tick.
+    /// Pause the replay, and continue it in the next tick.
     Yield,
 }
 
@@ -85,7 +90,8 @@ struct Replay {
     waiting: BTreeMap<Arc<str>, Retained>,
     /// The cursor of the next page of retained messages, or `None` after the last page.
     cursor: Option<usize>,
-    /// Topics whose stored value was sent early, before a live message on the same topic.
+    /// Topics whose retained message was sent out of turn, so that it precedes a live message on
+    /// the same topic. The replay must not send it again.
     early: HashSet<Arc<str>>,
     restarts_left: u8,
 }
@@ -115,7 +121,8 @@ impl Replay {
         }
     }
 
-    /// The payloads on disk among the next messages to send.
+    /// Returns a disk read for those of the next retained messages to send whose payloads are on
+    /// disk.
     fn next_on_disk(&self) -> DiskRead {
         let mut bytes = 0;
         let next = self.waiting.values().take_while(|retained| {
@@ -131,12 +138,13 @@ impl Replay {
 /// How a session's replays get payloads that are on disk.
 #[derive(Default, PartialEq)]
 enum DiskReads {
-    /// They are read on another thread.
+    /// Payloads are read from disk on another thread.
     #[default]
     Background,
-    /// Such a read is under way, and the replays wait for it.
+    /// A background disk read is in progress, and the replays wait for it.
     Pending,
-    /// The worker reads them itself, within its time budget: the replays are about to end.
+    /// The worker thread reads the payloads itself, within its time budget. Used while the client
+    /// is disconnecting.
     Blocking,
 }
 
@@ -145,7 +153,8 @@ enum DiskReads {
 pub(crate) struct Replays {
     /// The replays, ordered by the sequence number of their SUBSCRIBE.
     queue: VecDeque<Replay>,
-    /// Topics whose stored value is read again when the replay timer fires.
+    /// Topics whose retained message could not be sent yet, and is read again when the replay timer
+    /// fires.
     postponed: HashMap<TopicName, Terms>,
     ahead: HashMap<TopicName, (Ahead, Instant)>,
     has_timer: bool,
@@ -163,8 +172,7 @@ impl Replays {
 
     /// Whether the next replay may run, and the session has room for its messages.
     pub(crate) fn can_continue(&self, session: &Session) -> bool {
-        let due =
-            self.queue.front().filter(|it| it.is_due && self.disk_reads != DiskReads::Pending);
+        let due = self.queue.front().filter(|it| it.is_due && !self.is_reading());
         due.is_some_and(|replay| session.has_replay_room(replay.terms.options.qos))
     }
 
@@ -203,7 +211,12 @@ impl Replays {
         self.has_lost |= !self.queue.is_empty();
     }
 
-    /// Makes [`Self::step`] read payloads itself, because the replays are about to end.
+    /// Whether payloads are being read from disk on another thread.
+    pub(crate) fn is_reading(&self) -> bool {
+        self.disk_reads == DiskReads::Pending
+    }
+
+    /// Makes [`Self::step`] read payloads from disk on this thread, as the client is disconnecting.
     pub(crate) fn read_inline(&mut self) {
         self.disk_reads = DiskReads::Blocking;
     }
@@ -220,7 +233,7 @@ impl Replays {
         }
     }
 
-    /// Lets the replays of a SUBSCRIBE begin.
+    /// Allows the replays of the SUBSCRIBE with sequence number `subscribe` to start.
     pub(crate) fn release(&mut self, subscribe: u64) {
         let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
         let own = self.queue.range_mut(first..).take_while(|replay| replay.subscribe == subscribe);
@@ -257,8 +270,9 @@ impl Replays {
         }
     }
 
-    /// Requeues the postponed topics at the front, and removes the expired entries of `ahead`.
-    /// Returns whether the timer must be set again.
+    /// Queues a replay of each postponed topic before all other replays. Also forgets expired
+    /// entries of `ahead`, the topics whose replayed message may be newer than live messages in
+    /// transit. Returns whether the timer must be set again.
     pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
         self.ahead.retain(|_, (_, until)| now < *until);
         for (topic, terms) in self.postponed.drain() {
@@ -273,7 +287,8 @@ impl Replays {
         self.has_timer
     }
 
-    /// Takes one value, reads one page, or ends a replay. Slow work is not started after `until`.
+    /// Advances the replays by one step: processes one retained message, reads one page of them, or
+    /// ends a replay. Slow work is not started after `until`.
     pub(crate) fn step(&mut self, context: &Context<'_>, until: Instant) -> Next {
         let Some(replay) = self.queue.front_mut() else { return Next::Yield };
         if replay.waiting.first_key_value().is_some_and(|(_, next)| next.message.is_on_disk()) {
@@ -306,7 +321,7 @@ impl Replays {
         Next::Continue(Actions::default())
     }
 
-    /// Decides whether a stored value is sent, skipped or postponed.
+    /// Decides whether a retained message is sent to the session now, skipped, or read again later.
     fn decide(
         &mut self,
         context: &Context<'_>,
@@ -341,8 +356,10 @@ impl Replays {
         }
     }
 
-    /// Orders a live message against the replays. Returns the actions to perform before it is
-    /// delivered, or `None` if it must be skipped because the session already has a newer value.
+    /// Keeps a live message in order with the retained messages that are being replayed. Returns
+    /// the actions to perform before the live message is delivered, such as sending its topic's
+    /// retained message. Returns `None` to skip the live message, because the session has a newer
+    /// one already.
     pub(crate) fn precede(
         &mut self,
         context: &Context<'_>,
@@ -358,16 +375,20 @@ impl Replays {
             return None;
         }
         self.postponed.remove(&live.topic);
-        // A live retained message supersedes the stored value (see `RecentValues::judge`).
+        // If the live message is itself retained, do not send the topic's stored retained message
+        // first, because the live one supersedes it (see `RecentValues::judge`).
         let compared = if live.retain { 0 } else { self.queue.len().min(COMPARED_MAX) };
         Some((0..compared).filter_map(|at| self.take_early(context, at, live)).collect())
     }
 
-    /// Takes the stored value of a live message's topic, if replay number `at` has not reached that
-    /// topic yet. A payload on disk is read here, because the live message cannot wait.
+    /// Fetches the retained message of a live message's topic, to be sent first, if the replay at
+    /// index `at` has not reached that topic yet. A payload on disk is read on this thread, because
+    /// the live message cannot wait.
     fn take_early(&mut self, context: &Context<'_>, at: usize, live: &Message) -> Option<Actions> {
-        let replay = self.queue.get_mut(at).filter(|it| it.filter.matches(&live.topic))?;
-        if self.early_count >= REMEMBERED_MAX || !replay.early.insert(live.topic.clone().into()) {
+        let has_room = self.early_count < REMEMBERED_MAX;
+        let replay =
+            self.queue.get_mut(at).filter(|it| has_room && it.filter.matches(&live.topic))?;
+        if !replay.early.insert(live.topic.clone().into()) {
             return None;
         }
         self.early_count += 1;
@@ -382,7 +403,8 @@ impl Replays {
                     None => break,
                 }
             }
-            // The store stayed locked. Let the normal replay send the value, even if out of order.
+            // The retained store stayed locked. Leave this topic to the normal replay, although its
+            // retained message then arrives after the live message.
             replay.early.remove(live.topic.as_str());
             None
         };
@@ -404,7 +426,8 @@ fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
             return None;
         }
     };
-    // Storage time counts towards expiry [MQTT-3.3.2-6]. Use wall time, as it spans nodes.
+    // Count the time since the message was published towards its expiry [MQTT-3.3.2-6]. Use the
+    // wall clock, because the timestamp may come from another node.
     let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
     message.received = now.checked_sub(waited).unwrap_or(message.received);
     Some(message)

@@ -107,7 +107,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
 fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let mut cluster = client.get("/cluster")?;
     cluster["nodes"] = client.get("/nodes")?;
-    // Nodes of version 0.1.0 lack this endpoint.
+    // Ignore errors: nodes of version 0.1.0 have no `/cluster/homes` endpoint.
     cluster["homes"] =
         client.get("/cluster/homes").map(|mut all| all["homes"].take()).unwrap_or_default();
     Ok(cluster)
@@ -115,7 +115,8 @@ fn fetch_status(client: &Client) -> Result<Value, Failure> {
 
 fn is_healthy(cluster: &Value) -> bool {
     let nodes = cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // Require settled membership: a node that does not vote yet cannot replace a failed voter.
+    // Require that no membership change is pending, because a node that is still waiting to become
+    // a voter does not help the cluster survive a failure.
     let settled = cluster["quorum"] == true && cluster["settled"] == true;
     settled
         && homes::are_settled(&cluster["homes"])

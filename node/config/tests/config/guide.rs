@@ -28,7 +28,7 @@ const GUIDE: &str = r#"cluster {
 "#;
 
 #[test]
-fn guide_example_loads_without_its_ellipses() {
+fn emqx_guide_example_loads_once_its_ellipses_are_removed() {
     let files = Files::with_config(&GUIDE.replace("...", ""))
         .and("/etc/spanmq/etc/certs/client/emqx-us-east.pem", "-----BEGIN CERTIFICATE-----");
     let loaded = files.load(&[], Flags::default()).unwrap_or_else(|errors| panic!("{errors:#?}"));
@@ -42,7 +42,7 @@ fn guide_example_loads_without_its_ellipses() {
 }
 
 #[test]
-fn ellipsis_is_reported_with_its_position() {
+fn ellipsis_placeholder_in_a_config_file_is_reported_with_line_and_column() {
     let found = errors(GUIDE);
     assert!(found[0].starts_with("10:58: `...` is a placeholder"), "{found:?}");
 }

@@ -38,7 +38,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
-fn every_flag_sets_its_key() {
+fn every_command_line_flag_sets_its_config_key() {
     let flags = Flags {
         data_dir: Some("d".into()),
         node_name: Some("n@h".into()),
@@ -151,7 +151,7 @@ fn unknown_environment_variables_only_cause_warnings() {
 }
 
 #[test]
-fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
+fn invalid_hocon_in_an_environment_variable_is_reported_with_the_variable_name() {
     let env = [("SPANMQ_CLUSTER__LINKS", "[{name = x")];
     assert_eq!(
         Files::default().load(&env, Flags::default()).unwrap_err(),
@@ -163,7 +163,7 @@ fn invalid_hocon_in_a_variable_is_reported_with_its_name() {
 }
 
 #[test]
-fn includes_substitutions_and_concatenation_work() {
+fn included_and_substituted_config_values_record_where_they_were_set() {
     let files = Files::with_config(
         "include \"base.conf\"\nbase = \"/srv\"\nnode.data_dir = ${base}/data\nmqtt {\n  include file(\"mqtt\")\n}\n\
          log.console.level = ${?LEVEL}\nnode.name = \"n@\"${HOST}\n",
@@ -187,7 +187,7 @@ fn includes_substitutions_and_concatenation_work() {
 }
 
 #[test]
-fn includes_may_be_absent_unless_required_and_must_not_loop() {
+fn include_fails_only_if_circular_or_required_but_missing() {
     let empty = config("").warnings[0].to_string();
     assert!(empty.contains("`--config`") && empty.contains("the file is empty"), "{empty}");
     let loaded = config("include \"none.conf\"");
@@ -219,14 +219,14 @@ fn secrets_can_be_read_from_files() {
 }
 
 #[test]
-fn short_entry_at_end_of_file_is_parsed() {
+fn config_file_that_ends_with_a_very_short_entry_is_parsed() {
     assert_eq!(common::errors("i=1"), ["1:1: unknown key `i`"]);
     config("dev=on");
     config("mqtt {max_inflight = 1,},");
 }
 
 #[test]
-fn many_substitutions_are_allowed() {
+fn file_with_two_hundred_substitutions_loads() {
     let mut text = String::from("base = 3\n");
     for index in 0..200 {
         text.push_str(&format!("listeners.tcp.l{index}.tcp_options.backlog = ${{base}}\nlisteners.tcp.l{index}.bind = 0\n"));
@@ -235,7 +235,7 @@ fn many_substitutions_are_allowed() {
 }
 
 #[test]
-fn api_https_needs_a_bind_and_bind_zero_disables_listeners() {
+fn api_listener_is_disabled_by_bind_zero_or_by_https_without_bind() {
     let stock = "dashboard.listeners { http.bind = 18083\n https { ssl_options { certfile = c, keyfile = k } } }";
     let files = Files::default().and("/etc/spanmq/c", "x").and("/etc/spanmq/k", "x");
     let load = |text: &str, addresses: &str| {
@@ -271,7 +271,7 @@ fn api_https_needs_a_bind_and_bind_zero_disables_listeners() {
 }
 
 #[test]
-fn single_section_is_accepted_in_place_of_a_list() {
+fn single_config_object_is_accepted_where_a_list_of_objects_is_expected() {
     let text = "authentication { mechanism = password_based, user_id_type = clientid }\n\
                 authorization.sources { type = file, enable = false }";
     let env = [("EMQX_AUTHENTICATION__1__ENABLE", "false")];

@@ -18,8 +18,8 @@ use crate::query_kind::QueryKind;
 const VERSION: u8 = 2;
 /// Timeout for one response from a session's previous owner, excluding transfer time.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// How long a node may take to flush its wire for a fence. A node that takes longer will soon lose
-/// its lease.
+/// How long a peer may take to flush its queued messages to a session's previous owner. A peer that
+/// takes longer will soon lose its lease.
 const FENCE_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum bytes of session state per response. A frame holds 16 MiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
@@ -32,7 +32,7 @@ const TRANSFERS_MAX: usize = 16;
 struct HandoverRequest {
     epoch: Epoch,
     offset: u64,
-    /// Nodes that may still hold messages for the session.
+    /// Nodes that may still hold messages for the session that are addressed to its previous owner.
     pending_sources: Vec<NodeId>,
     client_id: Arc<str>,
 }
@@ -42,7 +42,8 @@ impl HandoverRequest {
         let mut out = vec![VERSION];
         out.extend(self.epoch.to_be_bytes());
         out.extend(self.offset.to_be_bytes());
-        // A cluster has fewer than 65,536 nodes.
+        // The count is a `u16`. Truncating is harmless, because a cluster has fewer nodes than
+        // that.
         let pending_sources =
             &self.pending_sources[..self.pending_sources.len().min(usize::from(u16::MAX))];
         out.extend((pending_sources.len() as u16).to_be_bytes());
@@ -100,7 +101,7 @@ pub(crate) async fn take_over(
         let request =
             HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let kind = QueryKind::TakeOver;
+        let kind = QueryKind::HandOver;
         let answer = raft.peers().transfer(from.node, kind, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
@@ -140,14 +141,16 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     }
 }
 
-/// Handles the request sent by [`fence_of`].
+/// Handles the request sent by [`fence_of`]: catches up with the requester's Raft index, then
+/// flushes this node's messages to the named node. Returns true if both succeeded.
 async fn handle_fence(raft: &RaftNode, broker: &BrokerHandle, request: &[u8]) -> bool {
     let Some((&VERSION, rest)) = request.split_first() else { return false };
     let Some((to, applied)) = rest.split_first_chunk::<8>() else { return false };
     let Ok(applied) = applied.try_into().map(u64::from_be_bytes) else { return false };
     let mut here = raft.applied();
     let caught_up = here.wait_for(|next| *next >= applied);
-    // After this timeout the requester has given up, and assumes that we may still hold messages.
+    // Stop waiting after `FENCE_LIMIT`, because by then the requester has given up and assumes that
+    // this node may still hold messages.
     let caught_up = tokio::time::timeout(FENCE_LIMIT, caught_up).await.is_ok_and(|up| up.is_ok());
     let passed = broker.fence(NodeId::from_be_bytes(*to)).await;
     caught_up && passed
@@ -160,8 +163,8 @@ pub(crate) fn others(raft: &RaftNode) -> Vec<NodeId> {
     members.filter(|id| *id != raft.id()).collect()
 }
 
-/// Sends late messages to the home that now owns their session. Returns false if they were not
-/// accepted.
+/// Sends messages that were left on a session's previous owner to the home that now owns the
+/// session. Returns false if they were not accepted.
 pub(crate) async fn send_late(
     raft: &RaftNode,
     broker: &BrokerHandle,
@@ -177,8 +180,8 @@ pub(crate) async fn send_late(
     answer.is_ok_and(|answer| *answer == [1])
 }
 
-/// If `home` still owes late messages for this session, returns the node and epoch under which it
-/// owned the session.
+/// If `home` must still forward messages to this session's new owner, returns the node and epoch
+/// under which `home` owned the session.
 pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<Holder> {
     let state = raft.state();
     let orphans = &state.sessions().get(client_id)?.orphans;
@@ -202,7 +205,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
         }
     });
     let (slot, transfers) = (broker.clone(), PartialTransfers::default());
-    peers.on_query(QueryKind::TakeOver, move |_, body| {
+    peers.on_query(QueryKind::HandOver, move |_, body| {
         let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
             let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {

@@ -51,7 +51,7 @@ fn request_frame() -> Frame {
     Frame::new(FrameKind::Request, body)
 }
 
-/// All frames up to the end of the connection.
+/// Reads all frames from `stream` until the connection ends.
 async fn rest_of(mut stream: impl AsyncRead + Unpin) -> (Vec<Frame>, Option<io::Error>) {
     let mut decoder = FrameDecoder::new(1_000_000);
     let error = loop {
@@ -172,8 +172,8 @@ async fn a_tls_client_without_a_certificate_is_served_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let node = tls_node(1, &init(dir.path())).await;
     for alpn in [&b"spanmq-member/1"[..], b"spanmq-enrol/1", b"h2", b""] {
-        // In TLS 1.3 the client's handshake completes before the server checks the client
-        // certificate.
+        // Check that nothing is served even if connecting succeeds: in TLS 1.3 the client's
+        // handshake completes before the server checks the client certificate.
         if let Ok(stream) = intruder(&node, alpn, None, &[&rustls::version::TLS13]).await {
             assert_nothing_is_served(&node, stream).await;
         }
@@ -310,7 +310,7 @@ async fn oversized_frame_closes_the_connection_before_and_after_handshake() {
 }
 
 #[tokio::test]
-async fn silent_handshakes_time_out_and_a_flood_evicts_the_oldest() {
+async fn unfinished_handshakes_are_dropped_on_timeout_or_over_the_pending_limit() {
     let tuning =
         PortTuning { handshake_timeout: Duration::from_millis(300), pending_max: 8, ..quick() };
     let node = start(NodeOptions { tuning: tuning.clone(), ..options(1) }).await;
@@ -403,7 +403,7 @@ async fn connection_over_the_limit_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn dev_listens_and_dials_on_loopback_only() {
+async fn dev_mode_listens_and_dials_on_loopback_only() {
     let node = dev_node(1).await;
     let anywhere = SocketAddr::from(([0, 0, 0, 0], 0));
     let refused = Port::listen(anywhere, node.context.clone(), spanmq_port::Acceptor::new()).await;
@@ -461,7 +461,7 @@ impl OwnCa {
 }
 
 #[tokio::test]
-async fn operator_supplied_certificates_replace_the_cluster_ca() {
+async fn nodes_connect_with_operator_supplied_certificates_instead_of_the_cluster_ca() {
     let ca = OwnCa::new();
     let a = tls_node(1, &ca.security("n1", "a.example", None)).await;
     let b = tls_node(2, &ca.security("n2", "b.example", None)).await;
@@ -471,7 +471,7 @@ async fn operator_supplied_certificates_replace_the_cluster_ca() {
 }
 
 #[tokio::test]
-async fn certificate_without_the_member_name_is_refused_both_ways() {
+async fn certificate_without_the_member_name_is_refused_when_dialling_and_accepting() {
     let ca = OwnCa::new();
     let name = Some("spanmq.example");
     let a = tls_node(1, &ca.security("n1", "spanmq.example", name)).await;

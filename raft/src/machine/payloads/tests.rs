@@ -8,7 +8,7 @@ use super::*;
 
 const SIZE: usize = 1_000;
 
-/// A state whose retained payloads go to a store.
+/// Test fixture: a replicated state whose retained payloads are moved to an on-disk store.
 struct Rig {
     state: State,
     store: Arc<PayloadStore>,
@@ -40,7 +40,7 @@ impl Rig {
 }
 
 #[test]
-fn oldest_payloads_move_to_disk_and_leave_snapshots_unchanged() {
+fn moving_the_oldest_payloads_to_disk_does_not_change_the_snapshot() {
     let mut rig = Rig::new(10 * SIZE);
     rig.store.free_bytes_min.store(u64::MAX, Ordering::Relaxed);
     (0..100).for_each(|topic| rig.set(topic, topic as u8));
@@ -71,7 +71,7 @@ fn replaced_payload_stays_readable_until_its_last_handle_is_dropped() {
 }
 
 #[test]
-fn frequently_replaced_topic_is_never_written() {
+fn frequently_replaced_retained_payload_is_never_written_to_disk() {
     let mut rig = Rig::new(10 * SIZE);
     (0..=255).for_each(|value| rig.set(1, value));
     rig.store.write_excess();
@@ -79,7 +79,7 @@ fn frequently_replaced_topic_is_never_written() {
 }
 
 #[test]
-fn rewriting_all_topics_reuses_the_space_in_the_file() {
+fn replacing_all_retained_payloads_reuses_the_space_in_the_payload_file() {
     let mut rig = Rig::new(0);
     let sizes = Vec::from_iter((0..12).map(|round| {
         (0..500).for_each(|topic| rig.set(topic, round));
@@ -90,13 +90,13 @@ fn rewriting_all_topics_reuses_the_space_in_the_file() {
 }
 
 #[test]
-fn payloads_stay_in_memory_while_space_is_short_and_move_afterwards() {
+fn retained_payloads_stay_in_memory_until_the_disk_has_enough_free_space() {
     let mut rig = Rig::new(0);
     rig.store.free_bytes_min.store(u64::MAX, Ordering::Relaxed);
-    (0..50).for_each(|value| rig.set(1, value));
+    (0..5 * PRUNE_FROM).for_each(|value| rig.set(1, value as u8));
     rig.store.write_excess();
     assert!(!rig.get(1).is_on_disk());
-    assert_eq!(rig.store.recent.lock().payloads.len(), 1);
+    assert!(rig.store.recent.lock().payloads.len() <= PRUNE_FROM);
     rig.store.free_bytes_min.store(0, Ordering::Relaxed);
     let deadline = Instant::now() + Duration::from_secs(120);
     while !rig.get(1).is_on_disk() {
@@ -107,7 +107,7 @@ fn payloads_stay_in_memory_while_space_is_short_and_move_afterwards() {
 
 #[test]
 fn damaged_payload_stops_the_node_instead_of_being_delivered() {
-    // More than redb's cache, so that the first payload is read from the file.
+    // Enough payloads to overflow redb's cache, so that the first one is read from the file.
     const TOPICS: usize = 12_000;
     let mut rig = Rig::new(usize::MAX);
     rig.set(0, 7);
@@ -124,4 +124,28 @@ fn damaged_payload_stops_the_node_instead_of_being_delivered() {
     }
     assert!(rig.get(0).read().is_empty());
     assert!(rig.stops.lock()[0].contains("start the node again"));
+}
+
+#[test]
+fn disk_that_fills_during_a_transaction_loses_no_payload() {
+    const TOPICS: usize = 12_000;
+    let mut rig = Rig::new(0);
+    let read_all = |rig: &Rig| {
+        (0..TOPICS).for_each(|topic| assert_eq!(rig.get(topic).read(), vec![topic as u8; SIZE]));
+    };
+    (0..TOPICS - 500).for_each(|topic| rig.set(topic, topic as u8));
+    rig.store.write_excess();
+    let backend = rig.store.file().unwrap().backend.clone();
+    backend.set_full(true);
+    (TOPICS - 500..TOPICS).for_each(|topic| rig.set(topic, topic as u8));
+    rig.store.write_excess();
+    assert!(!backend.flush().unwrap());
+    // Read all payloads. They exceed redb's cache, so the pages that could not be written to the
+    // full disk must come from the storage backend.
+    read_all(&rig);
+    backend.set_full(false);
+    rig.store.write_excess();
+    assert_eq!(rig.store.stored_bytes(), (TOPICS * SIZE) as u64);
+    read_all(&rig);
+    assert!(backend.flush().unwrap() && rig.stops.lock().is_empty());
 }

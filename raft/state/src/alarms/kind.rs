@@ -22,7 +22,8 @@ macro_rules! alarm_kinds {
                 match self { $(Self::$kind => $name,)* }
             }
 
-            /// The manual's placeholder for the link or site in the name, if the name has one.
+            /// The placeholder that the manual shows for the link or site in the alarm's name, if
+            /// any.
             pub fn subject(self) -> Option<&'static str> {
                 match self { $(Self::$kind => None$(.or(Some($subject)))?,)* }
             }
@@ -98,7 +99,7 @@ alarm_kinds! {
     }
     RetainedFull = "retained_full" {
         meaning: "A retained message was refused, because it is too large or the store is full.",
-        remedy: "Delete values with `spanmq retained rm`, or raise `retainer.max_payload_size` or \
+        remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
             the limits in `retainer.backend`. A message above 8 MiB is never retained.",
     }
     AuthServiceFailing = "auth_service_failing" {
@@ -132,7 +133,7 @@ alarm_kinds! {
     LinkReplication = "cluster_link_replication" per "LINK" {
         meaning: "Route replication is refused or has been offline for 30 s, or the remote's half \
             of the link does not work.",
-        remedy: "Run `spanmq link show` in both clusters. Check that the remote's half exists, is \
+        remedy: "Run `spanmq link show LINK` in both clusters. Check that the remote's half exists, is \
             enabled, and admits this cluster.",
     }
     LinkBacklog = "cluster_link_backlog" per "LINK" {
@@ -160,14 +161,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique() {
+    fn alarm_names_are_unique() {
         let names: BTreeSet<_> = AlarmKind::ALL.iter().map(|kind| kind.name()).collect();
         assert_eq!(names.len(), AlarmKind::ALL.len());
     }
 
-    /// After a restart, the links find their active alarms by this prefix.
+    /// The prefix matters because, after a restart, links find their active alarms by it.
     #[test]
-    fn only_link_and_site_alarms_have_the_link_prefix() {
+    fn only_names_of_link_and_site_alarms_start_with_the_link_prefix() {
         for kind in AlarmKind::ALL {
             let has_prefix = kind.name().starts_with("cluster_link");
             assert_eq!(has_prefix, kind.subject().is_some(), "{kind:?}");

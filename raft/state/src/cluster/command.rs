@@ -12,12 +12,12 @@ use crate::types::{Incarnation, NodeId, Revision};
 pub struct Member {
     /// The Raft node ID.
     pub id: NodeId,
-    /// `NAME@HOST`; also the actor name towards remotes (W-10).
+    /// The node's name, `NAME@HOST`. Remote clusters see it as the name of a remote actor (W-10).
     pub name: Arc<str>,
-    /// Generated once when the data directory is created. A node with the same `id` but a different
-    /// value is a wiped or copied node and is refused (C2, J4).
+    /// A random ID of the node's data directory. A node with the same `id` but a different
+    /// `disk_id` was wiped or copied, and is refused (C2, J4).
     pub disk_id: u128,
-    /// Grows with each start of the node.
+    /// The node's incarnation, which increases with each start.
     pub incarnation: Incarnation,
     /// `host:port` of the cluster port.
     pub cluster_addr: Arc<str>,
@@ -123,14 +123,14 @@ pub enum ClusterReply {
     },
     /// Another member has this name.
     NameTaken {
-        /// The member that has the name.
+        /// The ID of the member that already uses the requested node name.
         by: NodeId,
     },
     /// The node ID belongs to another data directory; remove that member first (J4).
     IdTaken,
     /// A newer incarnation of the node is already registered.
     StaleIncarnation {
-        /// The registered incarnation.
+        /// The node's newer incarnation, which the cluster has already registered.
         stored: Incarnation,
     },
     /// No such member, setting or home, or the cluster has not been created.

@@ -31,12 +31,13 @@ pub struct Link {
     pub config: SecretText,
     /// Raft index of the last change; unique per change.
     pub revision: Revision,
-    /// The change counter, used as the incarnation of the persistent-session actor (W-12, C-12).
+    /// Counts the link's configuration changes. The remote sees it as the incarnation of the actor
+    /// that announces the routes of persistent sessions (W-12, C-12).
     pub counter: u64,
 }
 
-/// The links that a command deleted or changed, for updating the learnt routes and the routing
-/// view.
+/// The links that a command deleted or changed. The caller uses them to update the routes received
+/// from those remotes, and the view.
 #[derive(Debug, Default)]
 pub(crate) struct LinkEffects {
     pub(crate) deleted: Vec<Arc<str>>,
@@ -69,7 +70,8 @@ impl Links {
         self.revision
     }
 
-    /// Hashes all links, so [`State`](crate::State) calls this only after a link command.
+    /// A hash of all links. It is costly, so [`State`](crate::State) caches it between link
+    /// commands.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(4).u64(self.revision).value(&self.counters);
         for link in &self.list {
@@ -201,7 +203,7 @@ impl Links {
             effects.changed.push(spec.name.clone());
         }
         if effects.changed.is_empty() {
-            // Links were only deleted or reordered, but the list still needs a new revision.
+            // Advance the revision of the link list even if links were only deleted or reordered.
             self.next_revision(context);
         }
         Ok(LinkReply::Done { revision: self.revision, counter: 0 })
@@ -226,8 +228,8 @@ impl Links {
         Ok(LinkReply::Done { revision, counter })
     }
 
-    /// Pausing is not a configuration change (C-12): the actors keep running, so the counter stays
-    /// the same.
+    /// Pauses or resumes a link. This does not count as a configuration change (C-12), because the
+    /// link's actors keep running.
     fn set_paused(
         &mut self,
         context: &LinkContext<'_>,
@@ -266,8 +268,9 @@ impl Links {
         self.revision
     }
 
-    /// Increments the change counter of `name`, which is never deleted (C-12). An imported value
-    /// `given` is used if it is higher.
+    /// Increments and returns the count of configuration changes of the link `name`. The count
+    /// survives the link's deletion (C-12). It is raised to `given`, the count of an imported link,
+    /// if that is higher.
     fn next_counter(&mut self, name: &Arc<str>, given: u64) -> u64 {
         let next = self.counters.get(name).map_or(0, |last| last.saturating_add(1)).max(given);
         self.counters.insert(name.clone(), next);

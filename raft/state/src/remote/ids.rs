@@ -1,5 +1,6 @@
-//! The route IDs of one learnt filter, each with the slots of the actors that announced it. Most
-//! filters have a single ID, which equals the filter (docs/dev/link-protocol.md#routes).
+//! The route IDs that a remote has announced for one filter, each with the numbers (slots) of the
+//! actors that announced it. Most filters have a single ID, which equals the filter
+//! (docs/dev/link-protocol.md#routes).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use crate::slots::SlotSet;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Ids {
-    /// A single route ID; `None` means that it equals the filter.
+    /// A single route ID and the remote actors that announced it. `None` means that the ID equals
+    /// the topic filter.
     One(Option<Arc<str>>, SlotSet),
     /// Several route IDs. This is a tree because a hostile remote may send two million IDs for one
     /// filter (K6).
@@ -34,7 +36,7 @@ impl Ids {
         }
     }
 
-    /// The route IDs with their actor slots, ordered by ID.
+    /// The route IDs in order, each with the set of remote actors that announced it.
     pub(crate) fn iter<'a>(
         &'a self,
         filter: &'a Arc<str>,
@@ -46,8 +48,8 @@ impl Ids {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// Applies `change` to the slots of `id`. Returns 1 if the route was created, -1 if it was
-    /// removed, and otherwise 0.
+    /// Applies `change` to the set of actors that announced route `id`. Returns 1 if the route was
+    /// created, -1 if it was removed, and otherwise 0.
     pub(crate) fn change(
         &mut self,
         filter: &Arc<str>,

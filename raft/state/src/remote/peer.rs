@@ -37,7 +37,7 @@ pub(crate) struct RemoteShard {
     digest: u64,
 }
 
-/// One remote cluster.
+/// What this cluster knows about one remote cluster: its actors and the routes that they announced.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RemoteCluster {
     pub(crate) view_slot: u16,
@@ -45,8 +45,8 @@ pub struct RemoteCluster {
     pub(crate) held_since_ms: Option<Millis>,
     pub(crate) shards: Shards<RemoteShard>,
     routes: u64,
-    /// The principal that last completed a handshake as this remote. Set only if no rule defines
-    /// who may.
+    /// The authenticated identity that last completed a handshake as this remote. Recorded only if
+    /// no access rule says who may connect as the remote.
     pub(crate) principal: Option<Arc<str>>,
 }
 
@@ -89,14 +89,14 @@ impl RemoteCluster {
         self.actors.iter()
     }
 
-    /// The time since which all actors have been silent, if they are. The routes are kept
-    /// meanwhile, marked stale.
+    /// The time since which none of the remote's actors has been alive, or `None` if one is. The
+    /// remote's routes are kept meanwhile, marked stale.
     #[must_use]
     pub fn held_since_ms(&self) -> Option<Millis> {
         self.held_since_ms
     }
 
-    /// The principal that currently acts as this remote; `None` if no actor is alive.
+    /// The authenticated identity that is connected as this remote; `None` if no actor is alive.
     #[must_use]
     pub fn holder(&self) -> Option<&Arc<str>> {
         self.principal.as_ref().filter(|_| self.is_alive())
@@ -108,7 +108,8 @@ impl RemoteCluster {
         self.held_since_ms.is_none() && !self.actors.is_empty()
     }
 
-    /// Up to `limit` routes after (filter, id), in shard order.
+    /// One page of the remote's routes: up to `limit` that follow `after`, the (filter, route ID)
+    /// that ended the previous page. The order is by hash shard, not alphabetical.
     #[must_use]
     pub fn page(&self, after: Option<(&str, &str)>, limit: usize) -> Vec<LearntRoute> {
         let mut found = Vec::new();
@@ -169,7 +170,8 @@ impl RemoteCluster {
         lowest_free(self.actors.values().flat_map(both).flatten())
     }
 
-    /// Adds the slot `edit.add` to a route and removes the slots `edit.remove` from it.
+    /// Updates the set of remote actors that announce a route: adds the actor number `edit.add`,
+    /// and removes those in `edit.remove`.
     pub(crate) fn edit(
         &mut self,
         filter: &Arc<str>,
@@ -226,8 +228,8 @@ impl RemoteCluster {
         adds.filter(unknown).collect::<std::collections::HashSet<_>>().len() as u64
     }
 
-    /// Removes `slots` from all routes, replacing them with `into` if given. Scans the remote's
-    /// whole table and returns the number of routes removed.
+    /// Removes the actor numbers `slots` from all routes, replacing them with `into` if given.
+    /// Scans the remote's whole table and returns the number of routes removed.
     pub(crate) fn clear_slots(
         &mut self,
         slots: &[u16],
@@ -255,15 +257,15 @@ impl RemoteCluster {
         before - self.routes
     }
 
-    /// Every route with its actor slots, in no particular order.
+    /// Every route with the numbers of the remote actors that announced it, in no particular order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SlotSet)> {
         let filters = self.shards.iter().flat_map(|shard| &shard.filters);
         filters
             .flat_map(|(filter, ids)| ids.iter(filter).map(move |(id, slots)| (filter, id, slots)))
     }
 
-    /// Restores a route from a snapshot. The route must be new, and its slots must belong to known
-    /// actors.
+    /// Restores a route from a snapshot. The route must be new, and all actors that it lists must
+    /// be known.
     pub(crate) fn restore(
         &mut self,
         filter: &Arc<str>,
@@ -291,14 +293,14 @@ impl RemoteCluster {
     }
 }
 
-/// The actor slots to add to and remove from one route.
+/// The remote actors, by number, to add to and remove from the set that announces one route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Edit {
     pub(crate) add: Option<u16>,
     pub(crate) remove: [Option<u16>; 2],
 }
 
-/// The effect of an `Edit`.
+/// Which actors an `Edit` actually added and removed, and whether it created or removed the route.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Edited {
     pub(crate) added: bool,

@@ -89,7 +89,7 @@ fn accepted(need_bootstrap: bool, sweep_pending: bool) -> RemoteReply {
 }
 
 #[test]
-fn handshake_reply_depends_on_the_stored_incarnation_w13() {
+fn remote_actor_bootstraps_on_a_newer_incarnation_and_is_refused_on_an_older_w13() {
     let mut rig = Rig::new();
     assert_eq!(rig.init("eu", "a", 5), accepted(true, false), "nothing stored");
     assert_eq!(rig.init("eu", "a", 5), accepted(false, false), "equal");
@@ -98,7 +98,7 @@ fn handshake_reply_depends_on_the_stored_incarnation_w13() {
 }
 
 #[test]
-fn second_principal_is_refused_while_the_first_has_live_actors() {
+fn second_login_cannot_register_actors_for_a_remote_while_the_first_has_live_ones() {
     let mut rig = Rig::new();
     let init = |rig: &mut Rig, actor: &str, incarnation, principal: &str| {
         rig.remote(RemoteCommand::ActorInitBy {
@@ -181,7 +181,7 @@ fn expiring_an_actor_leaves_routes_of_other_remotes_intact_w15() {
 }
 
 #[test]
-fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
+fn routes_that_a_restarted_remote_actor_does_not_resend_are_removed_as_stale_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.init("eu", "b", 1);
@@ -200,7 +200,7 @@ fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
 }
 
 #[test]
-fn actor_restarts_before_a_sweep_merge_their_stale_routes() {
+fn stale_routes_of_several_remote_actor_restarts_stay_until_one_sweep_removes_them() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("one", "one"), add("both", "both")]);
@@ -216,7 +216,7 @@ fn actor_restarts_before_a_sweep_merge_their_stale_routes() {
 }
 
 #[test]
-fn limits_refuse_an_extra_actor_and_a_whole_route_batch_k6() {
+fn actor_or_route_batch_over_the_per_link_limit_is_refused_k6() {
     let mut rig = Rig::new();
     let limits = Limits { remote_routes_max: 2, remote_actors_max: 2, ..Limits::default() };
     rig.apply(Command::Cluster(crate::command::ClusterCommand::PutLimits(limits)));
@@ -233,7 +233,7 @@ fn limits_refuse_an_extra_actor_and_a_whole_route_batch_k6() {
 }
 
 #[test]
-fn expiry_for_another_incarnation_is_ignored() {
+fn expiring_an_old_incarnation_of_an_actor_is_ignored() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 2);
     let actors = vec![ActorRef { actor: "a".into(), incarnation: 1 }];
@@ -242,7 +242,7 @@ fn expiry_for_another_incarnation_is_ignored() {
 }
 
 #[test]
-fn silent_remote_stays_on_hold_until_the_next_heartbeat_0_1() {
+fn silent_remote_keeps_its_routes_and_is_marked_silent_until_a_heartbeat_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("t", "t")]);

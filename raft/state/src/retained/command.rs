@@ -11,8 +11,8 @@ use crate::types::{Millis, Opaque, Revision};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedRef {
     pub topic: Arc<str>,
-    /// The revision that the leader saw. A later write has a different revision and is not
-    /// affected.
+    /// The revision of the retained message that the leader saw. If the topic has been written
+    /// since, its revision differs and the newer message is left alone.
     pub revision: Revision,
 }
 
@@ -44,8 +44,8 @@ pub enum RetainedCommand {
         expiry_at_ms: Option<Millis>,
         /// The time and origin of the write.
         stamp: Stamp,
-        /// The write comes from another cluster, and is ignored if a later write or deletion is
-        /// already stored.
+        /// Whether the write is ignored if a later write or deletion is already stored. Set for
+        /// writes that come from another cluster.
         yields: bool,
     },
 }
@@ -55,7 +55,7 @@ pub enum RetainedCommand {
 pub enum RetainedReply {
     /// The command was applied.
     Done {
-        /// The message's revision, or the raft index.
+        /// The Raft index of the command, which is the revision of a message that it stored.
         revision: Revision,
         /// Number of messages that were removed or replaced.
         replaced: u32,

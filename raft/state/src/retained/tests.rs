@@ -50,7 +50,7 @@ fn write_over_a_limit_keeps_the_old_retained_value_l8() {
 }
 
 #[test]
-fn expire_does_not_remove_a_newer_write() {
+fn expire_command_keeps_a_message_that_was_rewritten_meanwhile() {
     let mut r = Retained::default();
     apply(&mut r, 1, set("a", 1, Some(100)));
     apply(&mut r, 2, set("b", 1, Some(100)));
@@ -97,7 +97,7 @@ fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn writes_of_two_clients_converge_in_either_order() {
+fn retained_writes_of_two_clients_give_the_same_value_in_either_order() {
     for (a, b) in [("a", "b"), ("a", ""), ("", "b")] {
         let later = (!b.is_empty()).then(|| b.into());
         assert_eq!(after([(a, "1", 5), (b, "2", 6)]), later);

@@ -13,7 +13,7 @@ pub struct Will {
     pub topic: Arc<str>,
     /// Will delay interval; 0 = at once.
     pub delay_s: u32,
-    /// The encoded message; ≤ 64 KiB, which `mqtt` checks (L8).
+    /// The encoded will message. The `mqtt` crate ensures that it is at most 64 KiB (L8).
     pub message: Opaque,
 }
 
@@ -52,9 +52,9 @@ pub enum SubscriptionChange {
 pub enum Handover {
     /// The previous owner transferred the full state and may delete its copy.
     Complete,
-    /// Only the directory's data was available, because the previous owner is unreachable. That
-    /// node sends its queued messages later in one batch, so the directory records it as an orphan
-    /// until [`SessionCommand::OrphanDrained`].
+    /// The previous owner was unreachable, so only the data in the session directory was available.
+    /// The directory remembers that node (as an "orphan") until it has sent the session's queued
+    /// messages to the new owner ([`SessionCommand::OrphanDrained`]).
     WithoutOwner,
 }
 
@@ -90,8 +90,8 @@ pub enum SessionCommand {
         /// Whether the previous owner transferred the state.
         handover: Handover,
     },
-    /// Cancels a claim before step 2, because the claimant gave up or died. The current owner keeps
-    /// the session.
+    /// Cancels a pending takeover, because the claiming node gave up or died. The current owner
+    /// keeps the session.
     Abandon {
         client_id: Arc<str>,
         /// The claim's epoch.
@@ -131,7 +131,7 @@ pub enum SessionCommand {
     /// Ends a session that the leader found to be expired. Ignored if the client has reconnected.
     Expire {
         client_id: Arc<str>,
-        /// The epoch the leader saw.
+        /// The session's epoch at the time when the leader found it expired.
         epoch: Epoch,
         /// The time of the expiry check, by the leader's clock.
         at_ms: Millis,
@@ -168,7 +168,8 @@ pub enum SessionReply {
         /// The subscriptions of the resumed session.
         subscriptions: Vec<Subscription>,
     },
-    /// The session belongs to another principal (A6). Nothing changed.
+    /// The claim was refused, because the session belongs to another authenticated identity (A6).
+    /// Nothing changed.
     PrincipalDiffers,
     /// The command was applied.
     Done,
@@ -177,6 +178,6 @@ pub enum SessionReply {
         /// The newest epoch: that of a pending claim, or else the owner's.
         current: Epoch,
     },
-    /// No such session, will or orphan; nothing changed.
+    /// No such session, pending will or former owner; nothing changed.
     Unknown,
 }

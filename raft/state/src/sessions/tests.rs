@@ -105,7 +105,7 @@ fn claim_of_a_new_client_id_takes_effect_immediately() {
 }
 
 #[test]
-fn owner_is_frozen_between_the_two_steps_of_a_takeover() {
+fn owner_cannot_change_a_session_while_a_takeover_is_pending() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     rig.subscribe(e1, "a");
@@ -154,7 +154,7 @@ fn abandoned_claim_returns_the_session_to_its_owner() {
 }
 
 #[test]
-fn takeover_on_the_same_node_completes_in_one_step() {
+fn takeover_on_the_same_node_needs_only_the_claim_command() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     let reply = rig.claim(Connect::to(1));
@@ -163,7 +163,7 @@ fn takeover_on_the_same_node_completes_in_one_step() {
 }
 
 #[test]
-fn other_principal_cannot_take_over_even_with_clean_start_a6() {
+fn other_user_cannot_take_over_a_session_even_with_clean_start_a6() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     for clean_start in [false, true] {
@@ -216,7 +216,7 @@ fn epoch_is_not_reused_after_the_session_ends() {
 }
 
 #[test]
-fn unreachable_former_owner_is_tracked_until_its_queue_is_drained() {
+fn unreachable_former_owner_is_remembered_until_it_passes_on_the_sessions_messages() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -294,7 +294,7 @@ fn undelayed_will_is_published_at_takeover_despite_clock_skew() {
 }
 
 #[test]
-fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
+fn will_becomes_due_only_after_an_unclean_disconnect() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), ..Connect::to(1) });
     rig.detach(e1, 10, 60, WillAction::Discard);
@@ -306,7 +306,7 @@ fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
 }
 
 #[test]
-fn disconnect_with_expiry_0_ends_the_session_unless_claimed() {
+fn disconnect_with_expiry_0_ends_the_session_unless_a_takeover_is_pending() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -318,7 +318,7 @@ fn disconnect_with_expiry_0_ends_the_session_unless_claimed() {
 }
 
 #[test]
-fn all_sessions_of_a_dead_node_are_found() {
+fn paged_listing_returns_all_sessions_of_a_node() {
     let mut rig = Rig::default();
     for n in 0..500u64 {
         rig.apply(&SessionCommand::Claim {
@@ -338,7 +338,7 @@ fn all_sessions_of_a_dead_node_are_found() {
 }
 
 #[test]
-fn digest_is_restored_after_removing_added_subscriptions() {
+fn digest_returns_to_its_earlier_value_after_removing_added_subscriptions() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let before = rig.sessions.digest();

@@ -10,7 +10,8 @@ use crate::ports::ProviderHttp;
 const ISSUER: &str = "https://id.example";
 const NOW_S: u64 = 1_000_000;
 
-/// A mock provider. Each field overrides parts of one of its three default responses.
+/// A mock OpenID provider. Each field overrides parts of its default discovery, token or user info
+/// response.
 #[derive(Debug, Default)]
 struct MockProvider {
     discovery: Value,
@@ -73,7 +74,7 @@ fn log_in(role_claim: &str, token: Value, info: Value) -> Result<(String, Role),
 }
 
 #[test]
-fn role_claim_may_be_a_list_a_string_nested_or_named_by_url() {
+fn role_is_read_from_a_list_claim_string_claim_nested_claim_or_claim_named_by_a_url() {
     for (name, claims) in [
         ("groups", json!({ "groups": ["staff", "ops"] })),
         ("groups", json!({ "groups": "ops" })),
@@ -87,14 +88,14 @@ fn role_claim_may_be_a_list_a_string_nested_or_named_by_url() {
 }
 
 #[test]
-fn login_without_a_listed_group_is_refused() {
+fn login_is_refused_if_none_of_the_users_groups_maps_to_a_role() {
     for claims in [json!({}), json!({ "groups": [] }), json!({ "groups": ["devops", "OPS"] })] {
         assert!(matches!(log_in("groups", claims, Value::Null), Err(Failure::NoRole(_))));
     }
 }
 
 #[test]
-fn user_info_cannot_override_the_token_or_name_another_subject() {
+fn user_info_cannot_override_id_token_claims_or_describe_another_user() {
     let found = log_in(
         "groups",
         json!({ "groups": "staff" }),
@@ -123,7 +124,7 @@ fn id_token_needs_matching_issuer_audience_nonce_and_lifetime() {
 }
 
 #[test]
-fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
+fn oidc_discovery_allows_a_trailing_slash_but_rejects_another_issuer_and_plain_http() {
     let read = |discovery| {
         relying_party("", MockProvider { discovery, ..MockProvider::default() }).provider()
     };
@@ -136,7 +137,7 @@ fn discovery_allows_trailing_slash_but_rejects_other_issuer_and_http() {
 }
 
 #[test]
-fn requests_keep_the_endpoint_query_and_use_a_supported_auth_method() {
+fn requests_follow_the_discovered_endpoint_url_and_client_auth_method() {
     let usual = relying_party("", MockProvider::default());
     let provider = usual.provider().unwrap();
     let url = provider.login_url(&usual.config, "r", "s", "v");
@@ -150,7 +151,7 @@ fn requests_keep_the_endpoint_query_and_use_a_supported_auth_method() {
 }
 
 #[test]
-fn proxy_error_page_is_a_provider_failure_not_a_refusal() {
+fn proxy_error_page_is_reported_as_provider_failure_not_as_refused_login() {
     let read = |status, body: &str| protocol::parse_response("u", status, body.as_bytes());
     assert!(matches!(read(200, "<html>"), Err(Failure::Provider(_))));
     assert!(matches!(read(400, r#"{"error":"invalid_grant"}"#), Err(Failure::Refused(_))));

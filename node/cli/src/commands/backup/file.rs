@@ -25,7 +25,7 @@ fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
 /// A backup that is being written. The file gets its final name only when it is complete.
 pub(crate) struct Writer<'a> {
     path: &'a Path,
-    /// None for standard output. Temporary files are made with mode 0600.
+    /// The temporary file (mode 0600) being written, or `None` when writing to standard output.
     file: Option<BufWriter<NamedTempFile>>,
 }
 
@@ -82,8 +82,10 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
+    /// Opens a backup file and reads it through, to verify that it is complete.
+    ///
     /// # Errors
-    /// If the file is not a backup of this version, or is truncated.
+    /// The file is not a backup in the supported format version, or is truncated.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let mut documents = read(path)?;
         let first = documents.next().transpose()?.unwrap_or_default();
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_versions_and_other_files_are_refused() {
+    fn unsupported_backup_versions_and_non_backup_files_are_refused() {
         assert!(checked(&json!({ "version": 1, "links": [], "records": [] })).is_ok());
         assert!(checked(&json!({ "version": 2 })).unwrap_err().to_string().contains("version 2"));
         assert!(checked(&json!([])).is_err());

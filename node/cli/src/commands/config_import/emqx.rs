@@ -119,7 +119,7 @@ fn read_layers(
                 "cluster.hocon",
                 "not found, so settings made in the dashboard are missing; pass --export",
             );
-            // The missing file may define authenticators, so do not allow anonymous clients.
+            // The missing `cluster.hocon` may define authenticators, so refuse anonymous clients.
             draft.set("allow_anonymous", false);
         }
     }
@@ -143,7 +143,7 @@ fn listeners(draft: &mut Draft) {
     }
 }
 
-/// The enabled entries of a list, which may be written without brackets.
+/// The enabled entries of a list in EMQX's configuration, which may be written without brackets.
 fn enabled(list: &Value) -> Vec<Value> {
     let mut entries = match list {
         Value::Array(entries) => entries.clone(),

@@ -16,7 +16,8 @@ const SSL_KEYS: [&str; 7] =
 /// The kind and name of an EMQX action.
 type Action = (&'static str, String);
 
-/// Replaces EMQX's rules and its HTTP and Kafka connectors and actions in the draft with links.
+/// Converts EMQX's rules and its HTTP and Kafka connectors and actions into links, in the
+/// configuration that is being imported (`draft`).
 pub(super) fn convert(draft: &mut Draft) {
     let mut take = |section: &str, key: &str| {
         let object = draft.config.get_mut(section).and_then(Value::as_object_mut);
@@ -126,7 +127,7 @@ fn selected(sql: &str) -> Option<Vec<String>> {
     words.eq_ignore_ascii_case("select*from").then(|| (1..).zip(pairs).map(filter).collect())?
 }
 
-/// Leaves out each filter that another one covers.
+/// Removes each topic filter that another filter in the list already covers.
 fn widest(filters: &[String]) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for filter in filters {
@@ -175,7 +176,8 @@ fn link(
     let Err(errors) = parse_file(&link, ParseContext { local_cluster: "" }) else {
         return Ok(link);
     };
-    // Report only paths and advice, because the values may be secrets.
+    // Report only each error's setting path and advice, because the setting's value may be a
+    // secret.
     let problems = errors.iter().map(|error| {
         let advice = error
             .body
@@ -233,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_select_all_from_filters_is_converted() {
+    fn rule_sql_is_converted_only_if_it_is_a_plain_select_star() {
         let sql = "-- made in the dashboard\nselect\n  *\nFROM\n  \"a, b/#\" ,\"$events/client/connected\"\n";
         assert_eq!(selected(sql), Some(vec!["a, b/#".to_owned(), CLIENT_CONNECTED.to_owned()]));
         for other in [
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_several_rules_are_merged() {
+    fn topic_filters_that_repeat_or_are_covered_by_a_wider_filter_are_removed() {
         assert_eq!(widest(&["t/1", "u", "t/#", "u", "t/+"].map(String::from)), ["u", "t/#"]);
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         let client = Client::for_links(&contexts.target(context)?, remote).map_err(at)?;
         let answer = client.get("/cluster").map_err(at)?;
         let cluster = answer["name"].as_str().ok_or_else(|| Failure::unexpected("/cluster"))?;
-        // Nodes older than 0.3.0 do not report their MQTT addresses.
+        // Default to no addresses, because nodes older than 0.3.0 do not report their MQTT
+        // addresses.
         let addresses =
             serde_json::from_value(answer["mqtt_addresses"].clone()).unwrap_or_default();
         Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), addresses, link })
@@ -132,8 +133,8 @@ fn set_remote(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns if the link's server is just one of several members. Any other address may be a load
-/// balancer.
+/// Warns if the link connects to only one of the remote's several members. An address that is not a
+/// member's causes no warning, because it may be a load balancer.
 fn offer_all_addresses(from: &Side, to: &Side) {
     let members = members(from, to);
     if members.len() > 1 && members.iter().any(|member| from.link["server"] == *member) {

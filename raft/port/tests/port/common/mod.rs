@@ -1,4 +1,5 @@
-//! Test nodes on loopback, each with a port, a pool and a record of the requests that it handled.
+//! Test nodes on loopback, each with a cluster port, a pool of connections to peers, and a record
+//! of the requests that it handled.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -84,8 +85,8 @@ impl Membership for Members {
     }
 }
 
-/// Tuning with short intervals. `dead_after` stays long, because a busy machine can stall for
-/// seconds.
+/// Port settings with short intervals for tests. The dead-connection timeout stays long, because a
+/// busy machine can stall for seconds.
 pub fn quick() -> PortTuning {
     PortTuning {
         ping_every: Duration::from_millis(100),
@@ -165,7 +166,7 @@ impl Node {
         self.context.identity().node_id
     }
 
-    /// Adds `other` to our pool.
+    /// Adds `other` to the peers that this node connects to.
     pub fn knows(&self, other: &Node) -> spanmq_port::Peer {
         let name = other.context.identity().node_name.clone();
         self.pool.add(other.id(), &name, &other.address())
