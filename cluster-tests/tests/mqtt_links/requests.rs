@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use cluster_tests::harness::Fault;
 use cluster_tests::harness::links::link_body;
 
@@ -32,6 +33,11 @@ fn requester(local: &Cluster, name: &str, number: usize) -> Result<Client> {
     Ok(Client::connect(port(number + number % 2), &connect)?.0)
 }
 
+/// The number of SUBACKs that were sent before the remote knew their filter.
+fn timed_out(local: &Cluster) -> Result<f64> {
+    local.nodes.iter().map(|node| node.metric(UNANNOUNCED)).sum()
+}
+
 /// Checks that each request over the link gets its response: 1,000 requests without added latency,
 /// and 1,000 with a round trip of 150 ms.
 fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
@@ -45,7 +51,8 @@ fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> 
             client.subscribe(&topic, 0)?;
             client.send_publish("up/request", topic.as_bytes(), 1, false, &[])?;
             // Skip duplicate replies, which can occur while one subscription replaces another.
-            while client.received().map_err(|it| it.context(topic.clone()))?.topic != topic {}
+            let context = || format!("{topic}, with {:?} SUBACKs timed out", timed_out(local));
+            while client.received().with_context(context)?.topic != topic {}
             client.unsubscribe(&topic)?;
         }
         Ok(())
