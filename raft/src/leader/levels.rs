@@ -4,20 +4,23 @@
 
 use std::time::Duration;
 
-use spanmq_state::{Batch, Cluster, Command, command::ClusterCommand};
+use spanmq_state::{Batch, Cluster, Command, Event, command::ClusterCommand};
 
 use super::Leadership;
 use crate::identity::Identity;
 
-/// Interval between checks whether the feature level can be raised.
+/// Longest pause between checks whether the feature level can be raised.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Leadership {
     /// Task that, on the leader, raises the cluster's feature level to the highest that all members
     /// support.
     pub(crate) async fn raise_level(&self, identity: &Identity) {
+        // React to a member's announcement at once. A new cluster would otherwise serve its first
+        // second at level 0, where retained messages get no timestamps to order them across links.
+        let mut changes = self.consensus.replica().events(|event| *event == Event::Cluster);
         loop {
-            tokio::time::sleep(PAUSE).await;
+            let _ = tokio::time::timeout(PAUSE, changes.next()).await;
             if !self.consensus.is_leader() {
                 continue;
             }
