@@ -15,7 +15,7 @@
 //! - [`line`](mod@line): progress detection and send limits for the network path to a remote.
 //! - [`cap`]: the rate and the volume that a link may use.
 //! - [`hub`]: a site's backlog reports, and the topics that its hub requests.
-//! - [`checkup`]: the health check of a connected link.
+//! - [`health_check`]: the health check of a connected link.
 //! - [`reason`], [`status`]: the status, reasons and advice shown to users.
 //!
 //! *Invariants*: nothing here reads a clock, a socket, a file or a random source. Time arrives as

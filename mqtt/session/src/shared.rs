@@ -130,7 +130,7 @@ pub(crate) fn hash(text: &str) -> u64 {
 /// Members are ordered by node number, then worker number, then join order. All nodes see the same
 /// order, so a hash selects the same member everywhere. Selection has three steps, each weighted by
 /// member count: the node ([`SharedBalancer::node`]), the worker ([`SharedBalancer::worker`]), and
-/// the member ([`SharedPicker`](crate::SharedPicker)).
+/// the member ([`SharedPicker`]).
 #[derive(Debug, Clone)]
 pub struct SharedBalancer {
     strategy: SharedStrategy,

@@ -36,7 +36,7 @@ pub(crate) struct PublishProperties<'a> {
     pub(crate) content_type: Option<&'a str>,
     pub(crate) response_topic: Option<&'a str>,
     pub(crate) correlation_data: Option<&'a [u8]>,
-    /// The raw property list if it contains user properties, for [`user_properties`] to parse.
+    /// The raw property list if it contains user properties, for `user_properties` to parse.
     list_with_user: Option<&'a [u8]>,
 }
 

@@ -100,7 +100,7 @@ impl Credentials {
         Ok(Arc::new(made))
     }
 
-    /// Loads the files that [`Credentials::init`] or [`crate::enrol`] wrote; `None` when `dir` does
+    /// Loads the files that [`Credentials::init`] or [`crate::enrol()`] wrote; `None` if `dir` does
     /// not exist.
     ///
     /// # Errors

@@ -27,7 +27,7 @@ impl<T: Token> Sender<T> {
     }
 
     /// Acknowledges spooled messages to their publishers. Messages from links wait longer; see
-    /// [`Limits::link_ack_delay`].
+    /// `Limits::link_ack_delay`.
     pub(super) fn answer_spooled(&mut self, now: Instant, out: &mut Vec<Command<T>>) {
         if self.stats.spooled == 0 {
             return;
