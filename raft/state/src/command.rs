@@ -31,7 +31,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// commands; [`Command::level`] gives the level of each. New commands are proposed only after all
 /// members support them and the cluster's level has been raised, so two releases can run side by
 /// side.
-pub const FEATURES: u32 = 8;
+pub const FEATURES: u32 = 9;
 
 /// The feature level that introduces sequence numbers for command batches, so that a retried batch
 /// is applied only once.
@@ -57,6 +57,10 @@ pub const SITES_LEVEL: u32 = 7;
 /// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
 /// in shared-group routes, and the link features `classes`, caps and `demand`.
 pub const BANS_LEVEL: u32 = 8;
+
+/// The feature level that spreads load over the nodes: a node may open several homes, a home with
+/// one copy moves as a whole, and MQTT links run on any node.
+pub const BALANCE_LEVEL: u32 = 9;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
