@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::{MessageRecord, is_compact};
@@ -14,7 +14,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::{BUSY, Outcome};
 use spanmq_state::command::ClusterCommand;
-use spanmq_state::{Command, State};
+use spanmq_state::{Command, NodeId, State};
 
 use crate::buffer::{FetchLimits, LinkBuffer};
 use crate::client::Login;
@@ -57,11 +57,37 @@ pub(crate) struct LinkContext {
     pub(crate) common: Common,
     pub(crate) link: Arc<LinkConfig>,
     pub(crate) state: Arc<LinkState>,
+    is_retired: RwLock<bool>,
 }
 
 impl LinkContext {
+    pub(crate) fn new(
+        common: &Common,
+        link: &Arc<LinkConfig>,
+        state: &Arc<LinkState>,
+    ) -> Arc<Self> {
+        let (common, link, state) = (common.clone(), link.clone(), state.clone());
+        Arc::new(Self { common, link, state, is_retired: RwLock::new(false) })
+    }
+
+    /// Fences the actors of this context before they are replaced. They run on other threads, and
+    /// may work a little longer than the reconciler takes to start their successors.
+    pub(crate) fn retire(&self) {
+        *self.is_retired.write() = true;
+    }
+
+    /// Runs a change to the link's shared state that must not follow [`Self::retire`].
+    pub(crate) fn unless_retired<T>(&self, change: impl FnOnce() -> T) -> Option<T> {
+        let is_retired = self.is_retired.read();
+        (!*is_retired).then(change)
+    }
+
+    pub(crate) fn runner(&self) -> Option<NodeId> {
+        self.common.ports.cluster.runner(&self.link)
+    }
+
     pub(crate) fn is_runner(&self) -> bool {
-        self.common.ports.cluster.runner() == Some(self.common.node_id)
+        self.runner() == Some(self.common.node_id)
     }
 
     pub(crate) fn login(&self) -> Login {

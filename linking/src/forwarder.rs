@@ -354,7 +354,8 @@ impl ForwardActor {
 
     fn show(&self, state: ConnectionState, reason: Option<Reason>) {
         let inflight = self.machine.inflight();
-        self.status.connection(self.parts.number, state, reason, inflight);
+        let ForwarderParts { context, number, .. } = &self.parts;
+        context.unless_retired(|| self.status.connection(*number, state, reason, inflight));
     }
 }
 

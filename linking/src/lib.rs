@@ -4,7 +4,8 @@
 //! forwarders (`reconciler`). An MQTT link has one actor instead (`mqtt_link`), and an HTTP or
 //! Kafka link only a pool (`sink`). Inbound messages are handled on the thread that read them
 //! (`inbound`), and inbound routes by one task per connection (`upstream`). One thread appends to
-//! all buffers (`store`). The Raft leader expires silent remote actors (`expiry`).
+//! all buffers (`store`). The Raft leader expires silent remote actors (`expiry`). The actors are
+//! spread over the cores (`threads`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
@@ -41,6 +42,7 @@ mod sink;
 mod status;
 mod store;
 mod subacks;
+mod threads;
 mod timed_state;
 mod timer;
 mod upstream;
@@ -472,7 +474,7 @@ impl Linking {
     }
 }
 
-/// Starts the thread of the link actors. It ends the process if the reconciler dies, because
+/// Starts the first thread of the link actors. It ends the process if the reconciler dies, because
 /// changes to the list of links would no longer be applied.
 fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
     let (sender, receiver) = std::sync::mpsc::channel();

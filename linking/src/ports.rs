@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::message::MessageRecord;
 pub use spanmq_queue::Outcome;
@@ -132,8 +133,15 @@ pub trait Cluster: Send + Sync + 'static {
     /// A watch channel that changes whenever this node applies a Raft log entry.
     fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
 
-    /// The node that runs MQTT links and retained sync (the Raft leader). `None` without a quorum.
-    fn runner(&self) -> Option<NodeId>;
+    /// The node that runs a link's retained sync and, for an MQTT link, holds its connection: the
+    /// owner of an MQTT link, or else the Raft leader. `None` without a quorum or an owner. It is
+    /// this node only while this node holds its lease.
+    fn runner(&self, link: &LinkConfig) -> Option<NodeId>;
+
+    /// Waits until every other node has lost its lease or knows the link owners that this node
+    /// knows now. The future yields false if that could not be confirmed. `None` if there is
+    /// nothing to wait for, because the leader owns all links or this node is alone.
+    fn fence(&self) -> Option<BoxFuture<bool>>;
 
     /// Calls [`Linking::answer`](crate::Linking::answer) on another node. Returns `None` if that
     /// node does not respond within `limit`.

@@ -6,11 +6,11 @@ mod subscriber;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::ResponseFuture;
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message, Recipient};
 use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::ReasonWord;
@@ -25,6 +25,7 @@ use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Wake, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
 use crate::sink::{self, SinkActor};
+use crate::threads::Threads;
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -48,27 +49,39 @@ struct Running {
 
 /// A handle to the actor of one of a link's sending connections.
 struct Pooled {
+    context: Arc<LinkContext>,
     pause: Recipient<SetPaused>,
     stop: Recipient<StopForwarding>,
 }
 
 impl Pooled {
-    fn start<A>(actor: A, woken: Arc<AtomicBool>) -> (Self, Waker)
+    fn start<A>(
+        thread: &ArbiterHandle,
+        parts: ForwarderParts,
+        new: impl FnOnce(ForwarderParts) -> A + Send + 'static,
+    ) -> (Self, Waker)
     where
         A: Actor<Context = Context<A>>
             + Handler<SetPaused>
             + Handler<StopForwarding>
             + Handler<Wake>,
     {
-        let actor = actor.start();
-        let pooled = Self { pause: actor.clone().recipient(), stop: actor.clone().recipient() };
-        (pooled, Waker { woken, actor: actor.recipient() })
+        let (context, woken) = (parts.context.clone(), parts.woken.clone());
+        let actor = A::start_in_arbiter(thread, |_| new(parts));
+        let (pause, stop) = (actor.clone().recipient(), actor.clone().recipient());
+        (Self { context, pause, stop }, Waker { woken, actor: actor.recipient() })
+    }
+
+    fn stop(&self) {
+        self.context.retire();
+        self.stop.do_send(StopForwarding);
     }
 }
 
 pub(crate) struct Reconciler {
     pub(crate) common: Common,
     running: HashMap<String, Running>,
+    threads: Threads,
     /// Links whose buffer folder is currently being opened or removed on a blocking thread.
     busy: HashSet<String>,
     /// This actor's own address, to which blocking folder jobs send their results.
@@ -78,7 +91,7 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     pub(crate) fn new(common: Common) -> Self {
         let (running, busy) = (HashMap::new(), HashSet::new());
-        Self { common, running, busy, address: None }
+        Self { common, running, threads: Threads::new(), busy, address: None }
     }
 
     fn apply(&mut self, wanted: Vec<LinkEntry>) {
@@ -88,6 +101,7 @@ impl Reconciler {
             if !names.contains(name.as_str()) {
                 self.stop(&name, ReasonWord::Disabled);
                 self.common.registry.remove(&name);
+                self.threads.forget(&name);
                 self.drop_buffer(&state, &name);
                 certs::remove(&self.common.data_dir, &name);
             }
@@ -161,6 +175,10 @@ impl Reconciler {
         if let Some(buffer) = state.buffer.read().as_ref() {
             buffer.lock().configure(new.config.buffer.clone());
         }
+        // Fence the old actor first, because that of an MQTT link would compete with a new pool.
+        if let Some(running) = self.running.get(name).filter(|_| restarts.replication) {
+            running.subscriber.retire();
+        }
         if restarts.pool {
             self.restart_pool(state, name);
         } else if old.paused != new.paused
@@ -178,7 +196,8 @@ impl Reconciler {
         let name = config.name.clone();
         self.open_buffer(&config);
         let cap = CapKeeper::start(&self.common, state);
-        let subscriber = Subscriber::start(&self.common, state, &config);
+        let context = LinkContext::new(&self.common, &config, state);
+        let subscriber = Subscriber::start(context, &self.threads.of(&name, 0));
         let running = Running { entry, config, subscriber, pool: Vec::new(), cap };
         self.running.insert(name, running);
     }
@@ -186,16 +205,15 @@ impl Reconciler {
     fn restart_replication(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
         running.subscriber.stop(ReasonWord::Starting, Some(&running.config));
-        running.subscriber = Subscriber::start(&self.common, state, &running.config);
+        let context = LinkContext::new(&self.common, &running.config, state);
+        running.subscriber = Subscriber::start(context, &self.threads.of(name, 0));
     }
 
     /// Replaces a link's sending connections. The new ones reuse the link's buffer, so no queued
     /// message is lost.
     fn restart_pool(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
-        for actor in running.pool.drain(..) {
-            actor.stop.do_send(StopForwarding);
-        }
+        running.pool.drain(..).for_each(|actor| actor.stop());
         if running.config.mqtt.is_some() {
             return;
         }
@@ -203,25 +221,26 @@ impl Reconciler {
         let size = pool_size(state, &running.config);
         let generation = buffer.lock().rewind(size as usize);
         state.status.forget_connections_above(size);
-        let (common, paused) = (self.common.clone(), running.entry.paused);
-        let context =
-            Arc::new(LinkContext { common, link: running.config.clone(), state: state.clone() });
-        let start = |number| {
+        let context = LinkContext::new(&self.common, &running.config, state);
+        let paused = running.entry.paused;
+        // Connections that share a budget share a thread, so that only one spends it at a time.
+        let stride = usize::from(!context.link.has_budget());
+        let start = |number: u32| {
             // Reset the status, which may still show an earlier connection with this number.
             let word = Some(ReasonWord::Starting.into());
             state.status.connection(number, ConnectionState::Connecting, word, 0);
-            let woken = Arc::new(AtomicBool::new(false));
+            let thread = self.threads.of(name, (number as usize - 1) * stride);
             let parts = ForwarderParts {
                 context: context.clone(),
                 number,
                 buffer: buffer.clone(),
                 generation,
-                woken: woken.clone(),
+                woken: Arc::default(),
                 paused,
             };
-            match &context.link.sink {
-                Some(sink) => Pooled::start(SinkActor::new(parts, sink.clone()), woken),
-                None => Pooled::start(ForwardActor::new(parts), woken),
+            match context.link.sink.clone() {
+                Some(sink) => Pooled::start(&thread, parts, |parts| SinkActor::new(parts, sink)),
+                None => Pooled::start(&thread, parts, ForwardActor::new),
             }
         };
         (running.pool, *state.wakers.write()) = (1..=size).map(start).unzip();
@@ -230,7 +249,7 @@ impl Reconciler {
     fn stop(&mut self, name: &str, word: ReasonWord) {
         let Some(running) = self.running.remove(name) else { return };
         running.subscriber.stop(word, None);
-        running.pool.iter().for_each(|actor| actor.stop.do_send(StopForwarding));
+        running.pool.iter().for_each(Pooled::stop);
         if let Some(state) = self.common.registry.get(name) {
             state.wakers.write().clear();
             state.status.forget_connections_above(0);

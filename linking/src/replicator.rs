@@ -101,7 +101,7 @@ impl Replicator {
         match command {
             Command::Connect { .. } => {
                 self.waiting.clear();
-                let LinkContext { common, link, state } = &*self.context;
+                let LinkContext { common, link, state, .. } = &*self.context;
                 let client_id = routesync(&link.clientid, &NodeHash::of(&common.node));
                 let login = Login::link_protocol(link, state.status.server(), client_id);
                 // Connect only once the incarnation number is on disk, as the remote gets it

@@ -185,7 +185,9 @@ impl Connection {
 
     fn show(&self, inflight: usize) {
         let (state, reason) = self.state.clone();
-        self.parts.context.state.status.connection(self.parts.number, state, reason, inflight);
+        let ForwarderParts { context, number, .. } = &self.parts;
+        let status = &context.state.status;
+        context.unless_retired(|| status.connection(*number, state, reason, inflight));
     }
 
     /// Fetches the next batch. `None` means that messages are queued but throttled.

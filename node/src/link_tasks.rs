@@ -10,6 +10,7 @@ use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 
 use crate::query_kind::QueryKind;
+use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{self, LinkPort};
 
 /// Minimum interval between two reads of the link list, as the replicated state changes constantly.
@@ -23,13 +24,14 @@ pub(crate) fn follow_links(
     raft: &RaftNode,
     linking: &Arc<Linking>,
     port: Arc<LinkPort>,
+    owners: Arc<LinkOwners>,
     config: &Config,
     supervisor: &Supervisor,
 ) {
     let (raft, linking) = (raft.clone(), linking.clone());
     let cluster: Arc<str> = config.cluster.name.as_str().into();
     supervisor.spawn("link list", move || {
-        link_list(raft.clone(), linking.clone(), port.clone(), cluster.clone())
+        link_list(raft.clone(), linking.clone(), port.clone(), owners.clone(), cluster.clone())
     });
 }
 
@@ -53,7 +55,13 @@ async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
     }
 }
 
-async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, cluster: Arc<str>) {
+async fn link_list(
+    raft: RaftNode,
+    linking: Arc<Linking>,
+    port: Arc<LinkPort>,
+    owners: Arc<LinkOwners>,
+    cluster: Arc<str>,
+) {
     let mut applied = raft.applied();
     let mut seen = None;
     let mut read = links::list::LinkList::default();
@@ -73,6 +81,7 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);
+            owners.follow_links(&entries);
             if seen.is_none() {
                 #[cfg(feature = "testing")]
                 let _ = tokio::task::spawn_blocking(|| fail::fail_point!("links::list")).await;

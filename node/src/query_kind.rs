@@ -34,7 +34,7 @@ pub(crate) enum QueryKind {
     /// Asks a mirror to start a standby broker instance for a home. The request is the home ID and
     /// the epoch to prepare for, as JSON. The response says whether the instance is ready.
     PrepareStandby = APPLICATION_KINDS + 19,
-    /// A request to `linking` on another node, such as the leader, which runs the MQTT links.
+    /// A request to `linking` on another node, such as the owner of an MQTT link.
     Linking = APPLICATION_KINDS + 24,
 }
 

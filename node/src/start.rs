@@ -31,6 +31,7 @@ use crate::sessions::{countdown, handover};
 use crate::settings::{self, https};
 use crate::validate::Checked;
 use crate::wiring::links::durable::DurableHub;
+use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{LinkPort, LinkingPorts, LinkingSlot};
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, systemd, unreachable,
@@ -130,6 +131,7 @@ struct Node {
     raft: RaftNode,
     broker: BrokerHandle,
     linking: Arc<Linking>,
+    link_owners: Arc<LinkOwners>,
     homes: Arc<Homes>,
     audit: Arc<AuditLog>,
     api: Api,
@@ -166,9 +168,8 @@ impl Node {
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
-        follow_links(&raft, &linking, link_port, &config, &supervisor);
-        follow_remotes(&raft, &linking, &supervisor);
-        report_heartbeats(&raft, &linking, config.links.actor_ttl, &supervisor);
+        let link_owners = LinkOwners::start(&raft, &broker, true, &supervisor);
+        follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
@@ -197,7 +198,7 @@ impl Node {
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let sockets = sockets.map_or_else(|| bootstrap::bind(&api), Ok)?;
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, sockets, port)?;
-        Ok(Self { config, raft, broker, linking, homes, audit, api })
+        Ok(Self { config, raft, broker, linking, link_owners, homes, audit, api })
     }
 
     /// Reports the node's listen addresses: to the cluster, on standard output, and in
@@ -268,6 +269,7 @@ impl Node {
         systemd::stopping();
         #[cfg(feature = "testing")]
         let _ = tokio::task::spawn_blocking(|| fail::fail_point!("node::stop")).await;
+        self.link_owners.leave().await;
         self.linking.stop().await;
         self.homes.stop(STOP_LIMIT).await;
         self.api.stop().await;
@@ -384,5 +386,7 @@ fn start_linking(
     let linking = Arc::new(Linking::start(&settings, ports.ports(), runtime.clone())?);
     homes.copy_link_buffers(&linking);
     crate::wiring::links::cluster_port::serve(raft, linking.clone());
+    follow_remotes(raft, &linking, supervisor);
+    report_heartbeats(raft, &linking, config.links.actor_ttl, supervisor);
     Ok(linking)
 }

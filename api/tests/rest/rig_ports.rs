@@ -282,7 +282,11 @@ impl linking::Cluster for LinkingPort {
         tokio::sync::watch::channel(0).1
     }
 
-    fn runner(&self) -> Option<NodeId> {
+    fn runner(&self, _: &spanmq_link_protocol::config::LinkConfig) -> Option<NodeId> {
+        None
+    }
+
+    fn fence(&self) -> Option<BoxFuture<bool>> {
         None
     }
 

@@ -12,6 +12,7 @@ mod requests;
 mod retained;
 mod sinks;
 mod slow_lines;
+mod spread;
 mod strict;
 mod subscriptions;
 mod transit;

@@ -18,13 +18,13 @@ const BURST: u32 = 40;
 /// Counts the numbered messages sent and received in one direction, per topic. Each topic has one
 /// publisher.
 #[derive(Default)]
-struct Flow {
+pub(crate) struct Flow {
     sent: BTreeMap<String, u32>,
     delivered: BTreeMap<String, u32>,
 }
 
 impl Flow {
-    fn send(&mut self, port: u16, topic: &str) -> Result<()> {
+    pub(crate) fn send(&mut self, port: u16, topic: &str) -> Result<()> {
         let count = self.sent.entry(topic.to_owned()).or_default();
         let end = *count + BURST;
         eventually(SETTLE, || {
@@ -43,7 +43,7 @@ impl Flow {
     }
 
     /// Checks that all sent messages arrive in order. Duplicates are allowed.
-    fn arrives(&mut self, port: u16) -> Result<()> {
+    pub(crate) fn arrives(&mut self, port: u16) -> Result<()> {
         let (mut client, mut tries) = (keeper(port)?, 0..3);
         while self.delivered != self.sent {
             let Ok(message) = next(&mut client) else {

@@ -10,6 +10,7 @@
 //! - [`upstream`], [`expiry`], [`binding`]: the upstream half, which learns the remote's routes.
 //! - [`forward`], [`inbound`], [`dedup`]: sending and receiving forwarded messages.
 //! - [`mqtt`]: a link as an ordinary client of any broker.
+//! - [`placement`]: the node that holds the connection of each such link.
 //! - [`sink`], [`template`]: links to HTTP and Kafka.
 //! - [`crossing`], [`retained`]: prefixes, transit, loop prevention, and retained message sync.
 //! - [`line`](mod@line): progress detection and send limits for the network path to a remote.
@@ -39,6 +40,7 @@ pub mod interest;
 pub mod line;
 pub mod message;
 pub mod mqtt;
+pub mod placement;
 pub mod reason;
 pub mod replication;
 pub mod retained;

@@ -68,8 +68,11 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         }
         tokio::time::sleep(TICK).await;
     };
-    *state.wakers.write() = vec![Waker { woken: feed.woken.clone(), actor }];
-    let generation = buffer.lock().rewind(1);
+    let attach = || {
+        *state.wakers.write() = vec![Waker { woken: feed.woken.clone(), actor }];
+        buffer.lock().rewind(1)
+    };
+    let Some(generation) = context.unless_retired(attach) else { return };
     let (stream, room, offered) = (rand::random(), first_limits(&context), BTreeMap::new());
     let mut feeder = Feeder { context, buffer, generation, stream, next: 0, room, offered };
     let (mut pause, mut was_sending, mut was_open) = (PAUSE_MIN, false, true);

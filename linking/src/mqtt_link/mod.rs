@@ -1,6 +1,6 @@
 //! A link with `protocol = mqtt`: one actor on every node, one connection for the cluster.
 //!
-//! The actor on the *runner* (the Raft leader) holds the connection and executes the commands of
+//! The actor on the *runner* (the link's owner) holds the connection and executes the commands of
 //! [`Session`]. Every node, including the runner, offers it the messages of its own buffer
 //! (`feeder`), and shows the runner's link state in its own status (`relay`).
 
@@ -52,6 +52,8 @@ pub(crate) struct MqttLink {
     wire: Wire,
     /// The session state, present only while this node is the runner and holds the connection.
     run: Option<Run>,
+    /// Present while this node is the runner, but waits for the previous one to disconnect.
+    takeover: Option<Task>,
     shown: Option<(Phase, Option<Reason>)>,
     /// The revision of the list of topic filters that the hub wants from this site, as currently
     /// applied on this node.
@@ -84,6 +86,7 @@ impl MqttLink {
             inbound: inbound.into(),
             wire,
             run: None,
+            takeover: None,
             shown: None,
             demand_revision,
         }
@@ -94,8 +97,39 @@ impl MqttLink {
         if !self.context.is_runner() {
             return self.resign();
         }
+        if self.run.is_none() && self.takeover.is_none() {
+            self.take_over(ctx);
+        }
+        client::check(self, ctx);
+        self.step(Event::Tick, ctx);
+        self.poll_line(ctx);
+        if let Some(run) = &self.run {
+            self.show(run.machine.phase());
+        }
+    }
+
+    /// Begins to run the link, once no other node can hold its connection.
+    fn take_over(&mut self, ctx: &mut Context<Self>) {
+        let Some(fence) = self.context.common.ports.cluster.fence() else { return self.begin(ctx) };
+        self.show((Phase::Connecting, Some(ReasonWord::Starting.into())));
+        let fenced = stream::once(async {
+            let is_fenced = fence.await;
+            // The previous runner disconnects at its next tick.
+            tokio::time::sleep(TICK * 2).await;
+            is_fenced
+        });
+        self.takeover = Some(Task::of(fenced, ctx, |is_fenced, link, ctx| {
+            link.takeover = None;
+            if is_fenced {
+                link.begin(ctx);
+                link.tick(ctx);
+            }
+        }));
+    }
+
+    fn begin(&mut self, ctx: &mut Context<Self>) {
         let context = &self.context;
-        self.run.get_or_insert_with(|| Run {
+        self.run = Some(Run {
             machine: Session::new(
                 context.link.clone(),
                 record::read(context),
@@ -115,15 +149,10 @@ impl MqttLink {
             is_report_due: false,
             reporting: None,
         });
-        client::check(self, ctx);
-        self.step(Event::Tick, ctx);
-        self.poll_line(ctx);
-        if let Some(run) = &self.run {
-            self.show(run.machine.phase());
-        }
     }
 
     fn resign(&mut self) {
+        self.takeover = None;
         if self.run.take().is_some() {
             self.wire.close();
             self.context.state.warnings.lock().session = None;
@@ -188,6 +217,11 @@ impl MqttLink {
             (Command::Record(filters), _) => {
                 let writing = stream::once(record::write(self.context.clone(), filters));
                 run.recording = Some(Task::of(writing, ctx, |filters, link, ctx| {
+                    // If the link has moved meanwhile, the next runner may not know this record, so
+                    // its filters must not be subscribed to.
+                    if !link.context.is_runner() {
+                        return link.resign();
+                    }
                     link.step(Event::Recorded(filters), ctx);
                 }));
             }
@@ -230,7 +264,7 @@ impl MqttLink {
     }
 
     fn show(&mut self, (phase, reason): (Phase, Option<Reason>)) {
-        let LinkContext { common, link, state } = &*self.context;
+        let LinkContext { common, link, state, .. } = &*self.context;
         let has_changed =
             self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
@@ -258,7 +292,9 @@ impl MqttLink {
                 ConnectionState::Disconnected
             }
         };
-        state.status.connection(CONNECTION, connection, reason.clone(), self.feed.inflight.get());
+        let (why, inflight) = (reason.clone(), self.feed.inflight.get());
+        self.context
+            .unless_retired(|| state.status.connection(CONNECTION, connection, why, inflight));
         self.shown = Some((phase, reason));
         self.count(ReplicationCounters::default());
     }
@@ -411,7 +447,7 @@ impl Handler<Stop> for MqttLink {
     type Result = ();
 
     fn handle(&mut self, Stop { ends_session }: Stop, ctx: &mut Context<Self>) {
-        if ends_session && self.run.is_some() {
+        if ends_session && (self.run.is_some() || self.takeover.is_some()) {
             actix::spawn(record::end_session(self.context.clone()));
             actix::spawn(site::forget_demand(self.context.clone()));
         }

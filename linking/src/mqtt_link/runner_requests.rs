@@ -126,7 +126,7 @@ pub(super) async fn offer(
     first: u64,
     items: &[Item],
 ) -> Receipt {
-    let Some(runner) = context.common.ports.cluster.runner() else {
+    let Some(runner) = context.runner() else {
         return unsent(first, items.len());
     };
     let now = Instant::now();
@@ -172,7 +172,7 @@ async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<boo
 /// Asks the node that holds the link's connection whether, for each local filter, the link has
 /// subscribed at the remote. Returns `None` if there is no such node or it does not answer.
 pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Option<Vec<bool>> {
-    let runner = context.common.ports.cluster.runner()?;
+    let runner = context.runner()?;
     if runner == context.common.node_id {
         return confirm_here(&context.state, filters).await;
     }
@@ -204,7 +204,7 @@ pub(super) async fn is_behind(context: &LinkContext) -> bool {
 async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {
     let cluster = &context.common.ports.cluster;
     let replaced = async {
-        while cluster.runner() == Some(runner) {
+        while context.runner() == Some(runner) {
             tokio::time::sleep(TICK).await;
         }
     };
@@ -220,11 +220,11 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
     stream::unfold(context, |context| async {
         loop {
             tokio::time::sleep(PHASE_PERIOD).await;
-            let phase = match context.common.ports.cluster.runner() {
+            let phase = match context.runner() {
                 None => (Phase::Disconnected, Some(ReasonWord::NoQuorum.into())),
                 Some(runner) if runner == context.common.node_id => continue,
                 Some(runner) => phase_at(&context, runner).await.unwrap_or_else(|| {
-                    let detail = "waiting for the leader node, which runs this link";
+                    let detail = "waiting for the node that runs this link";
                     (Phase::Connecting, Some(Reason::with_detail(ReasonWord::Starting, detail)))
                 }),
             };

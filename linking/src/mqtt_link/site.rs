@@ -34,7 +34,7 @@ pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
 /// site's buffers. Runs for one connection, and yields the first report immediately.
 pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, Vec<u8>)> {
     stream::unfold((context, Reporting::default()), |(context, mut reporting)| async {
-        let LinkContext { common, link, state } = &*context;
+        let LinkContext { common, link, state, .. } = &*context;
         let topic = site_report(site_of(&link.clientid)?);
         loop {
             let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;

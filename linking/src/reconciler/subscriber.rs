@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
-use actix::{Actor, Addr};
+use actix::{Actor, Addr, ArbiterHandle};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::interest::LocalSubscription;
 use spanmq_link_protocol::reason::ReasonWord;
 use tokio::task::JoinHandle;
 
-use super::Common;
 use crate::context::LinkContext;
 use crate::mqtt_handle::MqttHandle;
 use crate::mqtt_link::{self, MqttLink};
-use crate::registry::LinkState;
 use crate::replicator::{self, Replicator};
 
 pub(super) struct Subscriber {
@@ -36,22 +34,19 @@ enum LinkActor {
 }
 
 impl Subscriber {
-    pub(super) fn start(common: &Common, state: &Arc<LinkState>, link: &Arc<LinkConfig>) -> Self {
-        let context = Arc::new(LinkContext {
-            common: common.clone(),
-            link: link.clone(),
-            state: state.clone(),
-        });
+    /// Starts the actor on `thread`, and the tasks on the calling thread.
+    pub(super) fn start(context: Arc<LinkContext>, thread: &ArbiterHandle) -> Self {
+        let (LinkContext { link, state, .. }, own) = (&*context, context.clone());
         *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
-            let actor = MqttLink::new(context.clone()).start();
+            let actor = MqttLink::start_in_arbiter(thread, |_| MqttLink::new(own));
             *state.mqtt.write() = Some(Arc::new(MqttHandle::new(&actor)));
             LinkActor::Mqtt(actor)
         } else if link.sink.is_some() {
             LinkActor::Sink
         } else {
-            LinkActor::Link(Replicator::new(context.clone()).start())
+            LinkActor::Link(Replicator::start_in_arbiter(thread, |_| Replicator::new(own)))
         };
         let mqtt = match &actor {
             LinkActor::Mqtt(actor) => Some(actor.clone().recipient()),
@@ -63,8 +58,13 @@ impl Subscriber {
         Self { context, actor, comparing, confirming }
     }
 
+    pub(super) fn retire(&self) {
+        self.context.retire();
+    }
+
     /// Stops the actor and its tasks. `next` is the replacing configuration if this is a restart.
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
+        self.retire();
         self.comparing.iter().chain([&self.confirming]).for_each(JoinHandle::abort);
         match &self.actor {
             LinkActor::Sink => {}

@@ -1,6 +1,6 @@
-//! Retained sync (`retained = sync`). The runner (the Raft leader) compares retained messages with
-//! the remote when the link comes up, after both sides write to a topic, and every
-//! `links.resync_interval`.
+//! Retained sync (`retained = sync`). The runner (the owner of an MQTT link, or else the Raft
+//! leader) compares retained messages with the remote when the link comes up, after both sides
+//! write to a topic, and every `links.resync_interval`.
 
 mod compare;
 mod reader;

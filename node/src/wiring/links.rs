@@ -3,6 +3,7 @@
 pub(crate) mod cluster_port;
 pub(crate) mod durable;
 pub(crate) mod list;
+pub(crate) mod owners;
 pub(crate) mod policy;
 pub(crate) mod records;
 

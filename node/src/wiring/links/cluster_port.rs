@@ -1,18 +1,21 @@
-//! Gives `linking` access to the cluster. The leader runs the MQTT links, and other nodes reach it
+//! Gives `linking` access to the cluster. Each MQTT link runs on its owner, which other nodes reach
 //! through queries.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::Linking;
 use spanmq_linking::ports::{BoxFuture, Cluster};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
+use spanmq_state::command::BALANCE_LEVEL;
 use spanmq_state::{NodeId, RetainedMessage, State};
 use tokio::sync::watch;
 
+use super::owners;
 use crate::query_kind::QueryKind;
 
 pub(crate) struct ClusterPort {
@@ -42,11 +45,29 @@ impl Cluster for ClusterPort {
         self.raft.applied()
     }
 
-    /// Returns the leader. A partitioned leader still considers itself the leader, so this node
-    /// counts only while it holds its lease.
-    fn runner(&self) -> Option<NodeId> {
-        let leader = *self.leader.borrow();
-        leader.filter(|leader| *leader != self.raft.id() || self.raft.lease_held())
+    fn runner(&self, link: &LinkConfig) -> Option<NodeId> {
+        // Check the lease before the state: a node regains its lease only after it has applied the
+        // moves that it missed.
+        let (me, has_lease) = (self.raft.id(), self.raft.lease_held());
+        // A partitioned leader still considers itself the leader.
+        let leader = self.leader.borrow().filter(|leader| *leader != me || has_lease);
+        match link.mqtt.as_ref().map(|_| self.raft.state()) {
+            Some(state) if state.cluster().features() >= BALANCE_LEVEL => {
+                let owner = owners::owner(&state, &link.name);
+                owner.filter(|owner| has_lease || (*owner != me && leader.is_some()))
+            }
+            _ => leader,
+        }
+    }
+
+    fn fence(&self) -> Option<BoxFuture<bool>> {
+        let (raft, state) = (self.raft.clone(), self.raft.state());
+        let cluster = state.cluster();
+        if cluster.features() < BALANCE_LEVEL || cluster.members().len() == 1 {
+            return None;
+        }
+        // Naming this node as the exception means that no other node is skipped.
+        Some(Box::pin(async move { raft.visible_without(raft.id()).await.is_ok() }))
     }
 
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
