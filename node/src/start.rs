@@ -153,6 +153,9 @@ impl Node {
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
+        // Return the memory that loading the state has freed. The allocator would reuse it for the
+        // mostly empty buffers of the parts below, and it would stay resident.
+        mimalloc::collect(true);
         watch::persist_clock(&config, &supervisor);
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));

@@ -147,7 +147,7 @@ pub struct RaftOptions {
     /// How long a proposal waits for a leader and a quorum. Default: 5 s.
     pub propose_timeout: Duration,
     pub batch: BatchLimits,
-    /// Bytes of the newest retained payloads that stay in memory. Default: 16 MiB.
+    /// Bytes of the newest retained payloads that stay in memory. Default: 4 MiB.
     pub retained_cache_bytes: usize,
     /// The hook that ends the process after a fatal error.
     pub on_fatal: FatalHook,
@@ -182,7 +182,7 @@ impl RaftOptions {
             gone_after: Duration::from_secs(2),
             propose_timeout: Duration::from_secs(5),
             batch: BatchLimits::default(),
-            retained_cache_bytes: 16 << 20,
+            retained_cache_bytes: 4 << 20,
             on_fatal: FatalHook::default(),
         }
     }

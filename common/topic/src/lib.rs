@@ -14,6 +14,7 @@ mod levels;
 mod limits;
 mod name;
 mod names;
+mod paged;
 mod subscription;
 mod table;
 mod text;

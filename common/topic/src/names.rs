@@ -10,6 +10,7 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 
 use crate::algebra::split_word;
 use crate::name::TopicName;
+use crate::paged::Paged;
 use crate::word::{Word, fold, spread};
 
 const ROOT: u32 = 0;
@@ -33,9 +34,9 @@ struct Node {
 /// Memory freed by a removal is used again by the next insertion.
 #[derive(Clone)]
 pub struct NameTable<V> {
-    nodes: Vec<Node>,
+    nodes: Paged<Node>,
     free_nodes: Vec<u32>,
-    entries: Vec<Option<(TopicName, V)>>,
+    entries: Paged<Option<(TopicName, V)>>,
     free_entries: Vec<u32>,
     /// Hash index of nodes by parent and word. The first child of each node is not in it.
     index: HashTable<u32>,
@@ -44,10 +45,12 @@ pub struct NameTable<V> {
 
 impl<V> Default for NameTable<V> {
     fn default() -> Self {
+        let mut nodes = Paged::new();
+        nodes.push(Node::new(NONE, "", 0));
         Self {
-            nodes: vec![Node::new(NONE, "", 0)],
+            nodes,
             free_nodes: Vec::new(),
-            entries: Vec::new(),
+            entries: Paged::new(),
             free_entries: Vec::new(),
             index: HashTable::new(),
             hasher: DefaultHashBuilder::default(),

@@ -204,9 +204,8 @@ impl PayloadStore {
         *next_key += batch.len() as u64;
         file.update(keys.clone().zip(batch.iter().map(|(_, bytes)| &bytes[..])), &obsolete)?;
         for (key, (payload, bytes)) in keys.zip(batch) {
-            let len = bytes.len() as u64;
-            self.stored_bytes.fetch_add(len, Ordering::Relaxed);
-            payload.move_to(Arc::new(Stored { store: self.clone(), key, len }));
+            self.stored_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            payload.move_to_key(self.clone(), key);
         }
         Ok(true)
     }
@@ -271,29 +270,20 @@ fn write_when_woken(store: &Weak<PayloadStore>, wakes: &mpsc::Receiver<()>) {
     }
 }
 
-/// One payload in the database.
-struct Stored {
-    store: Arc<PayloadStore>,
-    key: u64,
-    len: u64,
-}
-
-impl StoredPayload for Stored {
-    fn read(&self) -> Bytes {
-        self.store.file().and_then(|file| file.get(self.key)).unwrap_or_else(|error| {
-            self.store.fail("read", &error);
+impl StoredPayload for PayloadStore {
+    fn read(&self, key: u64) -> Bytes {
+        self.file().and_then(|file| file.get(key)).unwrap_or_else(|error| {
+            self.fail("read", &error);
             Bytes::new()
         })
     }
-}
 
-impl Drop for Stored {
-    fn drop(&mut self) {
-        self.store.stored_bytes.fetch_sub(self.len, Ordering::Relaxed);
-        let mut obsolete = self.store.obsolete.lock();
-        obsolete.push(self.key);
+    fn release(&self, key: u64, len: usize) {
+        self.stored_bytes.fetch_sub(len as u64, Ordering::Relaxed);
+        let mut obsolete = self.obsolete.lock();
+        obsolete.push(key);
         if obsolete.len() == OBSOLETE_MAX {
-            let _ = self.store.wake_writer.try_send(());
+            let _ = self.wake_writer.try_send(());
         }
     }
 }

@@ -205,7 +205,7 @@ settings! {
         "max_retained_bytes" => max_retained_bytes: ByteSize = ByteSize(1 << 30),
         /// Size of the newest retained payloads that stay in memory; older ones of 256 bytes or
         /// more move to disk. Raise it if the disk is slow and memory is plentiful.
-        "cache_size" => cache_size: ByteSize = ByteSize(16 << 20),
+        "cache_size" => cache_size: ByteSize = ByteSize(4 << 20),
     }
 }
 

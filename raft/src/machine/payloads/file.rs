@@ -11,7 +11,7 @@ use super::backend::Backend;
 
 const TABLE: TableDefinition<u64, (u32, &[u8])> = TableDefinition::new("payloads");
 /// redb's own cache. It is small, because the kernel caches the file too.
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 4 << 20;
 
 pub(super) struct PayloadFile {
     database: Database,

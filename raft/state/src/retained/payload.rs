@@ -14,14 +14,18 @@ use crate::types::Opaque;
 /// Minimum size of a payload that may be moved to disk. A smaller one would free too little memory.
 const MOVABLE_BYTES_MIN: usize = 256;
 
-/// A payload's copy on disk. Dropping it deletes the copy.
+/// Holds copies of payloads on disk. One value serves many payloads, each under its own key, so
+/// that a payload on disk needs no allocation of its own.
 pub trait StoredPayload: Send + Sync {
-    /// Reads the copy, blocking on the disk.
-    fn read(&self) -> Bytes;
+    /// Reads a copy, blocking on the disk.
+    fn read(&self, key: u64) -> Bytes;
+
+    /// Called once for a copy of `len` bytes, when the last handle of its payload is dropped.
+    fn release(&self, _key: u64, _len: usize) {}
 }
 
 impl<F: Fn() -> Bytes + Send + Sync> StoredPayload for F {
-    fn read(&self) -> Bytes {
+    fn read(&self, _key: u64) -> Bytes {
         self()
     }
 }
@@ -45,12 +49,20 @@ struct Movable {
 #[derive(Clone)]
 enum Location {
     Memory(Bytes),
-    Disk(Arc<dyn StoredPayload>),
+    Disk(Arc<dyn StoredPayload>, u64),
 }
 
 impl Movable {
     fn location(&self) -> MutexGuard<'_, Location> {
         self.location.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Movable {
+    fn drop(&mut self) {
+        if let Location::Disk(stored, key) = &*self.location() {
+            stored.release(*key, self.len);
+        }
     }
 }
 
@@ -90,7 +102,7 @@ impl Payload {
     /// Whether [`Self::read`] would have to go to the disk.
     #[must_use]
     pub fn is_on_disk(&self) -> bool {
-        matches!(&self.0, Repr::Movable(it) if matches!(*it.location(), Location::Disk(_)))
+        matches!(&self.0, Repr::Movable(it) if matches!(*it.location(), Location::Disk(..)))
     }
 
     /// Whether both handles are clones of the same payload. Always false for a payload that always
@@ -105,7 +117,7 @@ impl Payload {
     pub fn read(&self) -> Bytes {
         match self.location() {
             Location::Memory(bytes) => bytes,
-            Location::Disk(stored) => stored.read(),
+            Location::Disk(stored, key) => stored.read(key),
         }
     }
 
@@ -115,8 +127,9 @@ impl Payload {
     pub fn map(self, convert: impl Fn(Bytes) -> Bytes + Send + Sync + 'static) -> Self {
         match self.location() {
             Location::Memory(bytes) => convert(bytes).into(),
-            Location::Disk(stored) => {
-                Self::at(self.len(), Location::Disk(Arc::new(move || convert(stored.read()))))
+            // The closure keeps this handle, and with it the copy on disk.
+            Location::Disk(..) => {
+                Self::at(self.len(), Location::Disk(Arc::new(move || convert(self.read())), 0))
             }
         }
     }
@@ -172,14 +185,21 @@ impl MovablePayload {
     pub fn in_memory(&self) -> Option<Bytes> {
         match &*self.payload.upgrade()?.location() {
             Location::Memory(bytes) => Some(bytes.clone()),
-            Location::Disk(_) => None,
+            Location::Disk(..) => None,
         }
     }
 
-    /// Frees the payload's memory. From now on, its handles read from `stored`.
+    /// Like [`Self::move_to_key`], for a `stored` that holds only this payload.
     pub fn move_to(&self, stored: Arc<dyn StoredPayload>) {
-        if let Some(movable) = self.payload.upgrade() {
-            *movable.location() = Location::Disk(stored);
+        self.move_to_key(stored, 0);
+    }
+
+    /// Frees the payload's memory. From now on, its handles read `key` from `stored`. If the
+    /// payload has been dropped meanwhile, the copy is released at once.
+    pub fn move_to_key(&self, stored: Arc<dyn StoredPayload>, key: u64) {
+        match self.payload.upgrade() {
+            Some(movable) => *movable.location() = Location::Disk(stored, key),
+            None => stored.release(key, self.len),
         }
     }
 }
@@ -203,6 +223,30 @@ mod tests {
         assert_eq!(reader.read(), "from disk");
         drop(reader);
         assert_eq!(Arc::strong_count(&stored), 1);
+    }
+
+    #[test]
+    fn copy_on_disk_is_released_once_after_its_last_reader() {
+        #[derive(Default)]
+        struct Store(Mutex<Vec<u64>>);
+        impl StoredPayload for Store {
+            fn read(&self, key: u64) -> Bytes {
+                key.to_string().into()
+            }
+            fn release(&self, key: u64, _len: usize) {
+                self.0.lock().unwrap().push(key);
+            }
+        }
+        let store = Arc::new(Store::default());
+        let replaced = large().downgrade().unwrap();
+        replaced.move_to_key(store.clone(), 6);
+        let payload = large();
+        payload.downgrade().unwrap().move_to_key(store.clone(), 7);
+        let mapped = payload.map(|bytes| bytes);
+        assert_eq!(mapped.read(), "7");
+        assert_eq!(*store.0.lock().unwrap(), [6]);
+        drop(mapped);
+        assert_eq!(*store.0.lock().unwrap(), [6, 7]);
     }
 
     #[test]
