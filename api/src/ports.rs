@@ -177,6 +177,8 @@ pub struct ClusterView {
     pub failures_tolerated: usize,
     /// Whether all due promotions to Raft voter are complete.
     pub settled: bool,
+    /// Names the voters that are restored and do not vote yet, and says what to do about it.
+    pub election_advice: Option<String>,
     /// Whether a majority is reachable.
     pub quorum: bool,
 }

@@ -195,6 +195,7 @@ impl Node for ApiPort {
             term: status.term,
             applied: status.applied.unwrap_or(0),
             settled: status.settled,
+            election_advice: status.election_advice,
             failures_tolerated: status.failures_left.unwrap_or(0),
             // A partitioned leader still considers itself the leader, so also require a reachable
             // majority.

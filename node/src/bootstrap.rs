@@ -121,6 +121,9 @@ impl WaitingNode for PendingNode {
     }
 
     fn waits_for(&self) -> String {
+        if let Some(advice) = self.raft.status().election_advice {
+            return advice;
+        }
         let text = match &*self.raft.phase().borrow() {
             Phase::Waiting => {
                 "it belongs to no cluster; `spanmq cluster init` makes one, `spanmq cluster join HOST:PORT --join-token TOKEN` joins one"

@@ -15,12 +15,14 @@ use crate::options::RaftOptions;
 use crate::port::ClusterPort;
 use crate::requests::{LeaderClient, LeaderService};
 use crate::server::Server;
+use crate::voting::Voting;
 
 /// The parts of one Raft node. Each uses only parts listed before it.
 pub(crate) struct Core {
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) consensus: Arc<Consensus>,
+    pub(crate) voting: Arc<Voting>,
     pub(crate) port: Arc<ClusterPort>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) leases: Arc<Leases>,
@@ -37,6 +39,7 @@ impl Core {
         options: Arc<RaftOptions>,
         identity: Arc<Identity>,
         consensus: Arc<Consensus>,
+        voting: Arc<Voting>,
         port: Arc<ClusterPort>,
         lease: Arc<HeldLease>,
         snapshots: SnapshotDir,
@@ -47,11 +50,12 @@ impl Core {
         let service = Arc::new(LeaderService::new(&consensus, &leadership, &leases, &reconfigurer));
         let client = Arc::new(LeaderClient::new(&options, &consensus, &port, &service));
         let server = Arc::new(Server::new(
-            &options, &consensus, &port, &leases, &service, &client, snapshots,
+            &options, &consensus, &voting, &port, &leases, &service, &client, snapshots,
         ));
         let lifecycle = Arc::new(Lifecycle::new(&identity));
-        let announcer =
-            Arc::new(Announcer::new(&options, &identity, &consensus, &port, &client, &lifecycle));
+        let announcer = Arc::new(Announcer::new(
+            &options, &identity, &consensus, &voting, &port, &client, &lifecycle,
+        ));
         let joiner = Arc::new(Joiner::new(
             &options, &identity, &consensus, &port, &server, &client, &lifecycle, &announcer,
         ));
@@ -59,6 +63,7 @@ impl Core {
             options,
             identity,
             consensus,
+            voting,
             port,
             leadership,
             leases,

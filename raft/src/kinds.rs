@@ -4,6 +4,10 @@
 pub(crate) const APPEND: u16 = 1;
 pub(crate) const VOTE: u16 = 2;
 pub(crate) const LEASE: u16 = 3;
+/// An exchange of `voting` reports. Releases up to 0.2.0 reject this kind and the next as unknown.
+pub(crate) const REPORT: u16 = 4;
+/// A vote request with a report. The answer has a report too, and no vote if the member abstains.
+pub(crate) const VOTE_WITH_REPORT: u16 = 5;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;

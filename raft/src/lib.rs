@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `identity` | the data directory and the identity file |
 //! | `consensus` | the openraft instance, with `log` and `machine` as its storage |
+//! | `voting` | whether this node may vote, after a restore of its data directory |
 //! | `port` | the cluster port: address, certificate, peers |
 //! | `leader` | the leader's writes to the log |
 //! | `lease` | which nodes may acknowledge publishes |
@@ -58,6 +59,7 @@ mod server;
 mod start;
 mod tasks;
 mod types;
+mod voting;
 
 pub use fatal::{FatalCause, FatalHook};
 pub use identity::IdentityError;

@@ -16,6 +16,7 @@ use crate::options::RaftOptions;
 use crate::port::{ClusterPort, KnownMembers};
 use crate::server::PortMembership;
 use crate::types::Raft;
+use crate::voting::Voting;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -70,14 +71,17 @@ pub(crate) async fn open(
     let membership =
         PortMembership { known: known.clone(), lease: lease.clone(), replica: replica.clone(), me };
     let port = Arc::new(ClusterPort::new(options.clone(), identity.clone(), known, membership));
-    let config = options.raft_config().validate();
+    let voting = Arc::new(Voting::open(&identity, &log, &replica));
+    let enable_elect = !voting.is_restored();
+    let config = openraft::Config { enable_elect, ..options.raft_config() }.validate();
     let config = config.map_err(|error| StartError::Raft(error.to_string()))?;
-    let raft = Raft::new(me, Arc::new(config), port.networks(), log.clone(), state_machine)
+    let raft = Raft::new(me, Arc::new(config), port.networks(&voting), log.clone(), state_machine)
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?;
     port.known().follow(raft.metrics());
+    voting.follow(raft.metrics());
     let consensus = Arc::new(Consensus::start(me, raft, log, replica, payloads).await);
-    Ok((Arc::new(Core::new(options, identity, consensus, port, lease, snapshots)), views))
+    Ok((Arc::new(Core::new(options, identity, consensus, voting, port, lease, snapshots)), views))
 }
 
 /// Opens the log and the newest intact snapshot, and checks that there is no gap between them.

@@ -7,7 +7,9 @@ use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 
 use crate::core::Core;
-use crate::member::{follow_members, maintain_certificate, notice_removal};
+use crate::member::{
+    catch_up, exchange_reports, follow_members, maintain_certificate, notice_removal,
+};
 use crate::proposals::{Pipeline, Proposer};
 
 /// Starts all background tasks, and returns the handle that feeds the proposal task.
@@ -25,6 +27,12 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
     tasks.spawn("removed members", async |core| core.reconfigurer.forget_removed().await);
     tasks.spawn("removal", async |core| {
         notice_removal(&core.consensus, &core.port, &core.lifecycle).await;
+    });
+    tasks.spawn("reports", async |core| {
+        exchange_reports(&core.identity, &core.consensus, &core.port, &core.voting).await;
+    });
+    tasks.spawn("catching up", async |core| {
+        catch_up(&core.consensus, &core.announcer, &core.voting).await;
     });
     tasks.spawn("older cluster", async |core| core.joiner.detect_duplicate().await);
     tasks.spawn("place", async |core| core.announcer.keep_registered().await);

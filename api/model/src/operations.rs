@@ -163,6 +163,10 @@ pub struct ClusterInfo {
     /// briefly false and the cluster tolerates fewer failures. Wait until it is true before you
     /// stop a node.
     pub settled: bool,
+    /// Present while a member that was restored from an old data folder does not vote: which
+    /// member, and what to do if no leader is elected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub election_advice: Option<String>,
     /// Addresses that a remote can use as the `server` of a link to this cluster.
     #[serde(default)]
     pub mqtt_addresses: MqttAddresses,

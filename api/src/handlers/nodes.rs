@@ -138,6 +138,7 @@ fn info(shared: &Shared) -> ClusterInfo {
         quorum: view.quorum,
         failures_tolerated: view.failures_tolerated,
         settled: view.settled,
+        election_advice: view.election_advice,
         mqtt_addresses: shared.node.get(crate::addresses::of_members),
     }
 }

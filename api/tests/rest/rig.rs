@@ -163,6 +163,7 @@ impl Node for TestNode {
             applied: self.replicated.look(State::applied),
             failures_tolerated: 0,
             settled: true,
+            election_advice: None,
             quorum,
         }
     }

@@ -14,6 +14,7 @@ mod forming;
 mod growing;
 mod joining;
 mod recovery;
+mod restored_folder;
 mod retained_on_disk;
 mod revoking;
 mod shrinking;

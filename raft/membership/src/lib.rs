@@ -15,6 +15,7 @@ mod join;
 mod join_deadline;
 mod join_rules;
 mod reconfigure;
+mod restored;
 
 pub use bootstrap::{BootstrapRefusal, SeedStatus, bootstrap_refusal};
 pub use duplicate_cluster::{is_current, is_duplicate};
@@ -28,6 +29,7 @@ pub use join_rules::{
     failures_tolerated, next_voter,
 };
 pub use reconfigure::{Goal, MemberSet, Step, due, next_step};
+pub use restored::{LogPosition, LogSummary, Memory, restored_advice, restored_may_elect};
 
 /// The Raft ID of a member. Chosen at random when a data directory is created, and never reused.
 pub type NodeId = u64;

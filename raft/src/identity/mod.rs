@@ -3,6 +3,7 @@
 mod dir;
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use spanmq_membership::{ClusterIdentity, Stage};
@@ -22,9 +23,10 @@ pub(crate) struct Identity {
     current: Mutex<NodeIdentity>,
     /// Held while the identity is written to disk.
     writing: Mutex<()>,
-    /// Whether the data directory is an old copy, such as a restored backup. Unset until this run's
-    /// incarnation is final.
-    restored: OnceCell<bool>,
+    /// Set once this run's incarnation is final.
+    finalized: OnceCell<()>,
+    /// Whether the data directory was found to be an old copy, such as a restored backup.
+    restored: AtomicBool,
 }
 
 impl Identity {
@@ -41,7 +43,8 @@ impl Identity {
             id: current.node_id,
             current: Mutex::new(current),
             writing: Mutex::default(),
-            restored: OnceCell::new(),
+            finalized: OnceCell::new(),
+            restored: AtomicBool::new(false),
         })
     }
 
@@ -107,26 +110,31 @@ impl Identity {
     ) {
         let finalize = || async {
             let next = announced() + 1;
-            let was_restored = next > self.incarnation();
+            if next > self.incarnation() {
+                self.note_restored();
+            }
             let stored =
                 self.update(|identity| identity.incarnation = identity.incarnation.max(next));
             if let Err(error) = stored {
                 tracing::error!(%error, "the identity file cannot be written");
             }
             publish(self.incarnation());
-            was_restored
         };
-        self.restored.get_or_init(finalize).await;
+        self.finalized.get_or_init(finalize).await;
     }
 
     pub(crate) fn is_incarnation_final(&self) -> bool {
-        self.restored.initialized()
+        self.finalized.initialized()
     }
 
     /// Whether the data directory is an old copy, such as a restored backup: the cluster knows a
-    /// later incarnation of this node than the directory did.
+    /// later incarnation of this node, or a later entry of its log, than the directory did.
     pub(crate) fn was_restored(&self) -> bool {
-        self.restored.get() == Some(&true)
+        self.restored.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_restored(&self) {
+        self.restored.store(true, Ordering::Relaxed);
     }
 
     fn change_stage(&self, change: impl FnOnce(Stage) -> Stage) -> Result<(), IdentityError> {

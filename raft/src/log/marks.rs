@@ -3,7 +3,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io,
+    io::{self, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -31,6 +31,18 @@ pub(crate) enum MarkError {
 /// Atomically replaces `file` with the checksummed `value`, which is durable when this returns.
 pub(crate) fn replace<T: Serialize>(file: &Path, value: &T) -> Result<(), SegmentError> {
     spanmq_segment::replace_file(file, &seal(value))
+}
+
+/// Like [`replace`], but without a sync: after a power loss, the file may be stale or damaged.
+pub(crate) fn replace_unsynced<T: Serialize>(file: &Path, value: &T) -> io::Result<()> {
+    let temporary = file.with_extension("new");
+    create_private(&temporary)?.write_all(&seal(value))?;
+    std::fs::rename(temporary, file)
+}
+
+/// Creates or empties `file`, which only its owner may read.
+pub(crate) fn create_private(file: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file)
 }
 
 /// Reads the checksummed value in `file`. Returns `None` if the file does not exist.

@@ -90,6 +90,11 @@ impl LogStore {
         self.reader.view.lock().purged
     }
 
+    /// The last entry, which may be a purged one.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.reader.view.lock().last
+    }
+
     /// The last entry that openraft said was committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.committed.lock().last

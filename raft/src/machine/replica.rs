@@ -62,6 +62,10 @@ impl Replica {
         self.listeners.add(wants)
     }
 
+    pub(crate) fn last_applied(&self) -> Option<LogId> {
+        self.inner.read().applied
+    }
+
     /// The last applied log ID and the state digest at that entry, read atomically (P9).
     pub(crate) fn digest(&self) -> (Option<LogId>, Digest) {
         let inner = self.inner.read();

@@ -24,6 +24,7 @@ use crate::port::ClusterPort;
 use crate::proposals::ProposeError;
 use crate::requests::{LeaderAnswer, LeaderClient, LeaderRequest};
 use crate::types::NodeId;
+use crate::voting::Voting;
 use crate::{codec, kinds};
 
 /// Interval between checks that the cluster has this node's current address.
@@ -39,6 +40,7 @@ pub(crate) struct Announcer {
     options: Arc<RaftOptions>,
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
+    voting: Arc<Voting>,
     port: Arc<ClusterPort>,
     client: Arc<LeaderClient>,
     lifecycle: Arc<Lifecycle>,
@@ -51,6 +53,7 @@ impl Announcer {
         options: &Arc<RaftOptions>,
         identity: &Arc<Identity>,
         consensus: &Arc<Consensus>,
+        voting: &Arc<Voting>,
         port: &Arc<ClusterPort>,
         client: &Arc<LeaderClient>,
         lifecycle: &Arc<Lifecycle>,
@@ -60,6 +63,7 @@ impl Announcer {
             options: options.clone(),
             identity: identity.clone(),
             consensus: consensus.clone(),
+            voting: voting.clone(),
             port: port.clone(),
             client: client.clone(),
             lifecycle: lifecycle.clone(),
@@ -240,6 +244,10 @@ impl Announcer {
 
     /// Whether this node knows a leader, or learns of one within two election timeouts.
     async fn has_leader(&self) -> bool {
+        // A restored node starts no election, so it would never forget the leader of its old copy.
+        if self.voting.is_restored() {
+            return false;
+        }
         let limit = self.options.election * 2;
         self.consensus.metrics_until(limit, |now| now.current_leader.is_some()).await
     }

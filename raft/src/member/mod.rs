@@ -5,6 +5,7 @@ mod announcer;
 mod error;
 mod lifecycle;
 mod removal;
+mod reports;
 mod rotation;
 
 pub(crate) use announcer::Announcer;
@@ -12,4 +13,5 @@ pub use error::JoinError;
 pub(crate) use lifecycle::Lifecycle;
 pub use lifecycle::Phase;
 pub(crate) use removal::{follow_members, notice_removal};
+pub(crate) use reports::{catch_up, exchange_reports};
 pub(crate) use rotation::maintain_certificate;

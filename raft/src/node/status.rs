@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use openraft::ServerState;
-use spanmq_membership::{failures_left, failures_tolerated};
+use spanmq_membership::{failures_left, failures_tolerated, restored_advice};
 use spanmq_state::Digest;
 use tokio::sync::watch;
 
@@ -49,8 +49,9 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// Whether a membership change is in progress. Until it ends, a quorum may need more voters.
     pub changing: bool,
-    /// Whether all due promotions to voter are complete and no membership change is in progress.
-    /// Until then the cluster tolerates fewer failures than its size suggests.
+    /// Whether all due promotions to voter are complete, no membership change is in progress, and
+    /// no restored voter is catching up. Until then the cluster tolerates fewer failures than its
+    /// size suggests.
     pub settled: bool,
     /// How many more voters may fail now. `None` if the quorum is already lost.
     pub failures_left: Option<usize>,
@@ -58,6 +59,8 @@ pub struct Status {
     pub failures_tolerated: usize,
     /// Whether there are exactly two voters, which tolerate no more failures than one voter.
     pub two_voters: bool,
+    /// Names the voters that are restored and do not vote yet, and says what to do about it.
+    pub election_advice: Option<String>,
     pub last_log: Option<u64>,
     pub committed: Option<u64>,
     pub applied: Option<u64>,
@@ -158,6 +161,7 @@ impl RaftNode {
             voter: voters.contains(id),
             reachable: core.port.is_reachable(*id),
         });
+        let election_advice = self.election_advice(&metrics);
         Status {
             node_id: core.consensus.me(),
             cluster_name: core.options.cluster_name.clone(),
@@ -169,6 +173,7 @@ impl RaftNode {
             members: members.collect(),
             changing,
             settled: !changing
+                && election_advice.is_none()
                 && (voters.len() >= core.options.voters_max
                     || membership.learner_ids().count() == 0),
             failures_left: failures_left(
@@ -178,6 +183,7 @@ impl RaftNode {
             ),
             failures_tolerated: failures_tolerated(voters.len()),
             two_voters: voters.len() == 2,
+            election_advice,
             last_log: metrics.last_log_index,
             committed: core
                 .consensus
@@ -192,6 +198,15 @@ impl RaftNode {
             lease_held: core.leases.held().is_held(LeaseTime::now()),
             disk_full: core.consensus.log().disk_full(),
         }
+    }
+
+    fn election_advice(&self, metrics: &crate::types::Metrics) -> Option<String> {
+        let (core, membership) = (&self.0.core, metrics.membership_config.membership());
+        let restored = core.voting.restored_members();
+        let voters = membership.voter_ids();
+        let waiting = voters.filter(|id| restored.contains(id) && core.port.is_reachable(*id));
+        let names = waiting.filter_map(|id| Some(membership.get_node(&id)?.name.as_str()));
+        restored_advice(&names.collect::<Vec<_>>())
     }
 }
 

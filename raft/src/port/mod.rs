@@ -21,6 +21,7 @@ use spanmq_port::{
 use crate::identity::{Identity, NodeIdentity};
 use crate::options::{PortSecurity, RaftOptions};
 use crate::types::{NodeId, NodeInfo};
+use crate::voting::Voting;
 use network::Networks;
 use registry::Handlers;
 
@@ -125,8 +126,12 @@ impl ClusterPort {
     }
 
     /// The factory of openraft's clients for the other members.
-    pub(crate) fn networks(&self) -> Networks {
-        Networks { pool: self.pool.clone(), heartbeat: self.options.heartbeat }
+    pub(crate) fn networks(&self, voting: &Arc<Voting>) -> Networks {
+        Networks {
+            pool: self.pool.clone(),
+            voting: voting.clone(),
+            heartbeat: self.options.heartbeat,
+        }
     }
 
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {

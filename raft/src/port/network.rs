@@ -5,7 +5,7 @@
 //! that was in transit in the old term. So while either is crossing a slow network, heartbeats use
 //! the other connection.
 
-use std::{convert::Infallible, future::Future, time::Duration};
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use openraft::{
@@ -25,6 +25,7 @@ use super::{pace::Pace, snapshots};
 use crate::{
     codec, kinds,
     types::{LogId, NodeId, NodeInfo, Snapshot, TypeConfig, Vote},
+    voting::{Report, Voting},
 };
 
 /// Pause before a peer that is not connected is tried again; the port dials meanwhile.
@@ -36,6 +37,7 @@ type RpcError = RPCError<NodeId, NodeInfo, RaftError<NodeId>>;
 #[derive(Clone)]
 pub(crate) struct Networks {
     pub(super) pool: PeerPool,
+    pub(super) voting: Arc<Voting>,
     /// Pause between two heartbeats.
     pub(super) heartbeat: Duration,
 }
@@ -45,13 +47,20 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 
     async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Network {
         self.pool.add(PortNodeId(target), &node.name, &node.addr);
-        Network { pool: self.pool.clone(), target, heartbeat: self.heartbeat, pace: Pace::new() }
+        Network {
+            pool: self.pool.clone(),
+            voting: self.voting.clone(),
+            target,
+            heartbeat: self.heartbeat,
+            pace: Pace::new(),
+        }
     }
 }
 
 /// The openraft client for RPCs to one member.
 pub(crate) struct Network {
     pool: PeerPool,
+    voting: Arc<Voting>,
     target: NodeId,
     heartbeat: Duration,
     pace: Pace,
@@ -64,15 +73,28 @@ impl Network {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RpcError> {
+        let answer = self.send(kind, request, timeout).await.map_err(rpc_error)?;
+        decode(&answer)
+    }
+
+    async fn send<Q: Serialize>(
+        &self,
+        kind: u16,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
         // Look up the peer for each request, because its entry in the connection pool is replaced
         // when its address changes.
         let Some(peer) = self.pool.get(PortNodeId(self.target)) else {
-            let error = AnyError::error("the node is not among the peers");
-            return Err(Unreachable::new(&error).into());
+            let reason = "the node is not among the peers".to_owned();
+            return Err(RequestError::NotConnected { reason });
         };
-        let body = Bytes::from(codec::encode(request));
-        let answer = peer.raft(kind, body, timeout).await.map_err(rpc_error)?;
-        codec::decode(&answer).map_err(|error| NetworkError::new(&error).into())
+        peer.raft(kind, codec::encode(request).into(), timeout).await
+    }
+
+    /// Fails if this node is restored and may not stand for election.
+    fn check_may_stand(&self) -> Result<(), RpcError> {
+        self.voting.may_stand().then_some(()).ok_or_else(|| abstention("this node"))
     }
 
     /// Sends a heartbeat on the connection for queries, so that it does not wait behind an
@@ -107,6 +129,15 @@ async fn heartbeats_past_snapshot(peer: &Peer, vote: Vote, pause: Duration) -> I
         // Ignore the result: the snapshot transfer itself reports a dead member or a higher term.
         drop(peer.raft(kinds::APPEND, heartbeat(vote), pause).await);
     }
+}
+
+fn decode<A: DeserializeOwned>(answer: &[u8]) -> Result<A, RpcError> {
+    codec::decode(answer).map_err(|error| NetworkError::new(&error).into())
+}
+
+fn abstention(who: &str) -> RpcError {
+    let error = AnyError::error(format!("{who} is restored and has not caught up"));
+    Unreachable::new(&error).into()
 }
 
 fn rpc_error(error: RequestError) -> RpcError {
@@ -174,7 +205,19 @@ impl RaftNetwork<TypeConfig> for Network {
         request: VoteRequest<NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RpcError> {
-        self.ask(kinds::VOTE, &request, option.hard_ttl()).await
+        self.check_may_stand()?;
+        let (limit, report) = (option.hard_ttl(), self.voting.report_for(self.target));
+        let answer = match self.send(kinds::VOTE_WITH_REPORT, &(&request, report), limit).await {
+            Err(RequestError::UnknownKind { .. }) => {
+                return self.ask(kinds::VOTE, &request, limit).await;
+            }
+            answer => answer.map_err(rpc_error)?,
+        };
+        let (vote, report): (Option<VoteResponse<NodeId>>, Report) = decode(&answer)?;
+        self.voting.receive(self.target, report);
+        // Discard the vote if its report has just shown that this node is restored.
+        self.check_may_stand()?;
+        vote.ok_or_else(|| abstention("the member"))
     }
 
     async fn full_snapshot(

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
 use spanmq_membership::JoinRequest;
 use spanmq_port::{
@@ -24,6 +24,7 @@ use crate::options::RaftOptions;
 use crate::port::{ClusterPort, SnapshotReceiver};
 use crate::requests::{LeaderClient, LeaderError, LeaderRequest, LeaderService};
 use crate::types::{NodeId, TypeConfig};
+use crate::voting::{Report, Voting};
 use crate::{codec, kinds};
 
 pub(crate) use handshake::PortMembership;
@@ -32,6 +33,7 @@ pub(crate) use handshake::PortMembership;
 pub(crate) struct Server {
     options: Arc<RaftOptions>,
     consensus: Arc<Consensus>,
+    voting: Arc<Voting>,
     port: Arc<ClusterPort>,
     leases: Arc<Leases>,
     service: Arc<LeaderService>,
@@ -40,9 +42,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    #[expect(clippy::too_many_arguments, reason = "one for each part that it uses")]
     pub(crate) fn new(
         options: &Arc<RaftOptions>,
         consensus: &Arc<Consensus>,
+        voting: &Arc<Voting>,
         port: &Arc<ClusterPort>,
         leases: &Arc<Leases>,
         service: &Arc<LeaderService>,
@@ -52,6 +56,7 @@ impl Server {
         Self {
             options: options.clone(),
             consensus: consensus.clone(),
+            voting: voting.clone(),
             port: port.clone(),
             leases: leases.clone(),
             service: service.clone(),
@@ -71,6 +76,17 @@ impl Server {
             .join(Joins(Arc::downgrade(self)))
             .wires(Wires(Arc::downgrade(self)));
         self.port.listen(acceptor).await
+    }
+
+    /// Passes a vote request to Raft. Returns `None` if this node is restored and must abstain.
+    async fn vote(
+        &self,
+        request: VoteRequest<NodeId>,
+    ) -> Result<Option<VoteResponse<NodeId>>, RequestError> {
+        if !self.voting.may_vote_for(request.last_log_id) {
+            return Ok(None);
+        }
+        self.consensus.raft().vote(request).await.map(Some).map_err(stopping)
     }
 
     /// Forwards a member's address change to the leader. A removed member cannot rejoin this way:
@@ -102,7 +118,7 @@ impl Server {
     }
 }
 
-/// Handles append, vote and lease requests on Raft connections.
+/// Handles append, vote, report and lease requests on Raft connections.
 struct RaftRequests(Weak<Server>);
 
 impl RequestHandler for RaftRequests {
@@ -120,9 +136,20 @@ impl RequestHandler for RaftRequests {
                 Ok(codec::encode(&answer).into())
             }
             kinds::VOTE => {
-                let request: openraft::raft::VoteRequest<NodeId> = body_of(&body)?;
-                let answer = server.consensus.raft().vote(request).await.map_err(stopping)?;
+                let request: VoteRequest<NodeId> = body_of(&body)?;
+                server.voting.note_older_candidate(from.node_id.0, request.last_log_id);
+                let answer = server.vote(request).await?.ok_or_else(restored)?;
                 Ok(codec::encode(&answer).into())
+            }
+            kinds::VOTE_WITH_REPORT => {
+                let (request, report): (VoteRequest<NodeId>, Report) = body_of(&body)?;
+                server.voting.receive(from.node_id.0, report);
+                let vote = server.vote(request).await?;
+                Ok(codec::encode(&(vote, server.voting.report_for(from.node_id.0))).into())
+            }
+            kinds::REPORT => {
+                server.voting.receive(from.node_id.0, body_of(&body)?);
+                Ok(codec::encode(&server.voting.report_for(from.node_id.0)).into())
             }
             kinds::LEASE => server.leases.answer_lease(from.node_id.0, &body),
             kind => Err(RequestError::UnknownKind { kind }),
@@ -182,6 +209,7 @@ impl RequestHandler for Queries {
                 server.consensus.raft().append_entries(body_of(&body)?).await.map_err(stopping)?;
                 Ok(Bytes::new())
             }
+            kinds::ELECT if !server.voting.may_stand() => Err(restored()),
             kinds::ELECT => {
                 server.consensus.raft().trigger().elect().await.map_err(stopping)?;
                 Ok(Bytes::new())
@@ -246,6 +274,10 @@ impl WireHandler for Wires {
             }
         }
     }
+}
+
+fn restored() -> RequestError {
+    RequestError::failed(kinds::REFUSED, "this node is restored and has not caught up")
 }
 
 fn upgrade(server: &Weak<Server>) -> Result<Arc<Server>, RequestError> {

@@ -156,8 +156,10 @@ fn show(cluster: &Value, format: Format) -> Exit {
     };
     let (name, leader) = (text(&cluster["name"]), text(&cluster["leader"]));
     let term = &cluster["term"];
+    let advice = cluster["election_advice"].as_str();
+    let advice = advice.map(|it| format!("Note: {}\n", out::printable(it))).unwrap_or_default();
     out::print(format!(
-        "Cluster {name}: leader {leader} (term {term}), {health}\n{}\n{}{}",
+        "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}",
         table.trim_fmt(),
         homes::table(&cluster["homes"]),
         cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
