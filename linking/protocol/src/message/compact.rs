@@ -89,7 +89,11 @@ fn borrowed<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Pairs<
     Pairs(pairs.map(|(key, value)| (key.as_str(), value.as_str())).collect())
 }
 
-fn owned<C: FromIterator<(String, String)>>(Pairs(pairs): &Pairs<'_>) -> C {
+fn owned<C: Default + FromIterator<(String, String)>>(Pairs(pairs): &Pairs<'_>) -> C {
+    // Most lists are empty, and collecting even those into a map is slow.
+    if pairs.is_empty() {
+        return C::default();
+    }
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
@@ -134,8 +138,8 @@ impl MessageRecord {
         let begin = out.len();
         out.push(FORM);
         out.extend_from_slice(&self.id);
-        match bincode::serde::encode_into_std_write(&head, out, bincode::config::standard()) {
-            Ok(_) => out.extend_from_slice(&self.payload),
+        match bincode::serde::encode_into_writer(&head, Append(out), bincode::config::standard()) {
+            Ok(()) => out.extend_from_slice(&self.payload),
             // Fall back to the Erlang term format on an error, although none is expected for these
             // fields.
             Err(_) => {
@@ -143,6 +147,17 @@ impl MessageRecord {
                 out.extend_from_slice(&self.encode_compressed(share_client_address));
             }
         }
+    }
+}
+
+/// Lets bincode append to a vector. Unlike `std::io::Write`, this is inlined for each small field.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl bincode::enc::write::Writer for Append<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
     }
 }
 
