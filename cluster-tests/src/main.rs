@@ -42,7 +42,7 @@ struct Args {
     /// Two short runs with fixed seeds, for CI: at most five minutes on two cores
     #[arg(long, group = "what")]
     short: bool,
-    /// About thirty minutes of runs with all faults, and a test that the checkers find planted bugs
+    /// About forty minutes of runs with all faults, and a test that the checkers find planted bugs
     #[arg(long, group = "what")]
     long: bool,
     /// Runs with new seeds for this long: 90s, 30m, 8h
@@ -159,7 +159,7 @@ Faults:
   N2  one direction lost, clients unanswered                  N11 disk full, short writes, slow
   N3  half-open      N4 resets      N5 flapping               N12 power loss: unsynced data is lost
   N6  latency, fragmentation, slow links                      N13 damaged Raft log
-  N7  lost packets (--netns)                                  N14 a member joins and leaves, leadership moves
+  N7  lost packets (--netns)                                  N14 growth, shrinkage, leadership moves
   N8  kill -9 (one, leader, majority, all; torn tail)         N15 snapshot and log purge while a node is down
   N9  SIGSTOP, SIGCONT; a member applies late                 N16 link silent, reset, remote restarted, paused,
                                                                   edited, disabled, recreated

@@ -1,5 +1,7 @@
 """Forms and upgrades a cluster of three machines with the commands in docs/operations.md."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from lab import REPOSITORY, documented, run
 from load import Load
@@ -30,23 +32,30 @@ def install_by_hand(machine, flags):
     machine.until_serving()
 
 
-def test_a_hand_installed_release_is_upgraded_node_by_node_under_load(boot):
+def test_a_hand_installed_release_is_upgraded_with_a_full_stop_and_then_node_by_node_under_load(boot):
     first, *others = machines = [boot() for _ in range(3)]
     install_by_hand(first, "--init")
     for machine in others:
         install_by_hand(machine, f"--join {first.address}:5370 --join-token {first(KEY + 'spanmq cluster token')}")
     first(HEALTHY)
     first("spanmq pub -q 1 -r -t retained -m kept")
+
+    def upgrade(machine, folder, heading):
+        settings = machine("cat /etc/spanmq/*")
+        machine(f"{KEY}cd {folder}\n{documented('operations.md', heading)}")
+        machine(f"test /proc/{machine.service('MainPID')}/exe -ef /usr/bin/spanmq")
+        assert machine("cat /etc/spanmq/*") == settings
+        assert machine.service("FragmentPath").endswith("/lib/systemd/system/spanmq.service")
+        assert machine.service("UnitFileState") == "enabled"
+
+    for machine in machines:
+        machine("systemctl stop spanmq")
+    with ThreadPoolExecutor(len(machines)) as pool:
+        list(pool.map(lambda machine: upgrade(machine, ".", "From a 0.1.0 installed by hand"), machines))
     with Load(machines) as load:
-        for folder, heading in (".", "From a 0.1.0 installed by hand"), ("next", "Upgrade"):
-            for machine in reversed(machines):
-                settings = machine("cat /etc/spanmq/*")
-                machine(f"{KEY}cd {folder}\n{documented('operations.md', heading)}")
-                machine(f"test /proc/{machine.service('MainPID')}/exe -ef /usr/bin/spanmq")
-                assert machine("cat /etc/spanmq/*") == settings
-                assert machine.service("FragmentPath").endswith("/lib/systemd/system/spanmq.service")
-                assert machine.service("UnitFileState") == "enabled"
-                load.flows()
+        for machine in reversed(machines):
+            upgrade(machine, "next", "Upgrade")
+            load.flows()
     assert first("spanmq sub -t retained -C 1 -W 20s") == "kept"
 
 

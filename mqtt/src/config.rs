@@ -34,9 +34,6 @@ pub struct BrokerConfig {
     pub subscribe_visibility: Visibility,
     /// How a node without a lease handles QoS 1/2 publishes. Default: [`Minority::Available`].
     pub minority: Minority,
-    /// How a CONNECT is handled if the node with its persistent session is unreachable. Default:
-    /// [`Orphans::Resume`].
-    pub orphans: Orphans,
     /// How the broker responds to an unauthorized publish. Default: [`DenyAction::Ignore`].
     pub deny_action: DenyAction,
     /// Whether a client with an unauthorized will connects without the will. Default: the client is
@@ -59,7 +56,6 @@ impl Default for BrokerConfig {
             client_events: ClientEvents::default(),
             subscribe_visibility: Visibility::Cluster,
             minority: Minority::Available,
-            orphans: Orphans::Resume,
             deny_action: DenyAction::Ignore,
             drops_denied_wills: false,
             shared_strategy: SharedStrategy::RoundRobin,
@@ -85,15 +81,6 @@ pub enum Minority {
     /// After waiting one second for a lease, the node refuses publishes with 0x83. MQTT 3.1.1 has
     /// no such code, so its clients are disconnected instead, once the node has its lease again.
     Strict,
-}
-
-/// How a CONNECT is handled if the node with its session is unreachable: `session.orphan`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Orphans {
-    /// The session resumes on this node. Messages queued on the other node follow when it returns.
-    Resume,
-    /// The client is refused (0x88) until the other node returns or is removed from the cluster.
-    Refuse,
 }
 
 /// The response to an unauthorized publish: `authorization.deny_action`.
@@ -355,10 +342,10 @@ pub enum Durability {
 pub struct StoreConfig {
     /// How a message must be stored before it is acknowledged.
     pub durability: Durability,
-    /// Folder of the journal; needed unless `durability` is `memory`.
+    /// Folder of the journal of a broker that has no homes. Without one, it keeps sessions in memory.
     pub dir: Option<PathBuf>,
     /// With `durability = memory`, the maximum message bytes to load from a journal left by an
-    /// earlier run. If the journal holds more, the broker does not start. Default: no limit.
+    /// earlier run. If the journal holds more, its home is not served. Default: no limit.
     pub taken_out_max: Option<u64>,
 }
 

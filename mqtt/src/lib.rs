@@ -27,7 +27,6 @@ pub mod tap;
 mod worker;
 
 pub use broker::events::LostClient;
-pub use broker::instance::Role;
 pub use broker::standby::Standby;
 pub use broker::sys::SysTopic;
 pub use broker::{BoundListener, Broker, BrokerHandle, StartError};
@@ -42,6 +41,6 @@ pub use net::revocation::Revocation;
 pub use net::tls::TlsError;
 pub use ports::UNCLAIMED;
 pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
-pub use session_store::{BufferId, HomeJournal, LinkBatch, Mirrors, StoreError};
+pub use session_store::{BufferId, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError};
 pub use worker::full_queues::FullQueues;
 pub use worker::presence::Countdown;

@@ -89,12 +89,14 @@ metrics! {
     sessions: Gauge,
     /// Subscriptions of all sessions.
     subscriptions: Gauge,
-    /// Replicated homes for which this node is the primary.
+    /// Homes for which this node is the primary.
     homes_served: Gauge,
-    /// Copies of this node's replicated homes that are missing or out of sync.
+    /// Copies of this node's homes that are missing or out of sync.
     home_copies_missing: Gauge,
     /// Failovers in which this node became a home's primary after the old one failed or restarted.
     home_takeovers: Counter,
+    /// Planned moves of a home from this node to another.
+    home_moves: Counter,
     /// Times that this node became a home's primary and had loaded that home's sessions in advance.
     home_standbys_used: Counter,
     /// Bytes of session journals sent to copies on other nodes.
@@ -182,7 +184,7 @@ metrics! {
     messages_linked: Counter,
     /// Messages received from other nodes.
     messages_from_peers: Counter,
-    /// Messages forwarded because their session had moved to another node.
+    /// Messages of old queues that this node delivered after their sessions had resumed elsewhere.
     messages_followed: Counter,
     /// Messages dropped because a worker's queue was full.
     worker_inbox_full: Counter,

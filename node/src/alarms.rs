@@ -55,7 +55,7 @@ struct Sources {
 impl Sources {
     fn name_of(&self, node: u64) -> Arc<str> {
         let state = self.raft.state();
-        let member = state.cluster().member(node);
+        let member = state.cluster().member(state.cluster().primary_of(node));
         member.map_or_else(|| format!("node {node}").into(), |member| member.name.clone())
     }
 

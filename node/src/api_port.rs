@@ -95,7 +95,7 @@ impl Node for ApiPort {
                 Err("it is draining for maintenance: its clients are sent to other nodes"
                     .to_owned())
             }
-            false => self.disk.ready(),
+            false => self.homes.upgrade_problem().map_or_else(|| self.disk.ready(), Err),
         }
     }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use spanmq_api::ports::LocalAlarm;
 use spanmq_config::Config;
 use spanmq_mqtt::BrokerHandle;
-use spanmq_raft::{RaftNode, StartError};
+use spanmq_raft::RaftNode;
 use spanmq_state::AlarmKind;
 use spanmq_supervisor::{Critical, Supervisor};
 
@@ -199,8 +199,8 @@ pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
     }
 }
 
-fn is_no_space(error: &StartError) -> bool {
-    let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
+pub(crate) fn is_no_space(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
     let mut kinds = causes.filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
     kinds.any(|kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }

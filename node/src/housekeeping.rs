@@ -194,9 +194,9 @@ impl Housekeeping {
         let page = state.sessions().page(after, PORTION);
         let last = page.last().map(|(client_id, _)| (*client_id).clone());
         let gone = page.into_iter().filter(|(_, session)| {
-            let node = session.owner.node;
-            let is_known = !absent.contains(&node) && state.cluster().member(node).is_some();
-            let is_member = members.contains(&node) || is_known;
+            let primary = state.cluster().primary_of(session.owner.node);
+            let is_known = !absent.contains(&primary) && state.cluster().member(primary).is_some();
+            let is_member = members.contains(&session.owner.node) || is_known;
             session.detached_at_ms.is_none() && !is_member
         });
         let detach = gone.map(|(client_id, session)| {

@@ -5,22 +5,16 @@ use spanmq_raft::APPLICATION_KINDS;
 /// The kind of a query, which selects its handler on the other node.
 ///
 /// The numbers are part of the wire format between versions: never change or reuse one.
+/// Released versions also use 257, 260 and 261.
 #[derive(Debug, Clone, Copy)]
 #[repr(u16)]
 pub(crate) enum QueryKind {
-    /// Second step of a hand-over: fetches a part of a session's state from its previous owner.
-    HandOver = APPLICATION_KINDS + 1,
     /// Asks for data that only the other node has, to answer a REST API request.
     ApiQuestion = APPLICATION_KINDS + 2,
     /// Tells the leader which remote actors have sent this node a heartbeat, as JSON.
     Heartbeats = APPLICATION_KINDS + 3,
-    /// First step of a hand-over: asks the previous owner to freeze a session.
-    Freeze = APPLICATION_KINDS + 4,
-    /// Asks a node to send all messages that it has queued for a session's previous owner, and to
-    /// confirm their arrival.
-    Fence = APPLICATION_KINDS + 5,
-    /// Forwards messages that reached a session's previous owner to the home that now owns it.
-    LateMessages = APPLICATION_KINDS + 6,
+    /// Appends messages from an old journal to their session's queue.
+    OldQueue = APPLICATION_KINDS + 6,
     /// Asks whether the session expiry and will delay timers of clients are still running.
     Countdown = APPLICATION_KINDS + 7,
     /// Asks for the status of a copy of a home. The request is the home ID, as JSON.
@@ -34,6 +28,10 @@ pub(crate) enum QueryKind {
     /// Asks a mirror to start a standby broker instance for a home. The request is the home ID and
     /// the epoch to prepare for, as JSON. The response says whether the instance is ready.
     PrepareStandby = APPLICATION_KINDS + 19,
+    /// Asks whether a node would serve more homes, and which home has its clean sessions.
+    BalanceStatus = APPLICATION_KINDS + 20,
+    /// Asks a primary to move a home. The request is the home ID and the next primary, as JSON.
+    MoveHome = APPLICATION_KINDS + 21,
     /// A request to `linking` on another node, such as the owner of an MQTT link.
     Linking = APPLICATION_KINDS + 24,
 }
@@ -51,17 +49,16 @@ mod tests {
     #[test]
     fn query_kinds_keep_their_numbers_on_the_wire() {
         let pinned = [
-            (QueryKind::HandOver, 257),
             (QueryKind::ApiQuestion, 258),
             (QueryKind::Heartbeats, 259),
-            (QueryKind::Freeze, 260),
-            (QueryKind::Fence, 261),
-            (QueryKind::LateMessages, 262),
+            (QueryKind::OldQueue, 262),
             (QueryKind::Countdown, 263),
             (QueryKind::HomeReport, 272),
             (QueryKind::KeepLinkBatch, 273),
             (QueryKind::LinkProgress, 274),
             (QueryKind::PrepareStandby, 275),
+            (QueryKind::BalanceStatus, 276),
+            (QueryKind::MoveHome, 277),
             (QueryKind::Linking, 280),
         ];
         for (kind, number) in pinned {

@@ -27,7 +27,8 @@ use crate::log::Log;
 use crate::query_kind::QueryKind;
 use crate::reload::{ClientCas, Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, seed};
-use crate::sessions::{countdown, handover};
+use crate::sessions::placer::Placer;
+use crate::sessions::{countdown, old_queues};
 use crate::settings::{self, https};
 use crate::validate::Checked;
 use crate::wiring::links::durable::DurableHub;
@@ -149,7 +150,7 @@ impl Node {
         let raft = disk::start_raft(&config).await?;
         let broker_slot = BrokerSlot::default();
         let linking_slot = LinkingSlot::default();
-        handover::serve(&raft, &broker_slot);
+        old_queues::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
@@ -171,7 +172,7 @@ impl Node {
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
-        let link_owners = LinkOwners::start(&raft, &broker, true, &supervisor);
+        let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
@@ -313,7 +314,9 @@ fn launcher(
         },
     };
     Ok(Launcher {
+        upgrading: crate::sessions::legacy::Marker::new(&config.node.data_dir),
         peers: PeerPort::new(parts, &config.node.data_dir)?,
+        placer: Arc::new(Placer::new(raft.clone(), router.clone(), config)),
         raft: raft.clone(),
         name,
         router,

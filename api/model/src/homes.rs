@@ -3,20 +3,48 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The homes of a cluster. A home holds the sessions that began on one node.
+/// The homes of a cluster. A home is a set of sessions that move together.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomesInfo {
     /// The target number of copies of each home.
     pub copies: usize,
+    /// Whether homes move to even out the load: false if any node sets `session.balance = false`.
+    #[serde(default)]
+    pub balance: bool,
     /// All homes, sorted by name.
     pub homes: Vec<HomeInfo>,
+    /// The load of each member, sorted by name.
+    #[serde(default)]
+    pub nodes: Vec<NodeLoad>,
 }
 
-/// The state of one home: the sessions that began on one node.
+/// The homes that one member serves and mirrors.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct NodeLoad {
+    /// The member's name.
+    pub node: String,
+    /// The number of homes that it is the primary of.
+    pub homes: usize,
+    /// The number of persistent sessions in those homes.
+    pub sessions: u64,
+    /// The number of other homes of which it has a copy in sync.
+    pub mirrors: usize,
+}
+
+/// The state of one home.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomeInfo {
-    /// The node on which the home's sessions began.
+    /// The node that opened the home. A node may have opened several.
     pub home: String,
+    /// The home's own name: that of the node for its first home, and then `NODE/2`, `NODE/3`, ….
+    #[serde(default)]
+    pub name: String,
+    /// The number of its persistent sessions.
+    #[serde(default)]
+    pub sessions: u64,
+    /// The node that the home is moving to. The `progress` of its copy is that of the move.
+    #[serde(default)]
+    pub moving_to: Option<String>,
     /// The home's primary: the node that serves it, or served it last.
     pub server: String,
     /// The health of the home.
@@ -33,7 +61,7 @@ pub struct HomeInfo {
 pub enum HomeState {
     /// The home is served and has all its copies.
     Ok,
-    /// A copy is catching up, or the home is about to move back to its original node.
+    /// A copy is catching up, or the home is about to move.
     Copying,
     /// The home is served, but has fewer copies than the target.
     Degraded,

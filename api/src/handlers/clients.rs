@@ -403,20 +403,25 @@ fn first_routes(
 /// Converts a route entry to its REST form, with sorted node names.
 fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
     let group = |group: &std::sync::Arc<spanmq_state::SharedGroup>| {
-        let members = group.members.iter().map(|(node, members)| GroupMembers {
-            node: node_name(state, *node),
-            members: MemberCount::from(*members).all,
-        });
-        let mut nodes: Vec<GroupMembers> = members.collect();
-        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        let mut by_node = std::collections::BTreeMap::<_, u32>::new();
+        for (home, members) in &group.members {
+            *by_node.entry(node_name(state, *home)).or_default() += MemberCount::from(*members).all;
+        }
+        let nodes =
+            by_node.into_iter().map(|(node, members)| GroupMembers { node, members }).collect();
         RouteGroup { group: group.group.to_string(), nodes }
     };
-    let mut nodes: Vec<String> = entry.nodes().iter().map(|node| node_name(state, *node)).collect();
-    nodes.sort_unstable();
+    let nodes = node_names(state, entry.nodes().iter().copied());
     Route { topic: filter.to_owned(), nodes, groups: entry.groups().iter().map(group).collect() }
 }
 
-/// The name of the member that is now the primary for the sessions that began on `node`, or the
+/// The names of the members that serve these homes, sorted and each once.
+pub(crate) fn node_names(state: &State, homes: impl Iterator<Item = NodeId>) -> Vec<String> {
+    let names: std::collections::BTreeSet<_> = homes.map(|home| node_name(state, home)).collect();
+    names.into_iter().collect()
+}
+
+/// The name of the member that is now the primary of the home `node`, or the
 /// numeric ID if that member has left.
 pub(crate) fn node_name(state: &State, node: NodeId) -> String {
     let member = state.cluster().member(state.cluster().primary_of(node));

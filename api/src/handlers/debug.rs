@@ -6,9 +6,9 @@
 use actix_web::web::{self, ServiceConfig};
 use actix_web::{HttpResponse, Responder};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 
-use super::clients::node_name;
+use super::clients::node_names;
 use crate::error::ApiError;
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
@@ -37,13 +37,15 @@ async fn state(shared: web::Data<Shared>) -> impl Responder {
 async fn routes(shared: web::Data<Shared>) -> impl Responder {
     let mut table = Map::new();
     let routes = RouteTable::of(&*shared.node);
-    let name = |node: &u64| json!(node_name(&routes.state, *node));
     for (filter, entry) in routes.iter() {
         if !entry.nodes().is_empty() {
-            table.insert(filter.to_string(), entry.nodes().iter().map(name).collect());
+            table.insert(
+                filter.to_string(),
+                json!(node_names(&routes.state, entry.nodes().iter().copied())),
+            );
         }
         for group in entry.groups() {
-            let members: Value = group.members.iter().map(|(node, _)| name(node)).collect();
+            let members = json!(node_names(&routes.state, group.members.iter().map(|it| it.0)));
             table.insert(format!("$share/{}/{filter}", group.group), members);
         }
     }

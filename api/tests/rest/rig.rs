@@ -174,7 +174,9 @@ impl Node for TestNode {
     }
 
     fn homes(&self) -> BoxFuture<spanmq_api::HomesInfo> {
-        Box::pin(async { spanmq_api::HomesInfo { copies: 1, homes: Vec::new() } })
+        Box::pin(async {
+            spanmq_api::HomesInfo { copies: 1, balance: true, homes: Vec::new(), nodes: Vec::new() }
+        })
     }
 
     fn dependent_homes(&self) -> usize {
@@ -355,7 +357,6 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
         propose: port.clone(),
         routes: port.clone(),
         peers: port.clone(),
-        handover: port.clone(),
         link_out: port.clone(),
         link_in: port.clone(),
         authenticate: port.clone(),

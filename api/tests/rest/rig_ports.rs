@@ -11,11 +11,10 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
-    Directory, Done, Forward, HandoverPeers, KnownSession, LinkClient, LinkForward, LinkIn,
-    LinkOut, OrphanedWill, Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage,
-    RetainedSource, Routes, RoutesReader, Verdict,
+    Directory, Done, Forward, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
+    Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
+    Routes, RoutesReader, Verdict,
 };
-use spanmq_state::command::Holder;
 use spanmq_state::view::{ViewReaderFactory, ViewWriter};
 use spanmq_state::{Batch, Changes, Command, Epoch, NodeId, Reply, State};
 use spanmq_topic::TopicFilter;
@@ -79,10 +78,6 @@ impl Propose for BrokerPort {
         Box::pin(async { Ok(()) })
     }
 
-    fn visible_without(&self, _: NodeId) -> BoxFuture<Result<(), ProposeError>> {
-        Box::pin(async { Ok(()) })
-    }
-
     fn is_alone(&self) -> bool {
         false
     }
@@ -110,40 +105,8 @@ impl RetainedSource for BrokerPort {
     }
 }
 
-impl HandoverPeers for BrokerPort {
-    fn freeze(&self, _: Holder, _: Arc<str>, _: Epoch) -> BoxFuture<Option<bytes::Bytes>> {
-        Box::pin(async { None })
-    }
-
-    fn fence(&self, _: NodeId) -> BoxFuture<Vec<NodeId>> {
-        Box::pin(async { Vec::new() })
-    }
-
-    fn take_over(
-        &self,
-        _: Holder,
-        _: Arc<str>,
-        _: Epoch,
-        _: Vec<NodeId>,
-    ) -> BoxFuture<Option<bytes::Bytes>> {
-        Box::pin(async { None })
-    }
-
-    fn others(&self) -> Vec<NodeId> {
-        Vec::new()
-    }
-
-    fn owes(&self, _: &str) -> bool {
-        false
-    }
-
-    fn is_member(&self, _: NodeId) -> bool {
-        true
-    }
-}
-
 impl Peers for BrokerPort {
-    fn forward(&self, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
+    fn forward(&self, _: u16, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
         done.answer(Outcomes::All(Outcome::Held));
     }
 

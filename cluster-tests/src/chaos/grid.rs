@@ -72,6 +72,7 @@ pub struct GridNode {
 struct ManagedNode {
     /// The direct REST address, bypassing the proxies. A node keeps its ports across restarts.
     api: SocketAddr,
+    dir: PathBuf,
     node: Mutex<Node>,
 }
 
@@ -147,21 +148,10 @@ impl Grid {
     fn add(&mut self, plan: &Plan, dir: &Path, cluster: &str, number: usize) -> anyhow::Result<()> {
         let me = self.places.len();
         let dir = dir.join(format!("{cluster}{number}"));
-        std::fs::create_dir_all(&dir)?;
-        std::fs::write(dir.join("acl.conf"), ACL)?;
+        let mut options = node_options(plan, &dir, me)?;
         std::fs::write(dir.join("dial-map"), self.dial_map(me, me + 1 - number))?;
         let seed = me + 1 - number;
-        let mut flags: Vec<String> = [
-            "--dev",
-            "--snapshot-after",
-            "100",
-            "--link-actor-ttl-ms",
-            "6000",
-            "--gc-interval-ms",
-            "500",
-        ]
-        .map(str::to_owned)
-        .to_vec();
+        let flags = &mut options.flags;
         flags.extend(["--dial-map".into(), dir.join("dial-map").display().to_string()]);
         if number == 1 {
             flags.push("--init".into());
@@ -170,15 +160,7 @@ impl Grid {
                 self.address(Hop::Peer { from: me, to: seed }).context("a proxy to the seed")?;
             flags.extend(["--join".into(), seed.to_string()]);
         }
-        let config = config(plan, &dir);
-        let options = NodeOptions {
-            name: format!("n{number}@127.0.0.1"),
-            cluster: cluster.to_owned(),
-            flags,
-            config: Some(config),
-            env: environment(plan, &dir, me)?,
-            listen_cluster: None,
-        };
+        (options.name, options.cluster) = (format!("n{number}@127.0.0.1"), cluster.to_owned());
         let node = self.first_start(me, &dir, &options)?;
         let addresses = node.addresses().clone();
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;
@@ -195,7 +177,7 @@ impl Grid {
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
         self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
         let name = format!("{cluster}/n{number}");
-        let managed = Some(ManagedNode { api: addresses.api, node: Mutex::new(node) });
+        let managed = Some(ManagedNode { api: addresses.api, dir, node: Mutex::new(node) });
         self.places.push(GridNode { name, cluster: cluster.to_owned(), managed });
         Ok(())
     }
@@ -378,6 +360,11 @@ impl Grid {
     pub fn data_dir(&self, place: usize) -> PathBuf {
         self.node(place).data_dir()
     }
+
+    /// The folder with the node's configuration, logs and data folder.
+    pub(super) fn dir(&self, place: usize) -> &Path {
+        &self.managed(place).dir
+    }
 }
 
 impl Proxied {
@@ -389,11 +376,27 @@ impl Proxied {
     }
 }
 
+/// Creates the folder `dir` of the node with index `me`, and returns the options that the plan
+/// requires of every node. The caller adds the names, and how the node finds its cluster.
+pub(super) fn node_options(plan: &Plan, dir: &Path, me: usize) -> anyhow::Result<NodeOptions> {
+    std::fs::create_dir_all(dir)?;
+    std::fs::write(dir.join("acl.conf"), ACL)?;
+    let flags = "--dev --snapshot-after 100 --link-actor-ttl-ms 6000 --gc-interval-ms 500";
+    Ok(NodeOptions {
+        flags: flags.split(' ').map(str::to_owned).collect(),
+        config: Some(config(plan, dir)),
+        env: environment(plan, dir, me)?,
+        ..NodeOptions::default()
+    })
+}
+
 /// Builds a node's configuration. By default its queues can hold the whole load, so no message may
 /// be dropped.
 fn config(plan: &Plan, dir: &Path) -> String {
+    let homes =
+        if plan.small_homes { "session.home_size = 1\nsession.balance_delay = 1s\n" } else { "" };
     format!(
-        "durability = \"{}\"\nmqtt.max_mqueue_len = {queue}\n\
+        "{homes}durability = \"{}\"\nmqtt.max_mqueue_len = {queue}\n\
          limits.session_stored_messages = {queue}\n\
          authorization {{ sources = [{{type = file, path = \"{}\"}}], no_match = deny }}\n",
         plan.durability,

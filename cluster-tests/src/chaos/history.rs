@@ -54,6 +54,11 @@ pub enum Op {
     Phase,
     /// A sample of a node's Raft state.
     Raft,
+    /// The node that serves each session of a cluster, by client ID, as `GET /clients` reports it.
+    Sessions,
+    /// `node` logged that it adopted a home whose only copy was unreachable. That happened at most
+    /// `value.within_us` microseconds before this event.
+    Adopted,
     /// The whole route table of a node.
     Routes,
     /// All retained values that a new subscriber receives from a node.

@@ -1,6 +1,7 @@
 //! Samples the nodes' state, bypassing the fault proxies, and records it in the history.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,13 +21,31 @@ const SAMPLE: Duration = Duration::from_millis(200);
 const ASK: Duration = Duration::from_millis(700);
 /// How often the connection counts of the link proxies are read.
 const DIAL_SAMPLE: Duration = Duration::from_millis(20);
+/// Interval between two samples of the nodes on which the sessions are.
+const SESSIONS_SAMPLE: Duration = Duration::from_secs(1);
+/// Timeout for the list of sessions, for which a node asks all others.
+const SESSIONS_ASK: Duration = Duration::from_secs(3);
+/// What a node logs when it adopts a home (node/src/homes/role.rs).
+const ADOPTED: &str = "the only copy of a home is unreachable";
 
 /// Until the run ends, samples each node's Raft state in its own thread, and records new link
-/// connections.
+/// connections, the nodes of the sessions, and adoptions.
 pub(crate) fn sample(arena: &Arena) {
     thread::scope(|scope| {
         scope.spawn(|| dials(arena));
+        if arena.plan.small_homes {
+            scope.spawn(|| {
+                let places = arena.grid.in_cluster("a");
+                for place in places.iter().cycle().take_while(|_| !arena.done()) {
+                    sessions(arena, *place);
+                    thread::sleep(SESSIONS_SAMPLE);
+                }
+            });
+        }
         for place in 0..arena.grid.places.len() {
+            if arena.plan.without_copies {
+                scope.spawn(move || adoptions(arena, place));
+            }
             scope.spawn(move || {
                 while !arena.done() {
                     let begun = Instant::now();
@@ -57,6 +76,43 @@ fn dials(arena: &Arena) {
         }
         previous = begun;
         thread::sleep(DIAL_SAMPLE);
+    }
+}
+
+/// Records which node serves each session of the cluster of `place`, unless that node is silent.
+fn sessions(arena: &Arena, place: usize) {
+    let answer = arena.grid.direct(place, SESSIONS_ASK).get("/clients");
+    let Ok(clients) = answer.and_then(|answer| answer.expect(200)) else { return };
+    let rows = clients["data"].as_array().into_iter().flatten().filter_map(|row| {
+        Some((row["clientid"].as_str()?.to_owned(), history_name(arena, place, &row["node"])))
+    });
+    note(arena, Op::Sessions, place, rows.collect::<Map<_, _>>().into());
+}
+
+/// Follows the logs of a node across its restarts, and records each adoption of a home.
+fn adoptions(arena: &Arena, place: usize) {
+    let (mut run, mut log, mut line) = (0, None::<BufReader<File>>, String::new());
+    let mut previous = Instant::now();
+    while !arena.done() {
+        let begun = Instant::now();
+        // Look for the next log first, so that the current one is complete if there is one.
+        let next = File::open(arena.grid.dir(place).join(format!("run-{}.log", run + 1)));
+        while log.as_mut().is_some_and(|log| log.read_line(&mut line).is_ok())
+            && line.ends_with('\n')
+        {
+            if line.contains(ADOPTED) {
+                let within_us = u64::try_from(previous.elapsed().as_micros()).unwrap_or(u64::MAX);
+                note(arena, Op::Adopted, place, json!({"within_us": within_us}));
+            }
+            line.clear();
+        }
+        match next {
+            Ok(file) => (run, log) = (run + 1, Some(BufReader::new(file))),
+            Err(_) => {
+                previous = begun;
+                thread::sleep(SAMPLE);
+            }
+        }
     }
 }
 
@@ -118,6 +174,10 @@ pub(crate) fn links_run(arena: &Arena) -> bool {
 
 /// Records the route tables of all nodes, and returns whether they match the live subscriptions.
 fn routes_equal(arena: &Arena) -> bool {
+    if arena.plan.small_homes {
+        let asked = ["a", "b"].map(|cluster| arena.grid.in_cluster(cluster).first().copied());
+        asked.into_iter().flatten().for_each(|place| sessions(arena, place));
+    }
     let mut all = true;
     for place in 0..arena.grid.places.len() {
         match arena.grid.direct(place, ASK).get("/debug/routes").and_then(|a| a.expect(200)) {
@@ -128,14 +188,16 @@ fn routes_equal(arena: &Arena) -> bool {
     all && check::routes_hold(&arena.recorder.history(), &arena.plan)
 }
 
-/// Converts the node names in a route table to those of the history: `n1@127.0.0.1` in cluster `a`
-/// becomes `a/n1`.
+/// Converts a node name in the cluster of `place` to that of the history: `n1@127.0.0.1` in cluster
+/// `a` becomes `a/n1`.
+fn history_name(arena: &Arena, place: usize, node: &Value) -> Value {
+    let (cluster, text) = (&arena.grid.places[place].cluster, node.as_str().unwrap_or_default());
+    json!(format!("{cluster}/{}", text.split('@').next().unwrap_or_default()))
+}
+
+/// Converts the node names in a route table to those of the history.
 fn named(arena: &Arena, place: usize, table: &Value) -> Value {
-    let cluster = &arena.grid.places[place].cluster;
-    let name = |node: &Value| {
-        let text = node.as_str().unwrap_or_default();
-        json!(format!("{cluster}/{}", text.split('@').next().unwrap_or_default()))
-    };
+    let name = |node: &Value| history_name(arena, place, node);
     let empty = Map::new();
     let rows = table.as_object().unwrap_or(&empty).iter();
     rows.filter(|(filter, _)| !filter.starts_with('$') || filter.starts_with("$share/"))

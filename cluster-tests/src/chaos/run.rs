@@ -39,8 +39,12 @@ pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyh
     plan.slowness = plan.slowness.max(slowness());
     if plan.sets_clocks() && clock::library().is_none() {
         plan.skip_clock_faults("libfaketime is not installed (`apt-get install libfaketime`)");
-        plan.left_out.iter().for_each(|text| progress(&format!("left out: {text}")));
     }
+    if plan.small_homes && !can_balance(&dir.join("probe"))? {
+        progress("the binary does not balance homes; each node has one");
+        plan.skip_balancing();
+    }
+    plan.left_out.iter().for_each(|text| progress(&format!("left out: {text}")));
     fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
     progress(&format!("starting the clusters; time limits are scaled by {:.1}", plan.slowness));
     let grid = Grid::start(&plan, &dir.join("nodes"))?;
@@ -56,6 +60,17 @@ pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyh
     let done = Done { plan, findings, dir: dir.to_owned(), took: begun.elapsed() };
     report::write(&done, &history)?;
     Ok(done)
+}
+
+/// Whether the nodes know the settings for several homes. A binary that the environment names may
+/// be older, so one node is started in `dir` to find out.
+fn can_balance(dir: &Path) -> anyhow::Result<bool> {
+    if ["SPANMQ_BIN", "SPANMQ_BIN_BEFORE"].iter().all(|name| std::env::var_os(name).is_none()) {
+        return Ok(true);
+    }
+    let grid = Grid::start(&Plan { nodes: 1, remote_nodes: 0, ..Plan::default() }, dir)?;
+    let answer = grid.direct(0, RECOVERY_LIMIT).get("/cluster/homes")?;
+    Ok(answer.json().is_ok_and(|homes| homes["balance"].is_boolean()))
 }
 
 fn perform(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@
 //! A seed fixes every random choice, so a schedule replays exactly. Its trace is hashed into one
 //! number. Raft itself is not simulated.
 
+mod balance;
 mod homes;
 mod link_messages;
 mod link_routes;
@@ -49,8 +50,9 @@ pub struct Machine {
 }
 
 /// All simulations.
-pub static MACHINES: [Machine; 7] = [
+pub static MACHINES: [Machine; 8] = [
     Machine { name: "copies of a journal", schedule: homes::schedule },
+    Machine { name: "balance of homes", schedule: balance::schedule },
     Machine { name: "session", schedule: sessions::schedule },
     Machine { name: "peer queue and spool", schedule: queue::schedule },
     Machine { name: "membership", schedule: members::schedule },

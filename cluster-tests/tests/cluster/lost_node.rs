@@ -140,7 +140,7 @@ fn a_dead_node_keeps_the_routes_of_its_persistent_sessions_only() -> anyhow::Res
         Ok(())
     })?;
     assert_eq!(publisher.publish("kept", b"moved", 1)?, 0);
-    assert_eq!(keeper.payload()?, b"moved");
+    assert_eq!([keeper.payload()?, keeper.payload()?], [&b"k"[..], b"moved"]);
     Ok(())
 }
 

@@ -13,7 +13,6 @@ mod minority;
 mod relayed;
 mod rest;
 mod retained_order;
-mod session_follows;
 mod shared_groups;
 mod shared_restart;
 mod slow_lines;

@@ -103,7 +103,6 @@ fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
     let connect = Connect::new("single").persistent();
     let (single, present) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
     assert!(present);
-    cluster.nodes[2].start()?;
     let mut got = collect_sorted(&mut [single], MESSAGES)?;
     got.dedup();
     assert_eq!(got, numbers(MESSAGES));

@@ -81,10 +81,14 @@ fn a_session_without_copies_moves_over_a_slow_line_with_its_queue() -> Result<()
     rover.disconnect()?;
     let large = vec![7; 600_000];
     assert_eq!(Client::simple(far.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
+    line.set(Fault::bandwidth(50_000));
     let drain = format!("/nodes/{}/drain", far.options.name);
     far.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
-    // Slow the line so that the hand-over outlasts the first CONNECT, and retry until one succeeds.
-    line.set(Fault::bandwidth(50_000));
+    eventually(SETTLE, || {
+        let homes = near.rest().get("/cluster/homes")?.expect(200)?;
+        anyhow::ensure!(homes["nodes"][2]["sessions"] == 0, "{homes}");
+        Ok(())
+    })?;
     let (mut rover, present) = eventually(SETTLE, || Client::connect(near.mqtt_port(), &connect))?;
     assert!(present);
     assert!(rover.payload()? == large);

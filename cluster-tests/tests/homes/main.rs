@@ -1,7 +1,9 @@
 //! Replicated sessions: their behaviour when nodes fail, and the operator's status and commands.
 
 mod failures;
+mod growth;
 mod links;
+mod one_copy;
 mod operations;
 mod standby;
 mod state;
@@ -11,9 +13,13 @@ use std::ops::Range;
 use anyhow::{Context, ensure};
 use cluster_tests::chaos::lost_disk;
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 use cluster_tests::streams::{self, Load};
 use serde_json::{Value, json};
+
+fn with(config: &str) -> NodeOptions {
+    NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
+}
 
 /// Creates an offline persistent session `name` on `node`, subscribed to the topic `name`.
 fn offline_session(node: &Node, name: &str) -> anyhow::Result<()> {

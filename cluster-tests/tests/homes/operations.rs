@@ -9,11 +9,9 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventuall
 use cluster_tests::streams::{self, Load};
 use serde_json::Value;
 
-use crate::{collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home};
-
-fn with(config: &str) -> NodeOptions {
-    NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
-}
+use crate::{
+    collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home, with,
+};
 
 fn copies(home: &Value) -> impl Iterator<Item = &Value> {
     home["copies"].as_array().into_iter().flatten()

@@ -8,12 +8,14 @@
 
 use std::io::Write as _;
 use std::panic::AssertUnwindSafe;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// Pause before a restart, so that a part that panics at once does not take a whole core.
 pub const RESTART_PAUSE: Duration = Duration::from_millis(500);
@@ -64,6 +66,15 @@ impl Supervisor {
     fn spawn_boxed(&self, part: String, make: Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>) {
         self.0.spawn(async move { restarting(&part, make).await });
     }
+}
+
+/// Creates an interval on the same schedule as all others with this period or a multiple of it, so
+/// that a thread with many periodic tasks wakes once for all of them. The first tick is immediate.
+pub fn ticker(period: Duration) -> Interval {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let mut interval = tokio::time::interval_at(*ORIGIN, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    interval
 }
 
 /// A guard that ends the process if the thread or task holding it panics. The string names that

@@ -385,6 +385,10 @@ export interface History {
 /** The persistent sessions of the node named `home`. `server` is their current primary. */
 export interface Home {
   home: string;
+  /** Absent on nodes of released versions, as are `sessions` and `moving_to`. */
+  name?: string;
+  sessions?: number;
+  moving_to?: string | null;
   server: string | null;
   state: string;
   advice: string | null;
@@ -395,6 +399,8 @@ export interface Homes {
   /** The configured number of copies of each home. */
   copies: number;
   homes: Home[];
+  balance?: boolean;
+  nodes?: { node: string; homes: number; sessions: number; mirrors: number }[];
 }
 
 export interface Retained {

@@ -1,4 +1,4 @@
-//! Copies of a session journal on other nodes. Pure: no I/O, and time is an argument.
+//! Decides where homes and the copies of their journals are. Pure: no I/O, and time is an argument.
 //!
 //! One node, the *primary*, writes the journal of a home and streams it to *mirrors*. The cluster's
 //! Raft group holds the home's [register](spanmq_state::Home), which names the primary and the
@@ -8,20 +8,29 @@
 //! - [`Primary`]: decides which records are confirmed, and which copies join or leave the in-sync
 //!   set.
 //! - [`History`]: finds the point at which two copies diverge.
-//! - [`fail_over`], [`move_to`]: choose the next primary.
-//! - [`place`]: chooses the nodes that should hold copies.
+//! - [`Steward`]: decides for a primary which nodes it feeds, and when the home moves or ends.
+//! - [`Watcher`]: decides for every other node when it takes the home over.
+//! - [`Facts::place`]: chooses the nodes that should hold copies.
+//! - [`Intake`]: chooses the home of a new session, and when a node opens another home.
+//! - [`Balancer`]: chooses, on the leader, which homes move to even out the load.
 //! - [`Append`]: the wire format of replicated records.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod append;
+mod balancer;
 mod failover;
 mod history;
+mod intake;
 mod placement;
 mod primary;
+mod steward;
 
 pub use append::Append;
-pub use failover::{CopyStatus, fail_over, move_to};
+pub use balancer::{Balancer, HomeLoad, NodeStatus};
+pub use failover::{Answer, CopyStatus, OwnCopy, Step, Takeover, Watcher};
 pub use history::{History, Position, Resume};
-pub use placement::{Candidate, place};
+pub use intake::{Choice, Intake, IntakeLimits};
+pub use placement::{Facts, Member};
 pub use primary::Primary;
+pub use steward::{Change, Condition, Departure, Plan, Steward};

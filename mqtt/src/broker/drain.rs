@@ -1,12 +1,13 @@
 //! Drains a node before maintenance (MQTT 5.0 §4.13): new clients are refused, and connected ones
-//! are redirected to another server at a limited rate. Sessions without copies follow their
-//! clients; a replicated home moves as a whole once its clients have disconnected.
+//! are redirected to another server at a limited rate. The node's homes move once
+//! its clients have disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::BrokerHandle;
+use crate::worker::ask;
 
 /// Interval between two batches of disconnects during a drain.
 const STEP: Duration = Duration::from_millis(100);
@@ -53,14 +54,14 @@ impl BrokerHandle {
     async fn redirect_all(self, per_second: u32) {
         let shared = self.shared();
         let steps = (Duration::from_secs(1).as_millis() / STEP.as_millis()) as u32;
-        let workers = shared.workers.len() as u32;
-        let portion = per_second.div_ceil(steps * workers).max(1) as usize;
         while shared.drain.is_on() {
-            if !self
-                .ask_all(move |worker| vec![worker.redirect_clients(portion)])
-                .await
-                .contains(&true)
-            {
+            let portion = per_second.div_ceil(steps) as usize;
+            let mut left = portion;
+            for mailbox in &self.all_workers() {
+                left -=
+                    ask(mailbox, move |worker| worker.redirect_clients(left)).await.unwrap_or(0);
+            }
+            if left == portion {
                 return shared.drain.done.store(true, Ordering::Release);
             }
             tokio::time::sleep(STEP).await;

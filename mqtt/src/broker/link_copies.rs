@@ -11,9 +11,7 @@ impl BrokerHandle {
     /// Returns false if replication is not confirmed.
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {
         let shared = self.shared();
-        let Some(worker) = shared.workers.first().filter(|_| shared.is_replicated()) else {
-            return false;
-        };
+        let Some(worker) = shared.workers.first() else { return false };
         match ask(worker, move |worker| worker.store.journal_link_batch(batch)).await {
             Some(stored) => stored.await == Ok(true),
             None => false,

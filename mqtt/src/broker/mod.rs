@@ -2,17 +2,17 @@
 
 mod drain;
 pub(crate) mod events;
-pub(crate) mod handover;
-pub(crate) mod instance;
+mod homes;
+mod instance;
 mod link_copies;
 mod listeners;
 mod listing;
 mod presence;
 mod relay;
-mod runtime;
 pub(crate) mod standby;
 mod subscribing;
 pub(crate) mod sys;
+mod threads;
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -23,11 +23,11 @@ use parking_lot::{Mutex, RwLock};
 use spanmq_queue::Gather;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, Message};
-use spanmq_state::NodeId;
 
-use self::instance::{Instance, Listening, NodeResources, Role, Starting};
-use self::standby::Standby;
+use self::instance::{Instance, NodeResources, Starting};
+use self::threads::Threads;
 use crate::config::{BrokerConfig, ListenerConfig, Transport};
+use crate::connection::accept::accept;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::listener::{Gate, ListenerState};
@@ -35,11 +35,14 @@ use crate::net::socket;
 use crate::net::tls::{Acceptor, TlsError};
 use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
 use crate::routing::interest::InterestStream;
-use crate::session_store::StoreError;
+use crate::session_store::{HomeJournal, StoreError};
 use crate::worker::full_queues::FullQueues;
 use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
 use crate::worker::{self, Worker, ask};
+
+/// Maximum number of workers, because sets of workers are 64-bit masks.
+const WORKERS_MAX: usize = 64;
 
 /// Why the broker did not start.
 #[derive(Debug, thiserror::Error)]
@@ -88,36 +91,56 @@ pub struct BoundListener {
 pub struct Broker;
 
 impl Broker {
-    /// Opens the listeners and starts the threads `mqtt-sys`, `mqtt:worker:i` and `store`.
+    /// Opens the listeners, and starts the threads and a first broker instance, the *front*. It
+    /// accepts all connections, and passes each to the home that [`Peers::place`] names. If that is
+    /// the front itself, it keeps its sessions in the folder `config.store.dir`.
+    ///
+    /// [`Peers::place`]: crate::ports::Peers::place
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start(config: BrokerConfig, ports: Ports) -> Result<BrokerHandle, StartError> {
-        Self::start_as(config, ports, Role::Own(Arc::default()))
-    }
-
-    /// Like `Broker::start`, but with `role` for the broker instance that owns the listeners.
-    ///
-    /// # Errors
-    /// As [`Broker::start`].
-    pub fn start_as(
-        config: BrokerConfig,
-        ports: Ports,
-        role: Role,
-    ) -> Result<BrokerHandle, StartError> {
-        let listeners = config.listeners.iter().map(|listener| bind(listener, &config.limits));
-        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
-        let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
-        let states = listeners.iter().map(|listener| listener.state.clone()).collect();
+        let sockets = config.listeners.iter().map(|listener| bind(listener, &config.limits));
+        let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
+        let bound = sockets.iter().map(|listener| listener.bound.clone()).collect();
+        let listeners = sockets.iter().map(|listener| listener.state.clone()).collect();
         let gate = Arc::new(Gate::new(config.connections.accept_per_second));
-        let resources =
-            NodeResources { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
-        let instances = RwLock::new(vec![Starting::new(&resources, ports, role)?.run()?]);
+        let journal = config.store.dir.as_deref().map(HomeJournal::open).transpose()?;
+        let threads =
+            Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
+        let node = NodeWide::new(&config, ports.identity.node);
+        let resources = NodeResources { config, node, threads };
+        let front = Starting::new(&resources, ports, journal).run(false)?;
+        for Listening { state, socket, .. } in sockets {
+            let (shared, gate) = (front.shared.clone(), gate.clone());
+            resources.threads.system.spawn("the task that accepts clients", || async move {
+                let socket = mio::net::TcpListener::from_std(socket);
+                tokio::select! {
+                    biased;
+                    () = shared.stopped() => {}
+                    () = accept(shared.clone(), gate, state, socket) => {}
+                }
+            });
+        }
+        let instances = RwLock::new(vec![front.clone()]);
         Ok(BrokerHandle {
-            host: Arc::new(Host { resources, bound, listeners: states, instances }),
+            host: Arc::new(Host {
+                resources,
+                bound,
+                listeners,
+                front,
+                instances,
+                front_publishes: Arc::default(),
+            }),
             only: None,
         })
     }
+}
+
+struct Listening {
+    state: Arc<ListenerState>,
+    socket: std::net::TcpListener,
+    bound: BoundListener,
 }
 
 fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartError> {
@@ -144,7 +167,7 @@ fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartErro
 /// The handle through which the rest of the node uses the broker. Cheap to clone; thread-safe.
 ///
 /// A node runs one broker instance for each home that it serves. The handle that [`Broker::start`]
-/// returns covers all of them, and publishes through the instance that owns the listeners.
+/// returns covers all of them. It publishes through the one that has the clean sessions, if any.
 #[derive(Clone)]
 pub struct BrokerHandle {
     host: Arc<Host>,
@@ -156,9 +179,11 @@ struct Host {
     resources: NodeResources,
     bound: Vec<BoundListener>,
     listeners: Vec<Arc<ListenerState>>,
-    /// One broker instance per served home. The first owns the listeners; the others serve the
-    /// homes of other nodes.
+    front: Arc<Instance>,
+    /// The front, and one broker instance per served home. The node publishes through the first.
     instances: RwLock<Vec<Arc<Instance>>>,
+    /// Counts the unanswered publishes through the front: each holds a clone.
+    front_publishes: Arc<()>,
 }
 
 impl std::fmt::Debug for BrokerHandle {
@@ -195,52 +220,6 @@ impl BrokerHandle {
             .unwrap_or_else(|| self.shared())
     }
 
-    pub(crate) fn serving(&self, home: NodeId) -> Option<Self> {
-        let serves = |it: &&Arc<Instance>| it.shared.ports.identity.node == home;
-        self.host.instances.read().iter().find(serves).map(|it| self.of(it.clone()))
-    }
-
-    /// Returns a handle for the instance that currently owns the listeners.
-    #[must_use]
-    pub fn front(&self) -> Self {
-        self.of(self.host.instances.read()[0].clone())
-    }
-
-    /// Starts the threads of an additional broker instance, which does not serve clients yet.
-    ///
-    /// # Errors
-    /// [`StartError`]; nothing has changed.
-    pub fn prepare(&self, ports: Ports, role: Role) -> Result<Standby, StartError> {
-        let is_guest = matches!(role, Role::Guest(_));
-        Ok(Standby {
-            all: self.clone(),
-            is_guest,
-            starting: Starting::new(&self.host.resources, ports, role)?,
-        })
-    }
-
-    pub(crate) fn add(&self, instance: Arc<Instance>, is_guest: bool) -> Self {
-        let mut instances = self.host.instances.write();
-        if is_guest {
-            instances.push(instance.clone());
-        } else {
-            instances[0] = instance.clone();
-        }
-        self.of(instance)
-    }
-
-    /// The fast first half of [`BrokerHandle::stop`]: disconnects the clients, waits at most
-    /// `limit` for their wills and redeliveries, and releases the journal's files.
-    pub async fn release(&self, limit: Duration) {
-        let Some(instance) = &self.only else { return };
-        self.host.instances.write().extract_if(1.., |it| Arc::ptr_eq(it, instance)).for_each(drop);
-        instance.disconnect().await;
-        instance.settle(limit).await;
-        if let Some(store) = &instance.shared.store {
-            store.release().await;
-        }
-    }
-
     /// The bound listeners and their addresses.
     #[must_use]
     pub fn bound(&self) -> &[BoundListener] {
@@ -259,10 +238,21 @@ impl BrokerHandle {
 
     /// Like [`Self::publish`], but order is kept per `lane` instead of per publisher, so a batch
     /// from many publishers goes through one worker.
-    pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
-        let mailbox = self.worker(lane);
+    pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, mut done: Done<Outcomes>) {
+        // Count the publish before choosing the instance; see `publish_through_this`.
+        let counted = self.host.front_publishes.clone();
+        let shared = self.shared();
+        if Arc::ptr_eq(&shared, &self.host.front.shared) {
+            done = Done::new(move |outcomes| {
+                drop(counted);
+                if let Some(outcomes) = outcomes {
+                    done.answer(outcomes);
+                }
+            });
+        }
+        let mailbox = &shared.workers[(lane % shared.workers.len() as u64) as usize];
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
-        if self.reserve_capacity(&mailbox, messages.len(), bytes) {
+        if self.reserve_capacity(mailbox, messages.len(), bytes) {
             mailbox.send(Mail::Publish { messages, done });
         } else {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
@@ -278,39 +268,50 @@ impl BrokerHandle {
         fits
     }
 
-    fn send_from_peer(
+    /// Delivers messages from another home through the worker of `lane`, unless its mailbox is full.
+    /// For a home of this node, `lane` is the number of the sending worker, which saves a change of
+    /// thread.
+    ///
+    /// # Errors
+    /// The mailbox is full. The callback is returned unanswered.
+    pub fn try_receive(
         &self,
-        from: NodeId,
         lane: u64,
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
-    ) {
+    ) -> Result<(), Done<Outcomes>> {
         let mailbox = self.worker(lane);
         let (messages, bytes) = PeerMessage::measure(&batch);
-        if self.reserve_capacity(&mailbox, messages, bytes) {
-            self.metrics().messages_from_peers.add(messages as u64);
-            mailbox.send(Mail::FromPeer { from, batch, done });
-        } else {
+        if !self.reserve_capacity(&mailbox, messages, bytes) {
+            return Err(done);
+        }
+        mailbox.send(Mail::FromPeer { batch, done });
+        Ok(())
+    }
+
+    fn receive_in(&self, lane: u64, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
+        if let Err(done) = self.try_receive(lane, batch, done) {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
     }
 
-    /// Delivers messages forwarded by node `from` to local sessions. Order is kept per lane.
-    pub fn receive_peer(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
+    /// Delivers messages forwarded by another node to local sessions. Order is kept per lane.
+    pub fn receive_peer(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let Some(first) = batch.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
         };
         let lane = first.lane;
+        self.metrics().messages_from_peers.add(PeerMessage::measure(&batch).0 as u64);
         if batch.iter().all(|forward| forward.lane == lane) || self.shared().workers.len() == 1 {
-            self.send_from_peer(from, lane, batch, done);
+            self.receive_in(lane, batch, done);
         } else {
-            self.receive_mixed(from, batch, done);
+            self.receive_mixed(batch, done);
         }
     }
 
     /// Splits a peer's batch among the workers by lane, and calls `done` once every worker has
     /// reported the outcomes of its part.
-    fn receive_mixed(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
+    fn receive_mixed(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let workers = self.shared().workers.len();
         let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
         let mut parts: Vec<(Vec<Range<usize>>, Vec<PeerMessage>)> =
@@ -337,7 +338,7 @@ impl BrokerHandle {
                     done.answer(Outcomes::Each(all));
                 }
             });
-            self.send_from_peer(from, lane, part, done);
+            self.receive_in(lane, part, done);
         }
     }
 
@@ -452,10 +453,10 @@ impl BrokerHandle {
         self.ask_all(move |worker| vec![worker.is_behind(&link)]).await.contains(&true)
     }
 
-    /// Whether the session store is writable. False after a write failure, until it recovers.
+    /// Whether every session store is writable. False after a write failure, until it recovers.
     #[must_use]
     pub fn keeps(&self) -> bool {
-        !self.shared().store.as_ref().is_some_and(|store| store.is_failing())
+        !self.each().iter().any(|it| it.shared().store.as_ref().is_some_and(|it| it.is_failing()))
     }
 
     /// How long the journal's current disk operation has been running.
@@ -473,11 +474,13 @@ impl BrokerHandle {
     /// Stops accepting, sends DISCONNECT 0x8B to every client, and ends the threads. Sessions stay
     /// in the store and the directory. Waits at most `deadline`.
     pub async fn stop(&self, deadline: Duration) {
-        if self.only.is_none() {
-            self.host.resources.listeners.lock().clear();
-        }
-        for instance in self.each().into_iter().filter_map(|it| it.only) {
-            instance.stop(deadline).await;
+        let instances: Vec<_> = self.each().into_iter().filter_map(|it| it.only).collect();
+        // Disconnect the clients of all homes before any ends, so that each still gets the wills.
+        futures_util::future::join_all(instances.iter().map(|it| it.drain(deadline))).await;
+        futures_util::future::join_all(instances.iter().map(|it| it.end(deadline))).await;
+        let threads = self.host.resources.threads.stop();
+        if self.only.is_none() && tokio::time::timeout(deadline, threads).await.is_err() {
+            tracing::error!("the MQTT threads did not end in time");
         }
     }
 }

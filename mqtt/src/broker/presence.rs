@@ -10,8 +10,8 @@ use super::BrokerHandle;
 use crate::ports::UNCLAIMED;
 use crate::worker::ask;
 use crate::worker::directory::sync_presence;
-use crate::worker::handover::owner::forget;
 use crate::worker::presence::Countdown;
+use crate::worker::shared::Shared;
 use crate::worker::slot::Slot;
 
 impl BrokerHandle {
@@ -64,14 +64,13 @@ impl BrokerHandle {
     }
 
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.
-    /// `has_moved` is true if another node has installed the session, and false if it has ended.
-    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, has_moved: bool) {
+    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();
         if shared.clients.place(&client_id).is_none() {
             return;
         }
         let _claim = shared.clients.claim(client_id.clone()).await;
-        forget(shared, &client_id, epoch, has_moved, false).await;
+        forget(shared, client_id, epoch).await;
     }
 
     /// Removes the local copy of a session that ended under `epoch`. The session is kept if the
@@ -84,7 +83,7 @@ impl BrokerHandle {
         let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
         let new = ask(mailbox, move |worker| worker.presence(&name, UNCLAIMED).is_some()).await;
         if new != Some(true) {
-            forget(shared, &client_id, epoch.saturating_add(1), false, false).await;
+            forget(shared, client_id, epoch.saturating_add(1)).await;
         }
     }
 
@@ -126,5 +125,13 @@ impl BrokerHandle {
     #[must_use]
     pub fn publishes_will(&self, client_id: &Arc<str>, epoch: Epoch) -> bool {
         self.shared().wills.0.lock().contains(&(client_id.clone(), epoch))
+    }
+}
+
+/// Ends a session if it is older than `epoch`. The caller must hold the lock on the client ID.
+async fn forget(shared: &Shared, client_id: Arc<str>, epoch: Epoch) {
+    if let Some(place) = shared.clients.place(&client_id) {
+        let mailbox = &shared.workers[usize::from(place.worker)];
+        ask(mailbox, move |worker| worker.forget_older(place.key, epoch)).await;
     }
 }

@@ -7,7 +7,6 @@ use super::{BrokerHandle, StartError};
 /// A broker instance that loads sessions but does not write or send anything. Its methods block.
 pub struct Standby {
     pub(crate) all: BrokerHandle,
-    pub(crate) is_guest: bool,
     pub(crate) starting: Starting,
 }
 
@@ -20,13 +19,12 @@ impl Standby {
         self.starting.catch_up()
     }
 
-    /// Loads the remaining journal changes and starts to serve the home. If it is this node's own
-    /// home, the new broker instance replaces the current one ([`BrokerHandle::front`]), which the
-    /// caller must then stop.
+    /// Loads the remaining journal changes and starts to serve the home. With `durability = memory`,
+    /// the journal is emptied and no longer written, unless the home `has_mirrors`.
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.
-    pub fn serve(self) -> Result<BrokerHandle, StartError> {
-        Ok(self.all.add(self.starting.run()?, self.is_guest))
+    pub fn serve(self, has_mirrors: bool) -> Result<BrokerHandle, StartError> {
+        Ok(self.all.add(self.starting.run(has_mirrors)?))
     }
 }

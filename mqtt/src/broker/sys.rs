@@ -114,8 +114,7 @@ fn send(shared: &Shared, values: Vec<(String, String)>) {
     if let Some(worker) = shared.workers.first()
         && worker.reserve(batch.len(), bytes)
     {
-        let from = shared.ports.identity.node;
-        worker.send(Mail::FromPeer { from, batch, done: Done::ignore() });
+        worker.send(Mail::FromPeer { batch, done: Done::ignore() });
     }
 }
 

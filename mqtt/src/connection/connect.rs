@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use super::abandoned::is_abandoned;
 use super::fetch::{Fetched, obtain};
 use super::login::identify;
+use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
-use super::relay;
 use super::will::admit_will;
 use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
@@ -24,14 +24,14 @@ use crate::ports::{Client, LinkOffer, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
-use crate::worker::directory::claim_session;
+use crate::worker::directory::{abandon, claim_session, withdraw};
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::Shared;
 use crate::worker::slot::ConnStart;
-use crate::worker::{Attach, WorkerCell, ask, lane_of};
+use crate::worker::{Attach, Worker, WorkerCell, ask, lane_of};
 
-/// Timeout for authentication, the directory claim and fetching the session from its old owner.
+/// Timeout for authentication, finding the client's home and claiming its session.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lower bound of the keep-alive timeout (L5).
 const SILENCE_FLOOR: Duration = Duration::from_secs(2);
@@ -45,6 +45,8 @@ pub(crate) enum Destination {
 
 /// An accepted client whose session can be attached without any further `await`.
 pub(crate) struct Admitted {
+    /// The worker of the session's home.
+    pub(crate) worker: WorkerCell,
     attach: AttachParts,
     /// A lock on the client ID, which blocks other connections with it until the session is
     /// attached.
@@ -68,12 +70,8 @@ struct AttachParts {
 
 impl Admitted {
     /// Attaches the connection to its session. Returns the stream, slot key and connection number.
-    pub(crate) fn attach(
-        self,
-        cell: &WorkerCell,
-        shared: &Arc<Shared>,
-        opened: Opened,
-    ) -> (Io<Sealed>, SlotKey, u64) {
+    pub(crate) fn attach(self, opened: Opened) -> (Io<Sealed>, SlotKey, u64) {
+        let (cell, shared) = (&self.worker, &self.worker.borrow().shared.clone());
         let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
@@ -95,14 +93,14 @@ impl Admitted {
         };
         let mut worker = cell.borrow_mut();
         worker.begin();
-        // Keep the IDs of messages that the session got in a hand-over, to skip their duplicates.
+        // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
         let seen = worker.take_seen(&parts.client.client_id);
+        // There must be no `await` between detaching the session and reattaching it.
         let (session, moved) = match parts.fetched {
             Fetched::Nothing => (None, None),
             Fetched::Moved(mut arrival) => {
                 (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
             }
-            // There must be no `await` between detaching the session and reattaching it.
             Fetched::Here => {
                 (worker.give_up(&client.client_id, parts.connack.session_present), None)
             }
@@ -120,14 +118,12 @@ impl Admitted {
             moved,
         });
         worker.after_attach(key, parts.clean_start);
-        if seen.is_some() {
-            worker.put_seen(key, seen);
+        if let Some((seen, slot)) = seen.zip(worker.slots.get_mut(key)) {
+            slot.seen = Some(seen);
         }
+        yield_to_claim(&mut worker, &client.client_id, parts.epoch);
         drop(worker);
-        if shared.forced_close(is_relayed).is_some() || is_banned(shared, &client) {
-            // Close now: the shutdown, drain or ban may have missed this not yet attached client.
-            close_after_connack(cell.clone(), shared.clone(), client, key, number);
-        }
+        close_if_missed(cell, client, is_relayed, key, number);
         if came_from_elsewhere {
             Barrier::settle(cell, shared, key);
         }
@@ -135,18 +131,32 @@ impl Admitted {
     }
 }
 
+/// Ends a session that skipped its claim, if another home of this node has claimed the client ID
+/// since.
+fn yield_to_claim(worker: &mut Worker, client_id: &Arc<str>, epoch: Epoch) {
+    if epoch == UNCLAIMED && worker.shared.ports.propose.has_session(client_id) {
+        worker.give_up(client_id, false);
+    }
+}
+
 fn is_banned(shared: &Shared, client: &Client) -> bool {
     shared.ports.authenticate.is_banned(client)
 }
 
-/// Closes a connection right after its CONNACK, which waits for the pending journal write.
-fn close_after_connack(
-    cell: WorkerCell,
-    shared: Arc<Shared>,
+/// Closes a connection that a shutdown, drain or ban has missed because it was not attached yet. Does
+/// so right after its CONNACK, which waits for the pending journal write.
+fn close_if_missed(
+    cell: &WorkerCell,
     client: Arc<Client>,
+    is_relayed: bool,
     key: SlotKey,
     number: u64,
 ) {
+    let shared = cell.borrow().shared.clone();
+    if shared.forced_close(is_relayed).is_none() && !is_banned(&shared, &client) {
+        return;
+    }
+    let cell = cell.clone();
     let stored = cell.borrow_mut().store.when_stored();
     tokio::task::spawn_local(async move {
         // Continue even if the store has stopped; no CONNACK is sent in that case.
@@ -165,7 +175,8 @@ fn close_after_connack(
 /// for example by the node that relays the connection here.
 ///
 /// # Errors
-/// The CONNACK reason code, and an explanation for the log.
+/// The CONNACK reason code, and an explanation for the log. `SERVER_MOVED` means that this broker
+/// instance is stopping or does not have the session.
 pub(crate) async fn admit(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
@@ -177,22 +188,23 @@ pub(crate) async fn admit(
     if connect.has_auth_method {
         return Err(ReasonCode::BAD_AUTHENTICATION_METHOD.into());
     }
+    let is_cancellable = opened.via.is_none() || connect.will.is_none();
     let admitting = admit_inner(worker, shared, opened, connect, known);
     tokio::select! {
-        biased;
-        admitted = timeout(ADMIT_TIMEOUT, admitting) => {
-            admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
+            biased;
+            admitted = timeout(ADMIT_TIMEOUT, admitting) => {
+                admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
+            }
+            // Refuse at once on shutdown. Waiting would delay both the shutdown and the client's
+            // reconnect to another node. In a home, `enter` first withdraws the will.
+    () = shared.stopped(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
         }
-        // Refuse at once on shutdown. Waiting for a session transfer would delay both the shutdown
-        // and the client's reconnect to another node.
-        () = shared.stopped() => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
-    }
 }
 
 fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
     match shared.forced_close(opened.via.is_some()) {
         None => Ok(()),
-        Some(_) if shared.is_stopping() => Err(ReasonCode::SERVER_UNAVAILABLE),
+        Some(_) if shared.is_stopping() => Err(ReasonCode::SERVER_MOVED),
         Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER),
     }
 }
@@ -204,60 +216,99 @@ async fn admit_inner(
     connect: Connect,
     known: Option<Arc<Client>>,
 ) -> Result<Destination, Refusal> {
-    let rules = &shared.config.rules;
-    rules.check_client_id(&connect.client_id)?;
+    shared.config.rules.check_client_id(&connect.client_id)?;
     let assigned = connect.client_id.is_empty().then(|| assign_client_id(known.as_deref()));
     let client_id: Arc<str> = assigned.as_deref().unwrap_or(&connect.client_id).into();
     let client = match known {
+        Some(known) if opened.via.is_some() => {
+            return enter(worker, opened, &connect, &known, &assigned).await;
+        }
         Some(known) => known,
-        None => identify(shared, opened, &connect, client_id.clone()).await?,
+        None => identify(shared, opened, &connect, client_id).await?,
     };
-    if opened.via.is_none()
-        && let Some(pipe) = relay::elsewhere(shared, opened, &client, &connect).await?
-    {
-        return Ok(Destination::Elsewhere(pipe));
+    let is_persistent = terms(&connect, shared).expiry.is_persistent();
+    loop {
+        let worker = match find_home(worker, opened, &client, &connect, is_persistent).await? {
+            Found::Remote(pipe) => return Ok(Destination::Elsewhere(pipe)),
+            Found::Local(worker) => worker,
+        };
+        let home = worker.borrow().shared.clone();
+        let entered = tokio::select! {
+            biased;
+            entered = enter(&worker, opened, &connect, &client, &assigned) => entered,
+            () = home.stopped(), if connect.will.is_none() => Err(ReasonCode::SERVER_MOVED.into()),
+        };
+        match entered {
+            Err(Refusal { code: ReasonCode::SERVER_MOVED, .. }) => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            entered => return entered,
+        }
     }
-    let will = admit_will(shared, &client, connect.will.as_ref()).await?;
-    let terms = terms(&connect, shared);
+}
+
+/// Obtains the session of an authenticated client in the home of `worker`.
+async fn enter(
+    worker: &WorkerCell,
+    opened: &Opened,
+    connect: &Connect,
+    client: &Arc<Client>,
+    assigned: &Option<String>,
+) -> Result<Destination, Refusal> {
+    let (shared, client_id) = (&worker.borrow().shared.clone(), &client.client_id);
+    let will = admit_will(shared, client, connect.will.as_ref()).await?;
+    let terms = terms(connect, shared);
     let claim = shared.clients.claim(client_id.clone()).await;
     // Check again for a shutdown or drain, which may have begun while waiting for the client ID.
     check_accepting_clients(shared, opened)?;
-    if is_abandoned(&opened.io) && is_connected(shared, &client_id).await {
+    if is_abandoned(&opened.io) && is_connected(shared, client_id).await {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    let claimed =
-        match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
-            // Try relaying: the directory may have revealed that another home has the session.
-            Err(ReasonCode::SERVER_UNAVAILABLE) if opened.via.is_none() => {
-                let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
-                return Ok(Destination::Elsewhere(pipe.ok_or(ReasonCode::SERVER_UNAVAILABLE)?));
-            }
-            claimed => claimed?,
-        };
-    let (fetched, claimed, claim) = obtain(worker, shared, &client, &terms, claimed, claim).await?;
-    former_wills(worker, shared, &client, claimed.epoch).await;
-    let keep_alive_s = granted_keep_alive(&connect, opened);
-    let connack = connack(&connect, &terms, shared, opened, assigned, keep_alive_s)
+    // Keep the home from moving while the directory may hold a will without a connection.
+    let _pending = will.as_ref().map(|_| shared.wills.hold(client_id.clone()));
+    let claimed = claim_session(worker, shared, client, connect, &terms, will.as_ref()).await?;
+    if claimed.session_present
+        && claimed.previous.is_some_and(|it| it.node != shared.ports.identity.node)
+    {
+        abandon(shared, client_id, claimed.epoch).await;
+        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
+    }
+    let epoch = claimed.epoch;
+    let obtaining = async {
+        let obtained = obtain(worker, shared, client, claimed, claim).await?;
+        former_wills(worker, shared, client, obtained.1.epoch).await;
+        Ok::<_, Refusal>(obtained)
+    };
+    let (fetched, claimed, claim) = tokio::select! {
+    biased;
+    () = shared.stopped() => {
+    withdraw(shared, client_id, epoch, terms.expiry).await;
+    return Err(ReasonCode::SERVER_MOVED.into());
+    }
+    obtained = obtaining => obtained?,
+    };
+    let keep_alive_s = granted_keep_alive(connect, opened);
+    let connack = connack(connect, &terms, shared, opened, assigned.clone(), keep_alive_s)
         .with_session(claimed.session_present);
     let attach = AttachParts {
-        client,
+        client: client.clone(),
         terms,
         will,
         epoch: claimed.epoch,
         fetched,
         subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },
         connack,
-        encoder: Encoder::of(&connect),
+        encoder: Encoder::of(connect),
         is_bridge: connect.is_bridge,
         clean_start: connect.clean_start,
         keep_alive_s,
         silence_max: silence_max(
             keep_alive_s,
-            rules.keep_alive_factor,
+            shared.config.rules.keep_alive_factor,
             opened.listener.config.idle_timeout,
         ),
     };
-    Ok(Destination::Here(Box::new(Admitted { attach, _claim: claim })))
+    Ok(Destination::Here(Box::new(Admitted { worker: worker.clone(), attach, _claim: claim })))
 }
 
 /// Ensures that the wills of a client's earlier connections are published before its new messages.

@@ -1,10 +1,10 @@
-//! Fetches the session that a CONNECT resumes, from this worker, another worker or another node.
+//! Fetches the session that a CONNECT resumes, from this worker or another.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{ConnectTerms, MessageId, SessionExport};
+use spanmq_session::{MessageId, SessionExport};
 use spanmq_state::Epoch;
 use tokio::sync::oneshot;
 
@@ -12,7 +12,6 @@ use crate::ports::Client;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::directory::Claimed;
-use crate::worker::handover::claimant::take_from_node;
 use crate::worker::mail::{Mail, SlotKey};
 use crate::worker::shared::Shared;
 use crate::worker::{WorkerCell, ask};
@@ -73,32 +72,23 @@ fn is_new(shared: &Shared, client_id: &str, claimed: &Claimed) -> bool {
     !claimed.session_present && shared.clients.place(client_id).is_none()
 }
 
-/// Fetches the session from another worker or node. A session on this worker stays in place until
+/// Fetches the session from another worker. A session on this worker stays in place until
 /// the new connection is attached.
-///
-/// # Errors
-/// The reason code for CONNACK.
 async fn fetch(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
     client: &Arc<Client>,
-    terms: &ConnectTerms,
     claimed: &Claimed,
-) -> Result<Fetched, ReasonCode> {
+) -> Fetched {
     let (client_id, keep) = (&client.client_id, claimed.session_present);
-    let elsewhere = claimed.previous.filter(|of| of.node != shared.ports.identity.node);
-    if let Some(previous) = elsewhere.filter(|_| keep) {
-        take_from_node(worker, shared, client, terms, claimed, previous).await?;
-        return Ok(Fetched::Here);
-    }
-    let Some(place) = shared.clients.place(client_id) else { return Ok(Fetched::Nothing) };
+    let Some(place) = shared.clients.place(client_id) else { return Fetched::Nothing };
     let here = worker.borrow().id;
     if place.worker == here {
-        return Ok(Fetched::Here);
+        return Fetched::Here;
     }
     if keep {
         let arrival = move_here(worker, shared, client, claimed.epoch, place.worker).await;
-        return Ok(arrival.map_or(Fetched::Nothing, Fetched::Moved));
+        return arrival.map_or(Fetched::Nothing, Fetched::Moved);
     }
     let (reply, session) = oneshot::channel();
     let mailbox = &shared.workers[usize::from(place.worker)];
@@ -106,7 +96,7 @@ async fn fetch(
     // Wait until the old worker has ended the session, and drop its reply, because the session is
     // not resumed.
     let _ = session.await;
-    Ok(Fetched::Nothing)
+    Fetched::Nothing
 }
 
 /// Moves a session from another worker of this node; the steps are those of `worker::takeover`.
@@ -124,7 +114,7 @@ async fn move_here(
     // already got on its old worker could also be buffered here, and be delivered twice.
     let here = worker.borrow().id;
     Barrier::raise(&shared.workers, here).await.ok()?;
-    let (buffer, _) = worker.borrow_mut().expect_session(client, subscriptions);
+    let buffer = worker.borrow_mut().expect_session(client, subscriptions);
     // Add this worker's new routes to the node's view. Do not wait for the cluster, because the
     // routes of the node as a whole stay the same.
     worker.borrow_mut().send_routes();
@@ -151,24 +141,21 @@ pub(crate) async fn obtain(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
     client: &Arc<Client>,
-    terms: &ConnectTerms,
     claimed: Claimed,
     claim: Claim,
 ) -> Result<(Fetched, Claimed, Claim), ReasonCode> {
     Ok(if is_new(shared, &client.client_id, &claimed) {
         (Fetched::Nothing, claimed, claim)
     } else {
-        // Use a separate task, so that a hand-over completes even if this connection is closed.
+        // Use a separate task, so that a move completes even if this connection is closed.
         let fetching = tokio::task::spawn_local({
             let (worker, shared) = (worker.clone(), shared.clone());
-            let (client, terms) = (client.clone(), terms.clone());
+            let client = client.clone();
             async move {
-                let fetched = fetch(&worker, &shared, &client, &terms, &claimed).await;
+                let fetched = fetch(&worker, &shared, &client, &claimed).await;
                 (fetched, claimed, claim)
             }
         });
-        let (fetched, claimed, claim) =
-            fetching.await.map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
-        (fetched?, claimed, claim)
+        fetching.await.map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?
     })
 }

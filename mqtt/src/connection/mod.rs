@@ -5,6 +5,7 @@ pub(crate) mod accept;
 pub(crate) mod connect;
 mod fetch;
 mod login;
+mod placement;
 mod refusal;
 pub(crate) mod relay;
 mod storm;
@@ -43,7 +44,13 @@ const LINGER: Duration = Duration::from_secs(2);
 /// A client whose CONNECT was accepted.
 enum Served {
     /// The connection is attached to its session on this worker.
-    Here { io: Io<Sealed>, plain: Option<PlainSocket>, key: SlotKey, number: u64 },
+    Here {
+        worker: WorkerCell,
+        io: Io<Sealed>,
+        plain: Option<PlainSocket>,
+        key: SlotKey,
+        number: u64,
+    },
     /// The session is on another node, to which the connection is relayed.
     Elsewhere(Box<Relay>),
 }
@@ -66,8 +73,7 @@ pub(crate) fn spawn_relayed(worker: WorkerCell, arriving: RelayedConnection) {
     let shared = worker.borrow().shared.clone();
     tokio::task::spawn_local(async move {
         let _open = shared.open.clone();
-
-        let Some((opened, connect, client)) = arriving.open(&worker, &shared) else { return };
+        let Some((opened, connect, client)) = arriving.open(&shared) else { return };
         let admitting = admit(worker.clone(), shared.clone(), opened, connect, Some(client));
         let served = Box::pin(admitting).await;
         serve(&worker, &shared, served).await;
@@ -89,7 +95,8 @@ pub(crate) fn spawn_tap(
 async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
     match served {
         None => {}
-        Some(Served::Here { io, plain, key, number }) => {
+        Some(Served::Here { worker, io, plain, key, number }) => {
+            let (worker, _open) = (&worker, worker.borrow().shared.open.clone());
             let reading = plain.map(|it| it.reading(packet_reader(worker, &io, key, number)));
             read_packets(worker, &io, reading, key, number).await;
             Box::pin(linger(&io)).await;
@@ -253,19 +260,16 @@ async fn admit(
             Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder, keep_alive_s))))
         }
         Ok(Destination::Here(admitted)) => {
-            let plain = opened.plain.clone();
-            let (io, key, number) = admitted.attach(&worker, &shared, opened);
-            Some(Served::Here { io, plain, key, number })
+            let (worker, plain) = (admitted.worker.clone(), opened.plain.clone());
+            let (io, key, number) = admitted.attach(opened);
+            Some(Served::Here { worker, io, plain, key, number })
         }
         Err(_) if opened.io.is_closed() => {
             shared.metrics.connects_left.inc();
             None
         }
-        // The home is moving. Close without a CONNACK: clients retry after a close, but some give
-        // up after a refusal.
-        Err(Refusal { code: ReasonCode::SERVER_UNAVAILABLE, .. })
-            if shared.is_stopping() && (shared.gateway_to.is_some() || shared.is_replicated()) =>
-        {
+        // Close without a CONNACK: clients retry after a close, but some give up after a refusal.
+        Err(Refusal { code: ReasonCode::SERVER_MOVED, .. }) => {
             opened.io.close();
             None
         }

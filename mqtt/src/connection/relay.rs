@@ -1,9 +1,8 @@
 //! Relays a client whose session is on another node. This node authenticates the client and
 //! forwards its bytes; the session does not move (decision 11).
 //!
-//! The other node first replies whether it accepts the connection. It declines if the session is
-//! moving or the node is about to stop. A session without copies then moves to this node
-//! (`handover`), while the client of a replicated session waits for the home's next primary.
+//! The other node first replies whether it accepts the connection. It declines if the home is moving,
+//! and the client then waits for the home's next primary.
 
 mod boundary;
 mod reporter;
@@ -12,20 +11,16 @@ use std::future::poll_fn;
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use ntex_bytes::BufMut as _;
 use ntex_io::{Io, IoStatusUpdate, Sealed};
-use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
 use tokio::io::ReadBuf;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use self::boundary::Boundary;
 use self::reporter::Reporter;
-use super::abandoned::abandoned;
 use crate::codec::{Connect, Disconnect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::relay_handshake::RelayHandshake;
@@ -33,63 +28,19 @@ use crate::net::socket;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
 use crate::worker::shared::Shared;
-use crate::worker::{Close, WorkerCell};
+use crate::worker::{Close, CloseReason, WorkerCell};
 
 /// The first byte that the other node sends if it accepts the relayed connection.
 const ACCEPTED: u8 = 1;
-/// How long the node that has the session may take to accept a relayed connection. After that, the
-/// session is handed over to this node instead.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client waits for the next primary of a replicated home.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
-/// Pause before trying again to relay a client to the primary of a replicated home.
-const OFFER_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum bytes forwarded to the client in one step.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Opens a relay pipe to the home that has the client's session. Returns `None` if no other home
-/// has it, or if that home declines the connection.
-///
-/// # Errors
-/// The reason code for CONNACK, mainly when the home is replicated and has no primary.
-pub(crate) async fn elsewhere(
+/// Opens a relay pipe to a home. Returns `None` if the home declines the connection.
+pub(super) async fn offer(
     shared: &Shared,
-    opened: &Opened,
-    client: &Arc<Client>,
-    connect: &Connect,
-) -> Result<Option<Box<dyn Pipe>>, ReasonCode> {
-    let peers = &shared.ports.peers;
-    let home = (!connect.clean_start).then(|| peers.node_of(&client.client_id)).flatten();
-    for home in home.into_iter().chain(shared.gateway_to) {
-        let handshake = RelayHandshake::new(client, connect, &opened.listener.config)
-            .encode()
-            .ok_or(ReasonCode::PACKET_TOO_LARGE)?;
-        let is_replicated = peers.is_replicated(home) || shared.gateway_to == Some(home);
-        let asking = async {
-            loop {
-                match offer(shared, home, handshake.clone()).await {
-                    None if is_replicated => tokio::time::sleep(OFFER_PAUSE).await,
-                    answer => return answer,
-                }
-            }
-        };
-        let limit = if is_replicated { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
-        let taken = tokio::select! {
-            biased;
-            () = abandoned(&opened.io) => return Err(ReasonCode::SERVER_UNAVAILABLE),
-            taken = timeout(limit, asking) => taken,
-        };
-        match taken {
-            Ok(Some(pipe)) => return Ok(Some(pipe)),
-            _ if is_replicated => return Err(ReasonCode::SERVER_UNAVAILABLE),
-            _ => {}
-        }
-        tracing::debug!(client_id = %client.client_id, home, "the session's node declined the relay");
-    }
-    Ok(None)
-}
-
-async fn offer(shared: &Shared, home: NodeId, handshake: Bytes) -> Option<Box<dyn Pipe>> {
+    home: NodeId,
+    handshake: Bytes,
+) -> Option<Box<dyn Pipe>> {
     let mut pipe = shared.ports.peers.relay(home, handshake).await?;
     let mut answer = [0];
     let mut into = ReadBuf::new(&mut answer);
@@ -130,6 +81,9 @@ impl Relay {
             worker.borrow_mut().relayed.close(1, close);
         }
         let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
+        if close.is_some_and(|it| it.reason == CloseReason::Moved) {
+            self.pipe.redirect();
+        }
         if let Some(Close { code: Some(code), text, .. }) = close {
             let reference = shared.drain.reference_for(code);
             let reason = Some(text).filter(|text| !text.is_empty());
@@ -232,19 +186,11 @@ pub(crate) struct RelayedConnection {
 }
 
 impl RelayedConnection {
-    /// Accepts the relayed connection if the session is still on this worker; the client is then
-    /// served like a local one. Otherwise the pipe is dropped, which the relaying node sees as a
-    /// refusal.
-    pub(crate) fn open(
-        self,
-        worker: &WorkerCell,
-        shared: &Shared,
-    ) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
+    /// Accepts the relayed connection unless the home is stopping; the client is then served like a
+    /// local one. Otherwise the pipe is dropped, which the relaying node sees as a refusal.
+    pub(crate) fn open(self, shared: &Shared) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
         let Self { via, handshake, mut pipe } = self;
-        let is_here =
-            accepts_any_client(shared) || worker.borrow().keeps(&handshake.client.client_id);
-        if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[ACCEPTED]).ok()? == 0
-        {
+        if shared.is_stopping() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
             return None;
         }
         let listener = shared.remote_listeners.find(&handshake, &shared.limits);
@@ -263,11 +209,4 @@ impl RelayedConnection {
         };
         Some((opened, Box::new(handshake.connect), Arc::new(handshake.client)))
     }
-}
-
-/// Whether this home accepts relayed clients that it has no session for. A replicated home does,
-/// because such clients arrive in two cases: the node that the home originally belongs to serves no
-/// home and relays all its clients here, or the previous primary did not finish a client's CONNECT.
-fn accepts_any_client(shared: &Shared) -> bool {
-    shared.ports.peers.is_replicated(shared.ports.identity.node)
 }

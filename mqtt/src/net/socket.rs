@@ -212,6 +212,11 @@ impl SocketState {
         Ok(count)
     }
 
+    /// Whether the node that relays the client has asked it to connect elsewhere.
+    pub(crate) fn is_redirected(&self) -> bool {
+        matches!(&*self.stream.borrow(), Stream::Relayed(Some(pipe)) if pipe.is_redirected())
+    }
+
     /// Reads the TCP counters (one system call). Without them, written bytes count as acknowledged.
     pub(crate) fn traffic(&self) -> Traffic {
         let written = self.written.get();
@@ -402,7 +407,7 @@ async fn linger(shared: &SocketState, lingering: &Lingering, metrics: &Metrics) 
     let shut = match &mut *shared.stream.borrow_mut() {
         _ if shared.gone.get() => return,
         Stream::Tcp(stream) => socket2::SockRef::from(&*stream).shutdown(Shutdown::Write).is_ok(),
-        Stream::Relayed(pipe) => return drop(pipe.take()),
+        Stream::Relayed(pipe) => return drop(pipe.take_if(|it| !it.is_redirected())),
     };
     if lingering.0.fetch_add(1, Ordering::Relaxed) < LINGERING_MAX {
         if shut {

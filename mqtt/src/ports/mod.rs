@@ -6,7 +6,6 @@
 mod access;
 mod directory;
 mod done;
-mod handover;
 mod retained;
 
 use std::future::Future;
@@ -33,7 +32,6 @@ pub use self::access::{
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
-pub use self::handover::HandoverPeers;
 pub use self::retained::{Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
@@ -79,10 +77,6 @@ pub trait Propose: Directory + Send + Sync + 'static {
     /// Waits until every member with a lease has applied the routes that this node currently has
     /// (docs/guarantees.md, subscribe visibility).
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>>;
-
-    /// Waits until every member with a lease has caught up with this node's applied state, except
-    /// `node`, which may be dead.
-    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>>;
 
     /// Whether this node is certainly the only member, and has applied all committed entries.
     fn is_alone(&self) -> bool;
@@ -228,6 +222,14 @@ pub trait Pipe: Send {
     /// connection, which that node cannot observe itself.
     fn report_progress(&self) {}
 
+    /// Ends the connection, and tells the other end that the client was asked to connect elsewhere.
+    fn redirect(&self) {}
+
+    /// Whether the other end has called `redirect`.
+    fn is_redirected(&self) -> bool {
+        false
+    }
+
     /// Returns the total bytes that have arrived on the pipe, read or not, and how often the other
     /// end has called `report_progress`.
     fn arrivals(&self) -> (u64, u64) {
@@ -235,22 +237,31 @@ pub trait Pipe: Send {
     }
 }
 
-/// The connections to the other nodes of the cluster.
+/// Where a connecting client is served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// By the broker instance that asks.
+    Here,
+    /// By this home, which another instance on this node serves.
+    Local(NodeId),
+    /// By this home, to whose primary the connection is relayed.
+    Remote(NodeId),
+    /// The client's home is moving or starting, so ask again soon.
+    Wait,
+    /// The client's home is unavailable, and waiting would not help.
+    Refuse,
+}
+
+/// The connections to the other homes of the cluster.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a batch of messages to one node. `done` is called once the messages are held by that
-    /// node's sessions or by a spool.
-    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
+    /// Sends a batch of messages from `worker` to one home. `done` is called once the messages are
+    /// held by that home's sessions or by a spool.
+    fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
 
-    /// Returns the home of the client's session if it is not this node's home, and the client's
-    /// connection can be relayed to it.
-    fn node_of(&self, _client_id: &str) -> Option<NodeId> {
-        None
-    }
-
-    /// Whether a home is replicated to mirrors. If so, its sessions are never handed over to
-    /// another home, and their clients must wait until its primary is available.
-    fn is_replicated(&self, _home: NodeId) -> bool {
-        false
+    /// Chooses the home for a connecting client: that of its session, if it has one and `resumes`
+    /// it, and otherwise one for a new session.
+    fn place(&self, _client_id: &str, _resumes: bool, _is_persistent: bool) -> Placement {
+        Placement::Here
     }
 
     /// Opens a pipe that relays a client to a node. That node passes the greeting bytes to
@@ -433,15 +444,25 @@ pub(crate) fn members_of<'a>(
     targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
 }
 
-/// The identity of this node in the replicated state.
+/// The home ID of a broker instance that has no sessions and only accepts connections. No home has
+/// this ID, so every route leads elsewhere.
+pub const NO_HOME: NodeId = 0;
+
+/// The identity of a broker instance in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Node ID.
+    /// The ID of the instance's home, or [`NO_HOME`].
     pub node: NodeId,
     /// Node name, for `$SYS` and REST.
     pub name: Arc<str>,
     /// Identifies this run of the node; increases with each start.
     pub incarnation: Incarnation,
+}
+
+impl Identity {
+    pub(crate) fn has_home(&self) -> bool {
+        self.node != NO_HOME
+    }
 }
 
 /// All interfaces that the broker depends on.
@@ -455,8 +476,6 @@ pub struct Ports {
     pub routes: Arc<dyn Routes>,
     /// Sends messages and relays clients to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Requests to other nodes for the hand-over of sessions without copies.
-    pub handover: Arc<dyn HandoverPeers>,
     /// Sends messages over links.
     pub link_out: Arc<dyn LinkOut>,
     /// Handles control publishes received over links.

@@ -111,7 +111,6 @@ impl Announcer {
         let (failed, mut failures) = mpsc::channel(1);
         let (forgotten, mut rejections) = mpsc::unbounded_channel();
         let notifier = OutcomeNotifier {
-            proposed: self.routes.proposed.clone(),
             propose: self.propose.clone(),
             visibility: self.visibility,
             workers: self.workers.clone(),

@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 
 use super::interest::{InterestHub, Subscribed};
 use super::view::{Members, View, ViewOp, ViewReader, ViewWriter, Workers, view};
-use super::visibility::Proposed;
 use crate::mailbox::Mailbox;
 
 /// The kinds of sessions that subscribe to a filter on one worker.
@@ -108,8 +107,6 @@ pub(crate) struct NodeRoutes {
     pub(super) applied: Mailbox<Applied>,
     /// Notified when the cluster may have dropped this node's routes.
     pub(super) forgotten: Notify,
-    /// Tracks which route batches Raft has applied.
-    pub(crate) proposed: Arc<Proposed>,
 }
 
 /// Whether this node announces to the cluster the non-shared filters whose only subscribers are
@@ -156,7 +153,6 @@ impl NodeRoutes {
             interest,
             applied: Mailbox::new(),
             forgotten: Notify::new(),
-            proposed: Arc::default(),
         }
     }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use parking_lot::Mutex;
 use spanmq_state::Reply;
 use spanmq_state::command::RouteReply;
 use tokio::sync::{mpsc, oneshot};
@@ -77,58 +76,7 @@ impl Failure {
     }
 }
 
-/// Tracks the route batches that Raft has applied on this node, even if not yet on the others.
-#[derive(Default)]
-pub(crate) struct Proposed(Mutex<Marks>);
-
-#[derive(Default)]
-struct Marks {
-    /// For each worker, the number of its latest batch of route changes whose Raft proposal has
-    /// completed.
-    applied: Vec<u64>,
-    waiting: Vec<(Batch, oneshot::Sender<()>)>,
-}
-
-impl Marks {
-    fn is_applied(&self, (worker, batch): Batch) -> bool {
-        self.applied.get(usize::from(worker)).is_some_and(|applied| *applied >= batch)
-    }
-}
-
-impl Proposed {
-    /// Returns a receiver that completes when Raft has applied the batch, or errors if that fails.
-    pub(crate) fn applied(&self, worker: u16, batch: u64) -> oneshot::Receiver<()> {
-        let (done_tx, done_rx) = oneshot::channel();
-        let mut marks = self.0.lock();
-        if marks.is_applied((worker, batch)) {
-            let _ = done_tx.send(());
-        } else {
-            marks.waiting.push(((worker, batch), done_tx));
-        }
-        done_rx
-    }
-
-    fn ended(&self, Ended { outcome, waiting, .. }: &Ended) {
-        let mut marks = self.0.lock();
-        for (worker, batch) in waiting {
-            let worker = usize::from(*worker);
-            if marks.applied.len() <= worker {
-                marks.applied.resize(worker + 1, 0);
-            }
-            marks.applied[worker] = marks.applied[worker].max(*batch);
-        }
-        let mut all = std::mem::take(&mut marks.waiting);
-        for (_, done_tx) in all.extract_if(.., |(batch, _)| marks.is_applied(*batch)) {
-            if *outcome == RouteOutcome::Visible {
-                let _ = done_tx.send(());
-            }
-        }
-        marks.waiting = all;
-    }
-}
-
 pub(crate) struct OutcomeNotifier {
-    pub(crate) proposed: Arc<Proposed>,
     pub(crate) propose: Arc<dyn Propose>,
     pub(crate) visibility: Visibility,
     pub(crate) workers: Vec<Recipient<(u64, RouteOutcome)>>,
@@ -158,7 +106,6 @@ impl OutcomeNotifier {
                 }
                 Some(mut ended) = under_way.next() => {
                     not_applied.propagate(&mut ended);
-                    self.proposed.ended(&ended);
                     applied.push(ended);
                 }
                 Some(mut answered) = checks.next() => {

@@ -7,9 +7,9 @@ use super::record::RecordError;
 /// Why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// `durability` asks for files, but no folder is given.
-    #[error("durability other than `memory` needs a folder for the session store")]
-    NoFolder,
+    /// The journal's files were not passed to the broker.
+    #[error("the files of the session journal are in use")]
+    NoFiles,
     /// The journal's segment files cannot be opened or read.
     #[error("the session journal cannot be opened")]
     Segment(#[from] SegmentError),

@@ -66,6 +66,11 @@ impl HomeJournal {
         Ok(log)
     }
 
+    /// Opens a journal that has no mirrors.
+    pub(crate) fn open(dir: &Path) -> Result<Arc<Self>, StoreError> {
+        Ok(Arc::new(Self { files: Mutex::new(Some(Self::open_files(dir)?)), ..Self::default() }))
+    }
+
     /// Creates a read-only journal over a copy that a mirror is still writing.
     #[must_use]
     pub fn of(reader: SegmentReader) -> Self {
@@ -107,8 +112,8 @@ impl HomeJournal {
     }
 
     /// Takes ownership of the journal files, and reads all remaining records.
-    pub(super) fn read_all(&self, dir: &Path) -> Result<(SegmentLog, Recovery), StoreError> {
-        let log = self.take_files().map_or_else(|| Self::open_files(dir), Ok)?;
+    pub(super) fn read_all(&self) -> Result<(SegmentLog, Recovery), StoreError> {
+        let log = self.take_files().ok_or(StoreError::NoFiles)?;
         let mut shared = self.recovery.lock();
         let mut recovery = std::mem::take(&mut *shared);
         shared.is_finished = true;
@@ -116,7 +121,7 @@ impl HomeJournal {
         Ok((log, recovery))
     }
 
-    /// Returns a reader of the journal's records; `None` with `durability = memory`.
+    /// Returns a reader of the journal's records, once it has files.
     pub fn reader(&self) -> Option<SegmentReader> {
         self.reader.get().cloned()
     }
@@ -144,7 +149,9 @@ impl HomeJournal {
         self.files.lock().take()
     }
 
-    pub(crate) fn is_replicated(&self) -> bool {
+    /// Whether a primary confirms this journal's records, which it does even with one copy. Only a
+    /// broker that runs without a node has none.
+    pub(super) fn has_primary(&self) -> bool {
         self.mirrors.get().is_some()
     }
 
@@ -165,7 +172,7 @@ impl HomeJournal {
             return worker(stored);
         }
         let mut acks = self.acks.lock();
-        if self.is_replicated() && acks.confirmed < end {
+        if self.has_primary() && acks.confirmed < end {
             acks.waiting.push_back((end, worker.clone(), stored));
         } else {
             worker(stored);

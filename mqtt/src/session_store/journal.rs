@@ -159,7 +159,7 @@ impl Journal {
                 }
                 IndexUpdate::Received => self.home.index.received.lock().rewritten(sequence),
                 IndexUpdate::Ops { client_id, ops } => {
-                    if !is_rewrite && self.home.is_replicated() {
+                    if !is_rewrite {
                         self.home.index.received.lock().note(sequence, client_id, &ops);
                     }
                     if self.index.ops(client_id, &ops, sequence) {
@@ -205,7 +205,7 @@ impl Journal {
     /// Stops writing and hands the journal's files back to the home, so that this node can continue
     /// them as a mirror. Returns the index, so that the caller decides where its slow drop happens.
     pub(super) fn finish(mut self) -> Index {
-        if !self.home.is_replicated() {
+        if !self.home.has_primary() {
             self.close();
         }
         *self.home.files.lock() = Some(self.log);
@@ -280,7 +280,7 @@ impl Journal {
     /// the next primary may truncate any unconfirmed record.
     fn needed_from(&mut self, allowed: u64) -> Option<u64> {
         let keep = self.index.oldest().unwrap_or_else(|| self.log.next());
-        if !self.home.is_replicated() {
+        if !self.home.has_primary() {
             return Some(keep);
         }
         if self.purging.is_none() && self.log.frees_file(keep) {

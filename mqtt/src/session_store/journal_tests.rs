@@ -50,7 +50,10 @@ pub(super) fn open(dir: &Path) -> (Journal, Vec<Session>) {
 }
 
 pub(super) fn open_as(dir: &Path, home: Arc<HomeJournal>, sessions: &mut Vec<Session>) -> Journal {
-    let (log, mut found) = home.read_all(dir).unwrap();
+    if home.files.lock().is_none() {
+        home.give_files(HomeJournal::open_files(dir).unwrap());
+    }
+    let (log, mut found) = home.read_all().unwrap();
     apply(Rebuild::new(&log.reader(), &limits(), &EmptyDirectory).finish(&mut found), sessions);
     Journal::new(log, found.index, false, home)
 }

@@ -65,13 +65,3 @@ impl KnownSession {
         meta.into_iter().chain(subscriptions.map(subscribed)).chain(queue_ops).collect()
     }
 }
-
-/// Prefix of the pseudo client IDs under which messages are queued for sessions that have moved to
-/// another node. No real client ID contains NUL [MQTT-1.5.4-2].
-pub(crate) const LATE_MESSAGES_MARK: char = '\0';
-
-/// Whether the ID names a queue of late messages for a session that has moved to another node,
-/// rather than a real session.
-pub(crate) fn is_late_messages_id(client_id: &str) -> bool {
-    client_id.starts_with(LATE_MESSAGES_MARK)
-}

@@ -11,6 +11,7 @@ mod index;
 mod journal;
 mod known;
 mod links;
+mod old_queues;
 mod rebuild;
 mod received;
 mod record;
@@ -19,7 +20,6 @@ mod recovery;
 mod reduce;
 mod round;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -38,8 +38,8 @@ use crate::ports::Directory;
 
 pub use error::StoreError;
 pub use home::{HomeJournal, Mirrors};
-pub(crate) use known::{LATE_MESSAGES_MARK, is_late_messages_id};
 pub use links::{BufferId, LinkBatch};
+pub use old_queues::OldQueues;
 pub(crate) use rebuild::{Update, Updates};
 pub(crate) use records::{Records, Stored, Unwritten};
 
@@ -109,9 +109,7 @@ impl StoreHandle {
 
     /// Writes records without sending an acknowledgement to any worker.
     pub(crate) fn note(&self, records: Records) {
-        if !records.is_empty() {
-            self.write(StoreBatch { worker: NO_WORKER, batch: 0, records });
-        }
+        self.write(StoreBatch { worker: NO_WORKER, batch: 0, records });
     }
 
     /// Whether the last journal write failed.
@@ -124,15 +122,9 @@ impl StoreHandle {
         self.0.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether acknowledgements wait for mirrors on other nodes.
-    pub(crate) fn is_replicated(&self) -> bool {
-        self.0.home.is_replicated()
-    }
-
     /// Whether the journal records that the session of `client_id` received this QoS 2 message.
-    /// Always false if the journal is not replicated.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
-        self.is_replicated() && self.0.home.index.received.lock().contains(message, client_id)
+        self.0.home.index.received.lock().contains(message, client_id)
     }
 
     /// Writes all pending requests and releases the files. Later requests get no reply.
@@ -176,34 +168,25 @@ impl StoreHandle {
 #[derive(Default)]
 pub(crate) struct Opened {
     pub(crate) sessions: Updates,
-    /// The writer thread; `None` with `durability = memory`.
+    /// The writer thread; `None` without a journal.
     pub(crate) thread: Option<StoreThread>,
-    /// The journal of an earlier run that this run does not continue. It is removed once the
-    /// workers have the sessions recovered from it.
-    pub(crate) over: Option<ObsoleteJournal>,
+    /// Whether the workers write their changes to the journal.
+    pub(crate) is_written: bool,
     /// Journal operations that were read in advance for a failover and are no longer needed.
     /// Freeing them is slow, so they are dropped only once clients are served.
     pub(crate) spent: Option<Box<dyn Send>>,
 }
 
-/// The journal of an earlier run that this run does not continue. It must be removed, so that a
-/// later run cannot recover stale state from it.
-pub(crate) struct ObsoleteJournal(PathBuf);
-
-impl ObsoleteJournal {
-    /// Removes the files. The folder is renamed first, so that a partly deleted journal is never
-    /// read.
-    pub(crate) fn remove(self) {
-        let aside = aside(&self.0);
-        let renamed = std::fs::rename(&self.0, &aside);
-        if let Err(error) = renamed.and_then(|()| std::fs::remove_dir_all(&aside)) {
-            tracing::warn!(%error, dir = %self.0.display(), "the old session journal could not be removed");
-        }
+impl Opened {
+    /// The sessions of a broker without a journal: those in the directory, with empty queues.
+    pub(crate) fn from_directory(limits: &Arc<Limits>, directory: &dyn Directory) -> Self {
+        let recover = |client_id| {
+            let session = directory.session_here(&client_id)?.recover(limits)?;
+            Some((client_id, Update::Whole(Box::new(session))))
+        };
+        let sessions = directory.sessions_here().into_iter().filter_map(recover).collect();
+        Self { sessions, ..Self::default() }
     }
-}
-
-fn aside(dir: &Path) -> PathBuf {
-    dir.with_extension("over")
 }
 
 /// Owns the store thread. Dropping it writes all pending requests and stops the thread.
@@ -223,27 +206,39 @@ impl Drop for StoreThread {
     }
 }
 
-/// Recovers the sessions of an earlier run. With a `handle`, also starts the thread that writes its
-/// requests to the journal.
+/// Recovers the sessions in the journal, and starts the thread that writes the requests of `handle`.
+/// With `durability = memory` and without mirrors, the journal is emptied, so that a later run
+/// cannot recover stale state from it.
 ///
 /// # Errors
-/// [`StoreError`] if no folder is configured or the files are corrupt.
+/// [`StoreError`] if the files are corrupt, or too large for `durability = memory`.
 pub(crate) fn open(
     config: &StoreConfig,
+    has_mirrors: bool,
     limits: &Arc<Limits>,
     directory: &dyn Directory,
     workers: &[Recipient<Stored>],
-    handle: Option<&StoreHandle>,
+    handle: &StoreHandle,
 ) -> Result<Opened, StoreError> {
-    if let Some(dir) = &config.dir {
-        // Remove leftovers of a run that crashed while deleting its journal; usually there are
-        // none.
-        let _ = std::fs::remove_dir_all(aside(dir));
+    let (home, in_memory) = (handle.0.home.clone(), config.durability == Durability::Memory);
+    let (mut log, mut found) = home.read_all()?;
+    found.index.settle_remembered();
+    let bytes = found.index.bodies.bytes();
+    if let Some(max) = config.taken_out_max.filter(|max| in_memory && bytes > *max) {
+        return Err(StoreError::TooLargeForMemory { bytes, max });
     }
-    let Some(handle) = handle else { return recover_into_memory(config, limits, directory) };
-    let home = handle.0.home.clone();
-    let (log, mut found) = home.read_all(config.dir.as_ref().ok_or(StoreError::NoFolder)?)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    let is_written = has_mirrors || !in_memory;
+    if !is_written && log.first() < log.next() {
+        tracing::info!(
+            sessions = sessions.len(),
+            bytes,
+            "durability is `memory`: the existing session journal is loaded into memory and emptied"
+        );
+        log.reset(log.next())?;
+        found.index = Default::default();
+        *home.index.links.lock() = Default::default();
+    }
     let journal = Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
     let thread = std::thread::Builder::new().name("store".into()).spawn({
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
@@ -254,36 +249,7 @@ pub(crate) fn open(
     });
     let thread = thread.map_err(StoreError::Thread)?;
     let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
-    Ok(Opened { sessions, thread: Some(thread), over: None, spent: Some(Box::new(found.sessions)) })
-}
-
-/// Recovers sessions for `durability = memory`, including any journal left by the previous run.
-fn recover_into_memory(
-    config: &StoreConfig,
-    limits: &Arc<Limits>,
-    directory: &dyn Directory,
-) -> Result<Opened, StoreError> {
-    let Some(dir) = config.dir.clone().filter(|dir| dir.exists()) else {
-        let recover = |client_id| {
-            let session = directory.session_here(&client_id)?.recover(limits)?;
-            Some((client_id, Update::Whole(Box::new(session))))
-        };
-        let sessions = directory.sessions_here().into_iter().filter_map(recover).collect();
-        return Ok(Opened { sessions, ..Opened::default() });
-    };
-    let (log, mut found) = HomeJournal::default().read_all(&dir)?;
-    found.index.settle_remembered();
-    let bytes = found.index.bodies.bytes();
-    if let Some(max) = config.taken_out_max.filter(|max| bytes > *max) {
-        return Err(StoreError::TooLargeForMemory { bytes, max });
-    }
-    tracing::warn!(
-        sessions = found.sessions.len(),
-        bytes,
-        "durability is `memory`: the existing session journal is loaded into memory and then deleted"
-    );
-    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
-    Ok(Opened { sessions, over: Some(ObsoleteJournal(dir)), ..Opened::default() })
+    Ok(Opened { sessions, thread: Some(thread), is_written, spent: Some(Box::new(found.sessions)) })
 }
 
 /// The main loop of the store thread.

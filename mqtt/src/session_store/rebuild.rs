@@ -8,7 +8,7 @@ use spanmq_segment::SegmentReader;
 use spanmq_session::{JournalOp, Limits, Message, MessageId, Session, in_flight_messages};
 
 use super::index::Index;
-use super::known::{Recovered, is_late_messages_id};
+use super::known::Recovered;
 use super::record::{self, Read};
 use super::recovery::{Changed, FoundSession, Recovery};
 use super::reduce::{reduce, took};
@@ -104,8 +104,7 @@ impl<'a> Rebuild<'a> {
         if let Some(known) = newer {
             ops = known.ops(ops);
         }
-        let is_settled =
-            self.load(index, &mut ops) && is_written && !is_late_messages_id(client_id);
+        let is_settled = self.load(index, &mut ops) && is_written;
         let find = |id| self.loaded.get(&id).cloned().flatten();
         match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
             // Do not expire the session here: the wall clock may have been changed between two

@@ -53,7 +53,7 @@ impl Worker {
         };
         let mut slot = Slot::new(session, client);
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
-        let (key, _) = self.adopt(slot);
+        let key = self.adopt(slot);
         self.shared.reconnects.lock().connected(self.now, &client_id);
         self.shared.clients.put(client_id, Place { worker: self.id, key });
         self.shared.metrics.clients.add(1);
@@ -89,9 +89,8 @@ impl Worker {
         self.announce_connected(key, clean_start);
     }
 
-    /// Inserts a session and adds its subscriptions to the table. Returns its slot, and the number
-    /// of the route batch after which all its subscriptions are visible.
-    pub(super) fn adopt(&mut self, slot: Slot) -> (SlotKey, u64) {
+    /// Inserts a session and adds its subscriptions to the table. Returns its slot.
+    pub(super) fn adopt(&mut self, slot: Slot) -> SlotKey {
         let online = slot.conn.is_some();
         let filters: Vec<_> = slot
             .session
@@ -100,11 +99,10 @@ impl Worker {
             .collect();
         let is_transient = slot.transient;
         let key = self.slots.insert(slot);
-        let (subscriber, mut batch) = (Subscriber { slot: key.index, is_transient }, 0);
+        let subscriber = Subscriber { slot: key.index, is_transient };
         for (filter, options) in &filters {
             let added =
                 self.table.add(subscriber, filter, *options, online, self.outbox.route_batch());
-            batch = batch.max(added.batch);
             if let Some(op) = added.op {
                 self.outbox.route(op);
             }
@@ -112,7 +110,7 @@ impl Worker {
         let count = i64::try_from(filters.len()).unwrap_or(0);
         self.shared.metrics.subscriptions.add(count);
         self.shared.metrics.sessions.add(1);
-        (key, batch)
+        key
     }
 
     fn session_for(
@@ -150,8 +148,7 @@ impl Worker {
         if let Some(JournalOp::Meta(meta)) = export.ops.first()
             && meta.epoch == epoch
         {
-            // The session was already imported from another node under this epoch, so only rebuild
-            // it.
+            // The session was already imported under this epoch, so only rebuild it.
             return rebuild(&export, limits);
         }
         Session::import(export, epoch, limits)
@@ -187,7 +184,7 @@ impl Worker {
 
 /// Rebuilds a session from its exported state (subscriptions and messages), without changing its
 /// epoch.
-pub(super) fn rebuild(export: &SessionExport, limits: Arc<Limits>) -> Option<Session> {
+fn rebuild(export: &SessionExport, limits: Arc<Limits>) -> Option<Session> {
     let messages = export.by_id();
     let find = |id| messages.get(&id).cloned();
     Session::replay(export.client_id.clone(), limits, export.ops.clone(), find)

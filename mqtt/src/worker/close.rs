@@ -2,8 +2,8 @@
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, SessionExpiry, WillVerdict};
-use spanmq_state::Command;
-use spanmq_state::command::{SessionCommand, WillAction};
+use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
+use spanmq_state::{Command, Epoch};
 
 use super::Worker;
 use super::clients::Place;
@@ -74,13 +74,16 @@ impl Worker {
             self.shared.ports.link_in.closed(conn.number);
         }
         let connected_at_ms = conn.connected_at_ms;
+        let is_moved = close.reason == CloseReason::Moved || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]
         leak_descriptor();
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
         slot.session.disconnect(expiry_clock_ms(), &mut self.scratch.ops);
-        let verdict = slot.will.as_ref().map_or(WillVerdict::Discard, |will| {
+        let is_expected_back = is_moved && expiry.is_persistent();
+        let verdict = slot.will.as_mut().map_or(WillVerdict::Discard, |will| {
+            will.delay_s = will.delay_s.max(if is_expected_back { DEFERRED_WILL_S } else { 0 });
             will.on_close(now, close.cause, expiry, &self.shared.limits)
         });
         self.journal(key);
@@ -93,7 +96,10 @@ impl Worker {
         if !moves && expiry.is_persistent() {
             self.redeliver_shared(key);
         }
-        let will = self.settle_will(key, verdict);
+        let will = match self.settle_will(key, verdict) {
+            WillAction::Publish if is_expected_back => WillAction::Defer,
+            action => action,
+        };
         if !moves {
             self.detach(key, expiry, will);
         }
@@ -143,7 +149,10 @@ impl Worker {
             CloseReason::Kicked => metrics.closed_kicked.inc(),
             CloseReason::Banned => metrics.closed_banned.inc(),
             CloseReason::V3Refusal => metrics.closed_untold.inc(),
-            CloseReason::Disconnect | CloseReason::Gone | CloseReason::Shutdown => {}
+            CloseReason::Disconnect
+            | CloseReason::Gone
+            | CloseReason::Shutdown
+            | CloseReason::Moved => {}
         }
     }
 
@@ -217,18 +226,40 @@ impl Worker {
 
     /// Removes a session with its subscriptions from this worker.
     pub(super) fn remove(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
-        let slot = self.slots.remove(key)?;
+        let slot = self.take_slot(key)?;
         for (filter, _) in slot.session.subscriptions() {
             if let Some(op) = self.table.remove(slot.subscriber(key), filter) {
                 self.outbox.route(op);
             }
         }
+        Some(slot)
+    }
+
+    /// Like [`Self::remove`], but leaves the subscription table as it is.
+    pub(super) fn take_slot(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
+        let slot = self.slots.remove(key)?;
         let count = i64::try_from(slot.session.subscription_count()).unwrap_or(0);
         self.shared.metrics.subscriptions.add(-count);
         self.shared.metrics.sessions.add(-1);
         let place = Place { worker: self.id, key };
         self.shared.clients.remove(&slot.client.client_id, place);
         Some(slot)
+    }
+
+    /// Ends a session that is older than `epoch`, because another home has its client ID or the
+    /// directory has ended it.
+    pub(crate) fn forget_older(&mut self, key: SlotKey, epoch: Epoch) {
+        self.begin();
+        let has_lease = self.routes.has_lease();
+        let Some(slot) = self.slots.get_mut(key).filter(|it| it.session.meta().epoch < epoch)
+        else {
+            return;
+        };
+        // A node without a lease may lag arbitrarily, so the client's new node publishes the will
+        // instead, without waiting for this one. The directory keeps the will until then.
+        slot.will.take_if(|_| !has_lease);
+        let client_id = slot.client.client_id.clone();
+        self.give_up(&client_id, false);
     }
 
     /// Ends connection and session after a panic: their state cannot be trusted.

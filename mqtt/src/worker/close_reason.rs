@@ -25,6 +25,8 @@ pub(crate) enum CloseReason {
     /// A message or subscription was refused, which the client's MQTT version cannot report.
     V3Refusal,
     Shutdown,
+    /// A drain or a planned move, after which the client is expected to reconnect.
+    Moved,
 }
 
 /// Why the broker closes a connection, and the DISCONNECT that the client receives.
@@ -118,7 +120,12 @@ impl Close {
     pub(crate) fn elsewhere() -> Self {
         let text = "maintenance";
         let code = ReasonCode::USE_ANOTHER_SERVER;
-        Self::new(Some(code), text, CloseReason::Shutdown, CloseCause::Broken)
+        Self::new(Some(code), text, CloseReason::Moved, CloseCause::Broken)
+    }
+
+    /// Closes a connection because its home moves. The client may reconnect to the same address.
+    pub(crate) fn moved() -> Self {
+        Self { reason: CloseReason::Moved, text: "the session moves", ..Self::shutdown() }
     }
 
     pub(crate) fn shutdown() -> Self {

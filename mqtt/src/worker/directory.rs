@@ -7,7 +7,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{ConnectTerms, MessageId, SessionExpiry, Will};
 use spanmq_state::command::{
-    Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
+    Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill, WillAction,
 };
 use spanmq_state::{Command, Epoch, Opaque, Reply};
 
@@ -34,7 +34,7 @@ pub(crate) struct Claimed {
 ///
 /// # Errors
 /// The CONNACK code, if another principal owns the session, the will is too large for the Raft log,
-/// or there is no quorum.
+/// or there is no quorum. `SERVER_MOVED` if the session is in another home, or this home has moved.
 pub(crate) async fn claim_session(
     worker: &WorkerCell,
     shared: &Shared,
@@ -112,23 +112,17 @@ fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, ReasonCode> {
             Ok(Claimed { epoch, previous, session_present, subscriptions })
         }
         SessionReply::PrincipalDiffers => Err(ReasonCode::NOT_AUTHORIZED),
-        SessionReply::Done | SessionReply::Stale { .. } | SessionReply::Unknown => {
-            Err(ReasonCode::SERVER_UNAVAILABLE)
-        }
+        SessionReply::Stale { .. } => Err(ReasonCode::SERVER_MOVED),
+        SessionReply::Done | SessionReply::Unknown => Err(ReasonCode::SERVER_UNAVAILABLE),
     }
 }
 
-pub(crate) async fn propose_one(
-    shared: &Shared,
-    command: SessionCommand,
-) -> Result<Reply, ProposeError> {
+async fn propose_one(shared: &Shared, command: SessionCommand) -> Result<Reply, ProposeError> {
     let replies = shared.ports.propose.propose(vec![Command::Session(command)]).await;
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }
 
-pub(crate) fn session_reply(
-    reply: Result<Reply, ProposeError>,
-) -> Result<SessionReply, ReasonCode> {
+fn session_reply(reply: Result<Reply, ProposeError>) -> Result<SessionReply, ReasonCode> {
     match reply {
         Ok(Reply::Session(reply)) => Ok(reply),
         Ok(other) => {
@@ -161,11 +155,27 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
     }
 }
 
-/// Abandons a claim, so that the previous owner keeps the session.
+/// Abandons a claim for a session in another home, which keeps the session. The directory accepts
+/// such a claim only while a member runs a release that hands sessions over.
 pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch) {
     let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
     // Ignore failure: without a quorum, the claim remains until the next claim replaces it.
     let _ = propose_one(shared, command).await;
+}
+
+/// Ends a claim whose connection was never accepted, so that its will is not published.
+pub(crate) async fn withdraw(
+    shared: &Shared,
+    client_id: &Arc<str>,
+    epoch: Epoch,
+    expiry: SessionExpiry,
+) {
+    let (client_id, at_ms, expiry_s) = (client_id.clone(), expiry_clock_ms(), expiry.interval());
+    let will = WillAction::Discard;
+    // Ignore failure: the home's next primary then treats the client as lost.
+    let _ =
+        propose_one(shared, SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will })
+            .await;
 }
 
 /// Registers a live connection in the session directory, or closes it if its session is now on

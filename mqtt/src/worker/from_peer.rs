@@ -8,7 +8,6 @@ use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, CodecError, MessageReader};
 use spanmq_session::{Message, QoS};
-use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
@@ -17,12 +16,7 @@ use super::ticket::{Matched, Owner};
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
 impl Worker {
-    pub(super) fn on_peer_batch(
-        &mut self,
-        from: NodeId,
-        forwards: Vec<PeerMessage>,
-        done: Done<Outcomes>,
-    ) {
+    pub(super) fn on_peer_batch(&mut self, forwards: Vec<PeerMessage>, done: Done<Outcomes>) {
         #[cfg(feature = "mutants")]
         let forwards = reordered(forwards);
         let (messages, bytes) = PeerMessage::measure(&forwards);
@@ -30,7 +24,7 @@ impl Worker {
         let batch = self.tickets.open_batch(messages, done);
         let (mut reader, mut index) = (MessageReader::new(self.now), 0);
         for forward in &forwards {
-            let arrival = Arrival { from, forward, batch, index };
+            let arrival = Arrival { forward, batch, index };
             index += forward.messages();
             match reader.read(&forward.record) {
                 Ok(first) => self.take_from_peer(arrival, first),
@@ -52,7 +46,6 @@ impl Worker {
             && workers.is_power_of_two()
             && *plain
             && groups.is_empty()
-            && !self.shared.late_messages.any()
             && rest.all_topics(|topic| self.workers_for(topic) == workers)
         {
             let worker = workers.trailing_zeros() as u16;
@@ -81,7 +74,7 @@ impl Worker {
         rest: &BurstRest,
         worker: u16,
     ) {
-        let Arrival { forward, batch, index, .. } = arrival;
+        let Arrival { forward, batch, index } = arrival;
         let all = index..index + forward.messages();
         // Await the outcomes of QoS 1 and 2 only, so that the peer never resends QoS 0.
         let (awaited, others) = if first.qos.is_acknowledged() { (all, 0..0) } else { (0..0, all) };
@@ -142,7 +135,7 @@ impl Worker {
     }
 
     fn deliver_from_peer(&mut self, arrival: Arrival<'_>, message: &Arc<Message>, workers: u64) {
-        let Arrival { from, forward, batch, index } = arrival;
+        let Arrival { forward, batch, index } = arrival;
         // QoS 0 gets no ticket, as on the publisher's node. Otherwise one worker's full mailbox
         // would make the peer resend the message, duplicating it for the other workers.
         if message.qos == QoS::AtMostOnce && forward.groups.is_empty() {
@@ -154,9 +147,6 @@ impl Worker {
         let ticket = self.tickets.open(Owner::of_peer(batch, index));
         let is_taken = forward.plain && self.route_to_workers(message, workers, Some(ticket));
         let mut met = Matched::of(is_taken);
-        if forward.plain && self.shared.late_messages.any() {
-            met = met.max(Matched::of(self.take_late_message(from, message, ticket)));
-        }
         for (group, filter) in &forward.groups {
             // Choose among local members only: the publisher's node has already picked this node.
             let Ok(filter) = TopicFilter::new(filter.as_str()) else { continue };
@@ -176,11 +166,10 @@ impl Worker {
     }
 }
 
-/// A message from a peer, the node that sent it, and its position in the batch of messages whose
+/// A message from a peer, and its position in the batch of messages whose
 /// outcomes are reported back together.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
-    from: NodeId,
     forward: &'a PeerMessage,
     batch: u32,
     index: usize,

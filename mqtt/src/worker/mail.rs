@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use spanmq_session::codec::BurstRest;
 use spanmq_session::{FlowId, Message, SessionExport};
-use spanmq_state::NodeId;
 use spanmq_topic::SharedFilter;
 use tokio::sync::oneshot;
 
@@ -81,9 +80,8 @@ pub(crate) enum Mail {
         messages: Vec<Arc<Message>>,
         done: Done<Outcomes>,
     },
-    /// Messages from another node, for local sessions only.
+    /// Messages from another home, for this home's sessions only.
     FromPeer {
-        from: NodeId,
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
     },

@@ -1,4 +1,4 @@
-//! A worker: one thread with the sockets of its connections and their sessions.
+//! A worker: the connections and sessions that one home has on one thread.
 //!
 //! One tick of its loop parses all input that was read, routes it, and collects the output for
 //! sockets, other workers, peers, links, the store and Raft. At the end of the tick,
@@ -25,8 +25,6 @@ mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
 mod groups;
-pub(crate) mod handover;
-pub(crate) mod late_messages;
 mod lease_wait;
 mod link_control;
 pub(crate) mod mail;
@@ -46,6 +44,7 @@ mod retained;
 mod route_waits;
 mod series;
 pub(crate) mod shared;
+pub(crate) mod siblings;
 pub(crate) mod slot;
 mod store_gate;
 mod subscribe;
@@ -94,7 +93,10 @@ pub(crate) use queries::SubscriptionSearch;
 pub(crate) use slot::Step;
 pub(crate) use spanmq_queue::lane_of;
 
-/// The state of one worker thread.
+/// How many sessions of an ended worker are freed before the other tasks of its thread run.
+const FREED_AT_ONCE: usize = 256;
+
+/// The state of one worker.
 pub(crate) struct Worker {
     pub(crate) id: u16,
     pub(crate) shared: Arc<Shared>,
@@ -181,8 +183,8 @@ impl Worker {
             routes: shared.ports.routes.reader(),
             tickets: Tickets::new(shared.limits.overflow),
             outbox: Outbox::new(id, shared.workers.len()),
-            store: StoreGate::new(id, shared.store.clone(), flusher.clone()),
-            groups: Groups::new(shared.ports.identity.node, id, shared.balancers.clone()),
+            store: StoreGate::new(id, None, flusher.clone()),
+            groups: Groups::new(&shared, id),
             replayer: Replayer::new(shared.ports.retained.clone()),
             route_waits: RouteWaits::new(),
             awaiting_lease: VecDeque::new(),
@@ -258,7 +260,7 @@ impl Worker {
                 }
             }
             Mail::Publish { messages, done } => self.publish_batch(messages, done),
-            Mail::FromPeer { from, batch, done } => self.on_peer_batch(from, batch, done),
+            Mail::FromPeer { batch, done } => self.on_peer_batch(batch, done),
             Mail::External { tickets, outcomes } => self.on_external(&tickets, outcomes.as_ref()),
             Mail::Verdicts { connection, key, flows, verdicts } => {
                 self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));
@@ -279,28 +281,35 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
-    /// Subtracts this worker's sessions from the node's gauges, which outlive the broker instance.
-    fn drop(&mut self) {
-        let metrics = &self.shared.metrics;
-        for (_, slot) in self.slots.iter().filter(|(_, slot)| !slot.residence.is_expected()) {
-            metrics.sessions.add(-1);
-            metrics
-                .subscriptions
-                .add(-i64::try_from(slot.session.subscription_count()).unwrap_or(0));
-        }
+/// Runs a worker's mailbox, flush and timer tasks until `stop` completes.
+pub(crate) async fn run(worker: &WorkerCell, stop: impl Future) {
+    let (flusher, mut tasks) = (worker.borrow().flusher.clone(), tokio::task::JoinSet::new());
+    tasks.spawn_local(Critical::of("a worker's flush task", flush_ticks(worker.clone(), flusher)));
+    tasks.spawn_local(Critical::of("a worker's timer task", timers::run(worker.clone())));
+    tasks.spawn_local(Critical::of("a worker's mail task", read_mail(worker.clone())));
+    let _registered = siblings::register(worker);
+    stop.await;
+    tasks.shutdown().await;
+}
+
+/// Removes the sessions of a worker that no longer runs, a few at a time.
+pub(crate) async fn free(worker: WorkerCell) {
+    let keys: Vec<_> = {
+        let worker = &mut *worker.borrow_mut();
+        // Wake the tasks that wait for this worker, because they keep it alive.
+        worker.outbox = Outbox::new(worker.id, 0);
+        worker.store = StoreGate::new(worker.id, None, worker.flusher.clone());
+        drop(worker.mailbox().reader());
+        worker.slots.iter().map(|(key, _)| key).collect()
+    };
+    for keys in keys.chunks(FREED_AT_ONCE) {
+        keys.iter().for_each(|key| drop(worker.borrow_mut().take_slot(*key)));
+        tokio::task::yield_now().await;
     }
 }
 
-/// Runs a worker's mailbox, flush and timer tasks until the runtime stops.
-pub(crate) async fn run(worker: WorkerCell) {
-    crate::net::socket::keep_pages();
-    let flusher = worker.borrow().flusher.clone();
-    let (flushing, clock) = (flush_ticks(worker.clone(), flusher), timers::run(worker.clone()));
-    tokio::task::spawn_local(Critical::of("a worker's flush task", flushing));
-    tokio::task::spawn_local(Critical::of("a worker's timer task", clock));
+async fn read_mail(worker: WorkerCell) {
     let mailbox = worker.borrow().mailbox().clone();
-    let _until_the_end = mailbox.reader();
     let mut mail = Vec::new();
     loop {
         mailbox.arrived().await;

@@ -316,9 +316,11 @@ impl Outbox {
 
     pub(super) fn forward(&self, shared: &Shared, batches: Vec<PeerBatch>) {
         for PeerBatch { node, forwards, tickets } in batches {
-            shared.metrics.messages_forwarded.add(tickets.len() as u64);
+            if !super::siblings::is_local(node) {
+                shared.metrics.messages_forwarded.add(tickets.len() as u64);
+            }
             let done = self.external(shared, tickets);
-            shared.ports.peers.forward(node, forwards, done);
+            shared.ports.peers.forward(self.worker, node, forwards, done);
         }
     }
 

@@ -7,7 +7,7 @@
 //!
 //! [`Message::repeated`]: spanmq_session::Message::repeated
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
 use spanmq_queue::FifoMap;
@@ -26,28 +26,21 @@ pub(crate) struct Qos2History {
     /// Recent QoS 2 deliveries, as message ID and client ID hash. There is no index, because every
     /// delivery appends and only a duplicate searches.
     deliveries: VecDeque<(MessageId, u64)>,
-    /// Sequence number of the first entry in `deliveries`.
-    first: u64,
-    /// For each session that moved here from another node, the sequence number in `deliveries`
-    /// before which its entries are ignored.
-    begins: HashMap<u64, u64>,
     /// The resent message that was looked up last, and the sessions that already received it. This
     /// is cached because the same message is looked up once for every matching session.
     asked: Option<(MessageId, HashSet<u64>)>,
-    /// Deliveries flagged as possible duplicates, by message and session, with their sequence
-    /// numbers.
-    repeats: FifoMap<(MessageId, u64), u64, REPEATS_MAX>,
+    /// Deliveries flagged as possible duplicates, by message and session.
+    repeats: FifoMap<(MessageId, u64), (), REPEATS_MAX>,
 }
 
 impl Qos2History {
     pub(crate) fn note(&mut self, message: MessageId, repeated: bool, client_id: &str) {
         let session = self.names.hash_one(client_id);
         if repeated {
-            self.repeats.insert((message, session), self.next());
+            self.repeats.insert((message, session), ());
         }
         if self.deliveries.len() >= DELIVERIES_MAX {
             self.deliveries.pop_front();
-            self.first += 1;
         }
         self.deliveries.push_back((message, session));
         if let Some((asked, had)) = &mut self.asked
@@ -65,45 +58,14 @@ impl Qos2History {
         }
         let session = self.names.hash_one(client_id);
         if !repeated {
-            let noted = self.repeats.get(&(message, session));
-            return noted.is_some_and(|number| *number >= self.begin_of(session));
+            return self.repeats.get(&(message, session)).is_some();
         }
         let known = self.asked.as_ref().is_some_and(|(asked, _)| *asked == message);
         if !known {
-            let of = (self.first..).zip(&self.deliveries).filter(|(_, (id, _))| *id == message);
-            let of = of.filter(|(number, (_, session))| *number >= self.begin_of(*session));
-            self.asked = Some((message, of.map(|(_, (_, session))| *session).collect()));
+            let of = self.deliveries.iter().filter(|(id, _)| *id == message);
+            self.asked = Some((message, of.map(|(_, session)| *session).collect()));
         }
         self.asked.as_ref().is_some_and(|(_, had)| had.contains(&session))
-    }
-
-    /// Forgets the deliveries to a session that moves here from another node. The arriving session
-    /// may lack messages that were delivered here under its client ID before, so they must not be
-    /// filtered as duplicates.
-    pub(crate) fn forget(&mut self, client_id: &str) {
-        let session = self.names.hash_one(client_id);
-        if let Some((_, had)) = &mut self.asked {
-            had.remove(&session);
-        }
-        if self.begins.len() >= DELIVERIES_MAX {
-            let first = self.first;
-            self.begins.retain(|_, begin| *begin > first);
-            // Clear the whole history if too many moved sessions are still tracked. This may let a
-            // duplicate through, which is better than losing a message.
-            if self.begins.len() > DELIVERIES_MAX / 2 {
-                let (next, names) = (self.next(), self.names.clone());
-                *self = Self { first: next, names, ..Self::default() };
-            }
-        }
-        self.begins.insert(session, self.next());
-    }
-
-    fn begin_of(&self, session: u64) -> u64 {
-        self.begins.get(&session).copied().unwrap_or(0)
-    }
-
-    fn next(&self) -> u64 {
-        self.first + self.deliveries.len() as u64
     }
 }
 
@@ -138,33 +100,6 @@ mod tests {
             history.note(id(number), true, "a");
         }
         assert!(!history.had(id(1), false, "a"), "the oldest is forgotten first");
-    }
-
-    #[test]
-    fn forgetting_a_session_clears_only_its_own_history() {
-        let mut history = Qos2History::default();
-        history.note(id(1), false, "a");
-        history.note(id(1), false, "b");
-        history.note(id(2), true, "a");
-        assert!(history.had(id(1), true, "a"));
-        history.forget("a");
-        assert!(!history.had(id(1), true, "a") && !history.had(id(2), false, "a"));
-        assert!(history.had(id(1), true, "b"));
-        history.note(id(1), true, "a");
-        assert!(history.had(id(1), true, "a") && history.had(id(1), false, "a"));
-    }
-
-    #[test]
-    fn qos_2_history_stays_bounded_when_many_sessions_move_to_this_node() {
-        let mut history = Qos2History::default();
-        history.note(id(1), false, "a");
-        for number in 0..=DELIVERIES_MAX {
-            history.forget(&number.to_string());
-        }
-        assert!(history.begins.len() <= DELIVERIES_MAX / 2 + 1);
-        assert!(!history.had(id(1), true, "a"), "after a reset it is duplicated, not lost");
-        history.note(id(2), false, "a");
-        assert!(history.had(id(2), true, "a"));
     }
 
     #[test]

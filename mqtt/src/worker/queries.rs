@@ -148,11 +148,8 @@ impl Worker {
         true
     }
 
-    /// Disconnects all clients because the broker stops (0x8B) or a drain moves their home (0x9C).
-    /// Their sessions remain.
-    pub(crate) fn disconnect_all(&mut self) {
-        let moves = self.shared.drain.is_on() && self.shared.is_replicated();
-        let close = if moves { Close::elsewhere() } else { Close::shutdown() };
+    /// Disconnects all clients. Their sessions remain.
+    pub(crate) fn disconnect_all(&mut self, close: Close) {
         self.begin();
         let keys: Vec<_> =
             self.slots.iter().filter(|(_, slot)| slot.conn.is_some()).map(|(key, _)| key).collect();
@@ -164,8 +161,8 @@ impl Worker {
     }
 
     /// Redirects up to `count` clients to another server (0x9C), keeping their sessions. Returns
-    /// false if no client was left.
-    pub(crate) fn redirect_clients(&mut self, count: usize) -> bool {
+    /// how many it redirected.
+    pub(crate) fn redirect_clients(&mut self, count: usize) -> usize {
         self.begin();
         let leaving = self.slots.iter().filter(|(_, slot)| {
             slot.conn
@@ -173,13 +170,12 @@ impl Worker {
                 .is_some_and(|conn| self.shared.forced_close(conn.via.is_some()).is_some())
         });
         let keys: Vec<_> = leaving.map(|(key, _)| key).take(count).collect();
-        let any = !keys.is_empty() || !self.relayed.is_empty();
-        self.relayed.close(count - keys.len(), Close::elsewhere());
+        let redirected = keys.len() + self.relayed.close(count - keys.len(), Close::elsewhere());
         for key in keys {
             self.close(key, Close::elsewhere());
         }
         self.flush();
-        any
+        redirected
     }
 
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).

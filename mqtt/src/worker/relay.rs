@@ -2,17 +2,13 @@
 
 use tokio::sync::oneshot;
 
-use super::{Close, Worker};
+use super::Close;
 
 /// The relayed connections, oldest first. Sending on a channel closes its connection.
 #[derive(Default)]
 pub(crate) struct Relayed(Vec<oneshot::Sender<Close>>);
 
 impl Relayed {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Registers a connection that is relayed to another node. The receiver fires when it must
     /// close.
     pub(crate) fn add(&mut self) -> oneshot::Receiver<Close> {
@@ -24,22 +20,11 @@ impl Relayed {
         left
     }
 
-    /// Closes up to `count` relayed connections, newest first.
-    pub(crate) fn close(&mut self, count: usize, close: Close) {
+    /// Closes up to `count` relayed connections, newest first. Returns how many it closed.
+    pub(crate) fn close(&mut self, count: usize, close: Close) -> usize {
         self.0.retain(|leave| !leave.is_closed());
         let keep = self.0.len().saturating_sub(count);
-        for leave in self.0.drain(keep..) {
-            // Ignore a send error: the relayed connection may have just ended.
-            let _ = leave.send(close);
-        }
-    }
-}
-
-impl Worker {
-    /// Whether the session is on this worker and is not being moved.
-    pub(crate) fn keeps(&self, client_id: &str) -> bool {
-        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id);
-        let slot = place.and_then(|place| self.slots.get(place.key));
-        slot.is_some_and(|slot| slot.residence.is_resident())
+        // Count a send error too: that relayed connection has just ended.
+        self.0.drain(keep..).map(|leave| leave.send(close)).fold(0, |closed, _| closed + 1)
     }
 }

@@ -1,4 +1,4 @@
-//! The state shared by all threads of a broker instance.
+//! The state shared by all workers of a broker instance.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,8 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use super::clients::Clients;
 use super::close_reason::Close;
 use super::full_queues::FullQueuesByWorker;
-use super::late_messages::LateMessages;
-use super::mail::{Mail, TicketAddress};
+use super::mail::Mail;
 use super::sys_topics::SysTopics;
 use crate::config::BrokerConfig;
 use crate::log_limit::LogLimit;
@@ -42,11 +41,13 @@ pub(crate) struct NodeWide {
     sys: Arc<SysTopics>,
     reconnects: Arc<Mutex<Reconnects>>,
     connections: Arc<AtomicU64>,
+    retained_in_flight: Arc<AtomicU64>,
+    home_balancers: Arc<GroupBalancers>,
     started: Instant,
 }
 
 impl NodeWide {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(config: &BrokerConfig, node: NodeId) -> Self {
         Self {
             metrics: Arc::default(),
             interest: Arc::default(),
@@ -54,14 +55,14 @@ impl NodeWide {
             sys: Arc::default(),
             reconnects: Arc::default(),
             connections: Arc::new(AtomicU64::new(1)),
+            retained_in_flight: Arc::default(),
+            home_balancers: Arc::new(GroupBalancers::new(config.shared_strategy, node)),
             started: Instant::now(),
         }
     }
 }
 
 pub(crate) struct Shared {
-    /// If set, this instance holds no sessions and relays new clients to the given home.
-    pub(crate) gateway_to: Option<NodeId>,
     /// Counts open connections through its reference count: each connection's task holds a clone.
     pub(crate) open: Arc<()>,
     pub(crate) config: BrokerConfig,
@@ -75,8 +76,9 @@ pub(crate) struct Shared {
     pub(crate) clients: Arc<Clients>,
     pub(crate) store: Option<StoreHandle>,
     pub(crate) balancers: Arc<GroupBalancers>,
+    /// The balancers that choose among homes, for all publishers on this node.
+    pub(crate) home_balancers: Arc<GroupBalancers>,
     pub(crate) sys: Arc<SysTopics>,
-    pub(crate) late_messages: LateMessages<TicketAddress>,
     pub(crate) log_limit: LogLimit,
     pub(crate) drain: Arc<Drain>,
     pub(crate) remote_listeners: RemoteListeners,
@@ -89,7 +91,7 @@ pub(crate) struct Shared {
     /// Limits concurrent claims with a large will, so that they cannot fill Raft's proposal queue.
     pub(crate) large_wills: Semaphore,
     /// Number of retained messages that were routed but are not yet in the replicated state.
-    pub(crate) retained_in_flight: AtomicU64,
+    pub(crate) retained_in_flight: Arc<AtomicU64>,
     connections: Arc<AtomicU64>,
     stopping: watch::Sender<bool>,
 }
@@ -108,11 +110,9 @@ impl Shared {
         workers: Vec<Mailbox<Mail>>,
         store: Option<StoreHandle>,
         node: NodeWide,
-        gateway_to: Option<NodeId>,
     ) -> Self {
-        let NodeWide { metrics, interest, drain, sys, reconnects, connections, started } = node;
+        let NodeWide { metrics, interest, drain, sys, reconnects, connections, started, .. } = node;
         let balancers = Arc::new(GroupBalancers::new(config.shared_strategy, ports.identity.node));
-        let late_messages = LateMessages::new(store.clone(), limits.overflow);
         let topic_limits = TopicLimits {
             bytes_max: usize::from(limits.topic_bytes_max),
             levels_max: usize::from(limits.topic_levels_max),
@@ -122,16 +122,15 @@ impl Shared {
             limits,
             topic_limits,
             ports,
-            gateway_to,
             open: Arc::default(),
             metrics,
             workers,
             routes: Arc::new(NodeRoutes::new(interest.clone())),
             interest,
             clients: Arc::new(Clients::new()),
-            late_messages,
             store,
             balancers,
+            home_balancers: node.home_balancers,
             sys,
             log_limit: LogLimit::default(),
             drain,
@@ -142,7 +141,7 @@ impl Shared {
             serves_since_ms: AtomicU64::new(0),
             reconnects,
             large_wills: Semaphore::new(LARGE_WILLS_MAX),
-            retained_in_flight: AtomicU64::new(0),
+            retained_in_flight: node.retained_in_flight,
             connections,
             stopping: watch::Sender::new(false),
         }
@@ -168,24 +167,18 @@ impl Shared {
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
-    /// Whether the journal is replicated to other nodes, or replication is being set up.
-    pub(crate) fn is_replicated(&self) -> bool {
-        self.store.as_ref().is_some_and(StoreHandle::is_replicated)
-    }
-
-    /// Whether the replicated journal shows that a session already received this QoS 2 message.
+    /// Whether the journal shows that a session already received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.store.as_ref().is_some_and(|store| store.has_received(message, client_id))
     }
 
     /// The reason to disconnect a client, if the broker is stopping or draining. During a drain, a
-    /// client relayed to a replicated home stays connected until the whole home moves.
+    /// client that another node relays here stays connected until the whole home moves.
     pub(crate) fn forced_close(&self, is_relayed: bool) -> Option<Close> {
         if self.is_stopping() {
             return Some(Close::shutdown());
         }
-        let stays = || is_relayed && self.ports.peers.is_replicated(self.ports.identity.node);
-        (self.drain.is_on() && !stays()).then(Close::elsewhere)
+        (self.drain.is_on() && !is_relayed).then(Close::elsewhere)
     }
 
     pub(crate) fn begin_stop(&self) {
@@ -231,7 +224,21 @@ impl PendingWills {
         self.0.lock().remove(&(client_id, epoch));
     }
 
+    /// Counts the will of a connection that is being accepted, until the result is dropped.
+    pub(crate) fn hold(&self, client_id: Arc<str>) -> HeldWill<'_> {
+        self.begin(client_id.clone(), Epoch::MAX);
+        HeldWill(self, client_id)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
+    }
+}
+
+pub(crate) struct HeldWill<'a>(&'a PendingWills, Arc<str>);
+
+impl Drop for HeldWill<'_> {
+    fn drop(&mut self) {
+        self.0.end(self.1.clone(), Epoch::MAX);
     }
 }

@@ -27,7 +27,7 @@ use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
-pub(crate) use residence::{Buffer, Residence, SentCopy};
+pub(crate) use residence::{Buffer, Residence};
 
 /// A session together with the worker's runtime state for it.
 pub(crate) struct Slot {

@@ -284,7 +284,7 @@ impl Worker {
     /// Handles the news that this worker's route changes up to `batch` have become visible to
     /// publishers, or have failed: continues the SUBACKs and other work that waited for them.
     pub(super) fn on_routes(&mut self, batch: u64, outcome: RouteOutcome) {
-        self.route_waits.advance(batch, outcome);
+        self.route_waits.advance(batch);
         while let Some((subacks, outcome)) = self.route_waits.next_subacks(batch, outcome) {
             for pending in subacks {
                 let key = pending.key;

@@ -59,13 +59,12 @@ impl Worker {
     }
 
     /// Takeover step 3, on the new worker: creates a placeholder session that buffers messages
-    /// until the real one arrives. Returns its slot, and the number of the batch of route changes
-    /// that makes its subscriptions visible to publishers.
+    /// until the real one arrives. Returns its slot.
     pub(crate) fn expect_session(
         &mut self,
         client: &Arc<Client>,
         subscriptions: Subscriptions,
-    ) -> (SlotKey, u64) {
+    ) -> SlotKey {
         self.begin();
         let meta = SessionMeta {
             epoch: 0,
@@ -93,7 +92,7 @@ impl Worker {
     pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
         let place = self.shared.clients.place(client_id)?;
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
-        let (seen, _) = slot.residence.thaw();
+        let seen = slot.residence.thaw();
         let export = self.give_up(client_id, true)?;
         Some(Transfer { export, seen })
     }
@@ -132,6 +131,13 @@ impl Worker {
         }
     }
 
+    /// Removes and returns the duplicate filter of a session that has just moved to this worker, so
+    /// that it can be kept when the session gets another slot.
+    pub(crate) fn take_seen(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
+        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
+        self.slots.get_mut(place.key)?.seen.take()
+    }
+
     /// Installs a session that arrived from another worker as offline, because the connection that
     /// requested the takeover has ended.
     pub(crate) fn keep_arrived(
@@ -152,7 +158,7 @@ impl Worker {
     }
 
     /// Installs a moved session, without a connection, and delivers its buffered messages.
-    pub(super) fn install(
+    fn install(
         &mut self,
         session: Session,
         client: &Arc<Client>,
@@ -163,7 +169,7 @@ impl Worker {
         let mut slot = Slot::new(session, client.clone());
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
-        let (key, _) = self.adopt(slot);
+        let key = self.adopt(slot);
         self.shared.clients.put(client.client_id.clone(), Place { worker: self.id, key });
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);

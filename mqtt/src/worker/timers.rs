@@ -71,8 +71,7 @@ impl Timers {
 
 /// The task that runs a worker's periodic housekeeping.
 pub(super) async fn run(worker: WorkerCell) {
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = spanmq_supervisor::ticker(INTERVAL);
     loop {
         interval.tick().await;
         worker.borrow_mut().catch_panic(Worker::housekeeping);

@@ -230,7 +230,8 @@ fn sessions_and_queued_messages_survive_a_change_of_the_durability_setting() {
     drop(broker);
 
     let broker = start(&node, dir, Durability::Memory);
-    assert!(!dir.exists(), "the old journal is removed");
+    let journal = spanmq_segment::inspect(dir).unwrap();
+    assert_eq!(journal.records, 0, "the old journal is emptied");
     let (mut client, present) = resume(&broker, "keeper");
     assert!(present);
     for number in 0..2_000u16 {

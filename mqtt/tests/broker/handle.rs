@@ -25,21 +25,15 @@ fn broker_handle_lists_and_disconnects_clients() {
 }
 
 #[test]
-fn session_can_be_handed_over_to_another_node() {
+fn claim_of_another_home_ends_a_session_only_if_it_is_newer() {
     let broker = TestBroker::start();
     let mut client = client::dial(broker.address(), V5);
     client.handshake(&client::resume("c", 600)).unwrap();
+    block_on(broker.handle.forget_session("c".into(), 0));
     client.try_subscribe("t", 1).unwrap();
-    let newer = u64::MAX;
-    assert!(block_on(broker.handle.freeze("c".into(), newer)).is_some());
+    block_on(broker.handle.forget_session("c".into(), u64::MAX));
     assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
-    let left = block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap();
-    // A repeated request returns the same session: the broker keeps it until the hand-over is
-    // final, because the requesting node may fail before then.
-    assert_eq!(block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap(), left);
-    assert!(block_on(broker.handle.freeze("c".into(), 0)).is_none(), "a claim that is too old");
-    block_on(broker.handle.forget_session("c".into(), newer, true));
-    assert!(block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).is_none());
+    assert!(!broker.handle.has_session("c"));
 }
 
 #[test]

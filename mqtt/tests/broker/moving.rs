@@ -137,18 +137,3 @@ fn session_moving_between_workers_gets_messages_of_shared_and_plain_subscription
         assert!(missing.is_empty(), "subscription {} never got {missing:?}", of + 1);
     }
 }
-
-// The dead node's lease may last for seconds more, but that node will never apply the resumed
-// session's routes, so the client's reconnect must not wait for it to do so.
-#[test]
-fn resuming_a_session_does_not_wait_for_its_dead_node() {
-    let broker = TestBroker::start();
-    broker.node.add_session(2, "widow", "t");
-    broker.node.dead.store(2, Ordering::SeqCst);
-    let mut client = client::dial(broker.address(), V5);
-    let connack = client.handshake(&client::resume("widow", 600)).unwrap();
-    assert!(connack.session_present, "the session is present");
-    let mut publisher = client::v5(broker.address(), "pub");
-    publisher.publish_raw(2, "t", 1, b"x").unwrap();
-    assert_eq!(client.read_publish().unwrap().payload, b"x");
-}

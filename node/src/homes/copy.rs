@@ -1,7 +1,7 @@
 //! This node's copy of one journal: owns its files and controls write access to them. All methods
 //! that touch files block.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -12,9 +12,10 @@ use spanmq_mqtt::HomeJournal;
 use spanmq_replica::{Append, CopyStatus, History, Position, Resume};
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
+use tokio::sync::Notify;
 
 use super::feed::Feeds;
-use super::preparation::Preparation;
+use super::preparation::{Preparation, READ_AHEAD_FROM};
 use super::wire::{Hello, MirrorReply, json};
 
 /// Name of the file, next to the journal's segment files, that records where each epoch begins
@@ -40,6 +41,22 @@ pub(super) struct JournalCopy {
     /// The replication streams to the mirrors, while this node is the primary.
     pub(super) feeds: Mutex<Weak<Feeds>>,
     pub(super) preparation: Preparation,
+    /// Notified when the home's task has something new to look at.
+    pub(super) changed: Notify,
+    pub(super) wishes: Mutex<Wishes>,
+}
+
+/// What the home's task exchanges with other tasks.
+#[derive(Default)]
+pub(super) struct Wishes {
+    /// Whether this node is about to register the home.
+    pub(super) is_opening: bool,
+    /// Whether a client waits for the home, and may resume without its queue.
+    pub(super) is_demanded: bool,
+    /// The node to which the balancer has asked to move the home.
+    pub(super) requested: Option<NodeId>,
+    /// The node to which this primary is moving the home.
+    pub(super) moving_to: Option<NodeId>,
 }
 
 #[derive(Default)]
@@ -76,6 +93,8 @@ impl JournalCopy {
             failed_at: Mutex::default(),
             feeds: Mutex::default(),
             preparation: Preparation::default(),
+            changed: Notify::new(),
+            wishes: Mutex::default(),
         }
     }
 
@@ -149,20 +168,6 @@ impl JournalCopy {
         Ok(())
     }
 
-    /// Reserves the files for the broker instance, which opens them itself. Used for a journal that
-    /// has never been replicated.
-    pub(super) fn lend_unopened(&self) {
-        self.files.lock().is_lent = true;
-        self.is_read.store(true, Ordering::Release);
-    }
-
-    /// Assigns all records of a journal that has never been replicated to epoch 1.
-    pub(super) fn begin_first(&self) -> anyhow::Result<History> {
-        let history = History::default().begin(1, 0).context("there is no first epoch")?;
-        self.write_history(&mut self.files.lock(), history.clone())?;
-        Ok(history)
-    }
-
     /// Stops mirroring and gives the files to the broker instance that serves `epoch`. Fails if the
     /// copy's run ID, which changes when its files are reopened, no longer matches `run`.
     pub(super) fn begin(
@@ -210,12 +215,22 @@ impl JournalCopy {
             None => self.distrust(&mut files),
         }
         self.set_active_in(0);
+        self.preparation.asked.notify_one();
+    }
+
+    /// Notes that a primary of this epoch exists, which deposes an older one on this node.
+    pub(super) fn note_epoch(&self, epoch: u64) {
+        self.handshake_epoch.fetch_max(epoch, Ordering::AcqRel);
     }
 
     /// Handles the handshake of a primary. Returns the number of the new replication stream, and
-    /// the reply.
-    pub(super) fn follow(&self, hello: &Hello) -> anyhow::Result<(u64, MirrorReply)> {
-        self.handshake_epoch.fetch_max(hello.history.epoch(), Ordering::AcqRel);
+    /// the reply. Unless `may_discard`, it refuses a primary that has none of this copy's records.
+    pub(super) fn follow(
+        &self,
+        hello: &Hello,
+        may_discard: bool,
+    ) -> anyhow::Result<(u64, MirrorReply)> {
+        self.note_epoch(hello.history.epoch());
         let mut files = self.files.lock();
         ensure!(!files.is_lent, "its node still serves this home, or is stopping");
         if let Err(error @ (SegmentError::Damaged { .. } | SegmentError::Gap { .. })) =
@@ -226,6 +241,10 @@ impl JournalCopy {
         }
         let own = self.opened(&mut files).map(|log| log.first()..log.next())?;
         let resume = files.history.resume(own.clone(), &hello.history, hello.records.clone());
+        ensure!(
+            may_discard || own.is_empty() || !matches!(resume, Resume::Reset(_)),
+            "it has to set its old copy aside first"
+        );
         if resume != Resume::Refuse && resume != Resume::Truncate(own.end) {
             files.journal = None;
         }
@@ -267,7 +286,12 @@ impl JournalCopy {
             append.from,
             log.next()
         );
-        let next = write(log, append, fsync).inspect_err(|error| {
+        let was_small = log.bytes_on_disk() < READ_AHEAD_FROM;
+        let written = write(log, append, fsync);
+        if was_small && log.bytes_on_disk() >= READ_AHEAD_FROM {
+            self.preparation.asked.notify_one();
+        }
+        let next = written.inspect_err(|error| {
             // Close the files, unless the disk was merely full: that leaves them unchanged.
             if !error.is_no_space() {
                 self.distrust(&mut files);
@@ -295,17 +319,38 @@ impl JournalCopy {
         let files = self.files.lock();
         if files.stream == stream {
             self.set_active_in(0);
+            self.changed.notify_one();
         }
+    }
+
+    /// Closes the files and forgets what they hold. Returns false if the copy is in use.
+    fn empty(&self, files: &mut Files) -> bool {
+        let is_free = self.status().active_in == 0 && !files.is_lent;
+        if is_free {
+            self.distrust(files);
+            self.status.lock().position = Position::default();
+        }
+        is_free
+    }
+
+    /// Renames the copy's folder to `aside`, or creates that folder if there is none.
+    pub(super) fn set_aside(&self, aside: &Path) -> anyhow::Result<()> {
+        let mut files = self.files.lock();
+        ensure!(self.empty(&mut files), "the copy is in use");
+        spanmq_segment::create_private_dir(aside)?;
+        if self.dir.exists() {
+            std::fs::rename(&self.dir, aside)?;
+        }
+        let parents = [aside.parent(), self.dir.parent()].into_iter().flatten();
+        Ok(parents.filter(|dir| dir.exists()).try_for_each(spanmq_segment::sync_dir)?)
     }
 
     /// Deletes the copy's files, unless the copy is in use.
     pub(super) fn delete(&self) {
         let mut files = self.files.lock();
-        if self.status().active_in > 0 || files.is_lent || !self.dir.exists() {
+        if !self.empty(&mut files) || !self.dir.exists() {
             return;
         }
-        self.distrust(&mut files);
-        self.status.lock().position = Position::default();
         // Remove the epoch history first, so that a failover never prefers a half-deleted copy.
         let _ = std::fs::remove_file(self.dir.join(HISTORY));
         match std::fs::remove_dir_all(&self.dir) {

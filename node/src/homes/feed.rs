@@ -107,9 +107,8 @@ impl Feeds {
             changed: Notify::new(),
         });
         feeds.journal.replicate(Arc::<Self>::downgrade(&feeds));
-        // Tell the state machine where the journal ends, because a running broker may have appended
-        // records before replication was attached.
-        feeds.primary(|primary| primary.appended(feeds.reader.next()));
+        // Pass on what is confirmed already: everything, if the home has no mirrors.
+        feeds.primary(|_| ());
         Ok(feeds)
     }
 
@@ -250,22 +249,22 @@ impl Feeds {
             if from >= end {
                 return Ok(());
             }
-            let (reader, began) = (self.reader.clone(), tokio::time::Instant::now());
+            let reader = self.reader.clone();
             let records = blocking(move || reader.read_range(from, end, READ_BYTES)).await?;
             ensure!(!records.is_empty(), "it fell behind the oldest record, and starts over");
             let sent = from + records.len() as u64;
             let keep = if sent == end { keep } else { 0 };
             let records = records.iter().map(Vec::as_slice).collect();
             let mut bytes = Bytes::from(Append { from, keep, records }.encode());
-            let time = Duration::from_secs_f64(bytes.len() as f64 / self.homes.copy_rate as f64);
+            let next_at = (sent < backlog).then(|| self.homes.pace(bytes.len()));
             self.metrics.home_bytes_copied.add(bytes.len() as u64);
             while bytes.len() > PIECE_BYTES {
                 wire.send(MORE, bytes.split_to(PIECE_BYTES)).await?;
             }
             wire.send(LAST, bytes).await?;
             self.state.lock().feeds.entry(node).and_modify(|feed| feed.sent = sent);
-            if sent < backlog {
-                tokio::time::sleep_until(began + time).await;
+            if let Some(at) = next_at {
+                tokio::time::sleep_until(at).await;
             }
         }
     }

@@ -1,33 +1,30 @@
 //! Starts and stops broker instances, and connects each to the rest of the node.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use spanmq_auth::AccessPort;
 use spanmq_config::Config;
-use spanmq_mqtt::ports::{Identity, Ports};
-use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Role, Standby};
+use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
+use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Standby};
 use spanmq_raft::RaftNode;
-use spanmq_state::{Home, NodeId};
+use spanmq_state::{Home, Incarnation, NodeId};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::{Fence, HomeRouter, PeerPort, Served};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::{RETURN_LIMIT, blocking};
-use crate::sessions::directory::DirectoryFollower;
-use crate::sessions::handover::HandoverPort;
+use super::blocking;
+use crate::sessions::directory::{DirectoryFollower, Origin};
+use crate::sessions::placer::Placer;
+use crate::sessions::presence::FormerPrimary;
 use crate::settings;
 use crate::wiring::broker::RaftPort;
 use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
 
-/// The home ID of a broker instance that only relays clients (a gateway). No node has this ID, so
-/// every route is treated as non-local.
-const NO_HOME: NodeId = 0;
-/// A replicated home announces its routes with an incarnation number of its epoch plus this offset.
-/// An unreplicated home uses its node's restart count, which is always lower, so announcements made
-/// after replication began supersede the earlier ones.
+/// A home announces its routes with an incarnation number of its epoch plus this offset. Released
+/// versions use the node's restart count for a home without copies, which is always lower.
 const EPOCH_INCARNATIONS: u64 = 1 << 32;
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
@@ -38,9 +35,11 @@ pub(crate) struct Launcher {
     pub(crate) name: Arc<str>,
     pub(crate) router: Arc<HomeRouter>,
     pub(crate) peers: Arc<PeerPort>,
+    pub(crate) placer: Arc<Placer>,
     pub(crate) links: Arc<LinkPort>,
     pub(crate) access: Arc<AccessPort>,
     pub(crate) lost_after: Duration,
+    pub(crate) upgrading: crate::sessions::legacy::Marker,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
     /// Lets the node wait for stopping broker instances: each holds a receiver until it has
@@ -50,7 +49,6 @@ pub(crate) struct Launcher {
 
 /// The per-instance state that is created before a broker instance starts.
 struct Planned {
-    home: NodeId,
     fence: Fence,
     inherited: Inherited,
 }
@@ -70,84 +68,60 @@ impl Prepared {
     }
 }
 
-/// A node's own home before it has a register in Raft, so before it is replicated.
-pub(super) struct Unregistered {
-    pub(super) served: Served,
-    pub(super) journal: Arc<HomeJournal>,
-}
-
 impl Launcher {
-    /// Opens the listeners and starts the first broker instance.
-    pub(super) async fn start(
-        &self,
-        config: &Config,
-        is_registered: bool,
-    ) -> anyhow::Result<(BrokerHandle, Option<Unregistered>)> {
-        let (me, settings) = (self.raft.id(), settings::broker(config)?);
+    /// Opens the listeners, and starts the broker without any home.
+    pub(super) fn start(&self, config: &Config) -> anyhow::Result<BrokerHandle> {
+        let settings = settings::broker(config)?;
         crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
-        if is_registered {
-            let role = Role::Gateway { home: me, accepts_after: RETURN_LIMIT };
-            return Ok((Broker::start_as(settings, self.plan(NO_HOME, 0).0, role)?, None));
-        }
-        let (journal, (ports, planned)) =
-            (Arc::<HomeJournal>::default(), self.plan(me, self.raft.incarnation()));
-        let broker = Broker::start_as(settings, ports, Role::Own(journal.clone()))?;
-        let served = self.open(planned, broker.front(), false).await;
-        Ok((broker, Some(Unregistered { served, journal })))
+        Ok(Broker::start(settings, self.plan(NO_HOME, 0).0)?)
     }
 
-    /// Starts the threads of a standby broker instance for a home.
+    /// Starts a standby broker instance for a home.
     pub(super) fn prepare(
         &self,
         all: &BrokerHandle,
         home: NodeId,
         epoch: u64,
         journal: Arc<HomeJournal>,
-    ) -> anyhow::Result<Prepared> {
+    ) -> Prepared {
         let (ports, planned) = self.plan(home, EPOCH_INCARNATIONS + epoch);
-        let role = if home == self.raft.id() { Role::Own } else { Role::Guest };
-        Ok(Prepared {
-            standby: all.prepare(ports, role(journal.clone()))?,
-            planned,
-            epoch,
-            journal,
-        })
+        Prepared { standby: all.prepare(ports, journal.clone()), planned, epoch, journal }
     }
 
     /// Reads the rest of a home's journal and starts serving the home, using the prepared standby
-    /// if it matches.
+    /// if it matches. `former` is the previous primary and its incarnation, if it was another node.
     pub(super) async fn serve(
         &self,
         all: &BrokerHandle,
-        home: &Home,
+        (home, former): (&Home, Option<(NodeId, Incarnation)>),
         journal: Arc<HomeJournal>,
         prepared: Option<Prepared>,
     ) -> anyhow::Result<Served> {
         let prepared = prepared.filter(|it| it.is_for(home.epoch, &journal));
-        let is_in_step = prepared.is_some();
-        all.metrics().home_standbys_used.add(is_in_step.into());
-        let Prepared { standby, planned, .. } =
-            prepared.map_or_else(|| self.prepare(all, home.id, home.epoch, journal), Ok)?;
-        let gateway = (home.id == self.raft.id()).then(|| all.front());
-        if gateway.is_none() {
-            let attached = self.raft.state().sessions().attached_to(home.id).into_iter();
-            planned.inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
-        }
-        let broker = blocking(move || standby.serve()).await?;
-        gateway.into_iter().for_each(|gateway| self.retire(gateway, Duration::ZERO));
-        Ok(self.open(planned, broker, is_in_step).await)
-    }
-
-    /// Attaches the listeners to a gateway instance, which relays clients while the node's own home
-    /// is served elsewhere.
-    pub(super) async fn gateway(
-        &self,
-        all: &BrokerHandle,
-        accepts_after: Duration,
-    ) -> anyhow::Result<()> {
-        let (all, ports) = (all.clone(), self.plan(NO_HOME, 0).0);
-        let role = Role::Gateway { home: self.raft.id(), accepts_after };
-        Ok(blocking(move || all.prepare(ports, role)?.serve()).await.map(drop)?)
+        let origin = if prepared.is_some() { Origin::Standby } else { Origin::Journal };
+        all.metrics().home_standbys_used.add(prepared.is_some().into());
+        let Prepared { standby, planned: Planned { fence, inherited }, journal, .. } =
+            prepared.unwrap_or_else(|| self.prepare(all, home.id, home.epoch, journal));
+        // A node that gets its first home back has restarted, which ends the wait for its clients.
+        let former = former.filter(|_| home.id != self.raft.id());
+        let (id, has_mirrors, sessions) =
+            (home.id, home.has_mirrors(), self.raft.state().sessions().clone());
+        let broker = blocking(move || {
+            let attached = former.into_iter().flat_map(|_| sessions.attached_to(id));
+            inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
+            drop(sessions);
+            standby.serve(has_mirrors)
+        })
+        .await?;
+        let served = Served::new(broker.clone(), fence.clone());
+        let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
+        let former = FormerPrimary { run: former, lost_at: Instant::now() + self.lost_after };
+        let upgrading = (id == raft.id()).then(|| self.upgrading.clone());
+        DirectoryFollower { raft, home: id, broker, journal, upgrading, fence, runtime }
+            .follow(origin, former, &self.supervisor)
+            .await;
+        self.router.start_serving(id, served.clone());
+        Ok(served)
     }
 
     /// Stops a broker instance in the background, after a delay.
@@ -167,7 +141,7 @@ impl Launcher {
     }
 
     fn plan(&self, home: NodeId, incarnation: u64) -> (Ports, Planned) {
-        let planned = Planned { home, fence: Fence::default(), inherited: Arc::default() };
+        let planned = Planned { fence: Fence::default(), inherited: Arc::default() };
         let raft =
             Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
         let inherited = planned.inherited.clone();
@@ -176,17 +150,15 @@ impl Launcher {
             router: self.router.clone(),
             runtime: self.runtime.clone(),
             port: self.peers.clone(),
+            placer: self.placer.clone(),
             home,
             inherited,
         };
-        let handover =
-            HandoverPort { raft: self.raft.clone(), runtime: self.runtime.clone(), home };
         let ports = Ports {
             identity: Identity { node: home, name: self.name.clone(), incarnation },
             propose: raft.clone(),
             routes: raft.clone(),
             peers: Arc::new(peers),
-            handover: Arc::new(handover),
             link_out: self.links.clone(),
             link_in: self.links.clone(),
             authenticate: self.access.clone(),
@@ -194,17 +166,5 @@ impl Launcher {
             retained: raft,
         };
         (ports, planned)
-    }
-
-    /// Registers a running broker instance, so that peers can send it messages and relayed clients.
-    async fn open(&self, planned: Planned, broker: BrokerHandle, is_in_step: bool) -> Served {
-        let Planned { home, fence, .. } = planned;
-        let served = Served::new(broker.clone(), fence.clone());
-        let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
-        DirectoryFollower { raft, home, broker, fence, runtime }
-            .follow(self.lost_after, is_in_step, &self.supervisor)
-            .await;
-        self.router.start_serving(home, served.clone());
-        served
     }
 }

@@ -71,8 +71,8 @@ impl Homes {
 
 impl BufferCopies for LinkCopies {
     fn are_wanted(&self) -> bool {
-        self.homes.copies_asked() > 1
-            && self.homes.router.registers().contains_key(&self.homes.raft.id())
+        self.homes.router.registers().contains_key(&self.homes.raft.id())
+            && self.homes.copies_kept() > 1
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {

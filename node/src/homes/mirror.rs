@@ -28,9 +28,23 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     // Close the wire if this node does not know the home yet. The primary will reconnect, and by
     // then this node will have applied the home's register from Raft.
     let Some(copy) = homes.copies.lock().get(&hello.home).cloned() else { return };
+    // The primary may have adopted the home while this node had its only copy. This node knows that
+    // once it has applied the register of the primary's epoch.
+    let (may_discard, may_be_adopted) = {
+        let (state, me) = (homes.raft.state(), homes.raft.id());
+        let (cluster, epoch) = (state.cluster(), hello.history.epoch());
+        let home = cluster.home(hello.home);
+        let is_current = home.is_some_and(|home| home.epoch >= epoch);
+        let was_only_here = home.is_some_and(|home| home.server == me && !home.has_mirrors());
+        let is_left_behind = !cluster.left_behind(hello.home, me).is_empty();
+        (is_current, is_left_behind || was_only_here && !is_current)
+    };
+    if may_be_adopted {
+        return copy.note_epoch(hello.history.epoch());
+    }
     let runtime = Handle::current();
     let (followed, wire) = blocking(move || {
-        let followed = copy.follow(&hello).and_then(|(stream, answer)| {
+        let followed = copy.follow(&hello, may_discard).and_then(|(stream, answer)| {
             let mut stream =
                 Stream { copy: &copy, number: stream, fsync: hello.fsync, pieces: BytesMut::new() };
             let ended = stream.run(&runtime, &mut wire, &answer);

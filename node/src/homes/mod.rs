@@ -1,47 +1,55 @@
-//! Session homes: each node's session journal has copies on other nodes, and one of those nodes
-//! serves its sessions if it fails (`docs/session-homes.md`). `spanmq-replica` makes the decisions,
-//! and this module does the I/O.
+//! Session homes: sets of sessions whose journal has copies on up to three nodes, and that move as
+//! a whole (`docs/session-homes.md`). `spanmq-replica` makes the decisions, and this module does the
+//! I/O.
 //!
 //! Each node runs one task per home (`role`). The task either acts as the home's primary
 //! (`serving`, `feed`), or keeps a copy (`copy`, `mirror`) and prepares for failover (`standby`).
+//! `opening` adds homes, `balance` moves them, and `left_behind` delivers what an adoption left here.
 
+mod balance;
 mod copy;
 mod feed;
 mod launcher;
+mod left_behind;
 mod links;
 mod mirror;
-pub(crate) mod preparation;
+mod opening;
+mod preparation;
 mod report;
 mod role;
 mod serving;
 mod standby;
+mod view;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_config::{Config, Durability};
+use spanmq_config::{Config, Durability, SessionConfig};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_port::{PeerId, WireHandler, WireInbound};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{ClusterCommand, ClusterReply};
 use spanmq_state::{Command, Home, NodeId, Reply};
-use spanmq_supervisor::Critical;
+use spanmq_supervisor::{Critical, ticker};
 use spanmq_transport::{Channel, HomeRouter};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::copy::JournalCopy;
 pub(crate) use self::launcher::Launcher;
-use role::HomeRole;
+use self::role::HomeRole;
+use self::view::SessionCounts;
 
-/// Interval between checks of a home when no event occurs.
+/// Interval between checks of a home while one of its timers runs.
 const TICK: Duration = Duration::from_millis(100);
-/// Default for `session.copies`. Clusters with fewer nodes do not replicate homes.
-const COPIES: usize = 3;
-/// How long a starting node waits for its home to move back before it relays clients as a gateway.
+/// Interval between checks of a home otherwise.
+const SLOW_TICK: Duration = Duration::from_secs(1);
+/// How long a starting node waits for its first home before it reports that it is ready.
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for other nodes to take over its homes.
 const LEAVE_LIMIT: Duration = Duration::from_secs(3);
@@ -54,59 +62,107 @@ pub(crate) struct Homes {
     /// Handle to all broker instances on this node.
     pub(crate) broker: BrokerHandle,
     data_dir: PathBuf,
-    /// `session.copies`, if it is set.
-    asked: Option<usize>,
+    config: SessionConfig,
     durability: Durability,
-    /// Rate limit for filling one new copy, in bytes per second.
-    copy_rate: u64,
     copies: Mutex<BTreeMap<NodeId, Arc<JournalCopy>>>,
+    counts: Mutex<SessionCounts>,
+    /// The time until which the copies that this node is filling have used up `session.copy_rate`.
+    paced_until: Mutex<Instant>,
+    /// Notified when a copy has been set aside.
+    left_behind: Notify,
+    /// Why a home whose only copy is on this node could not be served. It prevents the start.
+    failure: Mutex<Option<anyhow::Error>>,
     stopping: AtomicBool,
 }
 
 impl Homes {
-    /// Starts the broker. If this node's home has never been replicated, the broker serves it
-    /// immediately. Otherwise it acts as a gateway until the home moves back to this node.
+    /// Starts the broker, and waits until it serves the homes that it should.
     ///
     /// # Errors
-    /// A listener, or this node's own journal, cannot be opened.
+    /// A listener cannot be opened, or a journal that has no other copy cannot be read.
     pub(crate) async fn start(config: &Config, launcher: Launcher) -> anyhow::Result<Arc<Self>> {
-        let (raft, router) = (launcher.raft.clone(), launcher.router.clone());
-        let (me, data_dir) = (raft.id(), config.node.data_dir.clone());
-        let own = Arc::new(JournalCopy::new(me, data_dir.join("sessions")));
-        let is_registered = router.register(me).is_some();
-        if is_registered {
-            own.open()?;
-        } else {
-            own.lend_unopened();
-        }
-        let (broker, first) = launcher.start(config, is_registered).await?;
         let homes = Arc::new(Self {
-            raft,
-            router,
+            raft: launcher.raft.clone(),
+            router: launcher.router.clone(),
+            broker: launcher.start(config)?,
             launcher,
-            broker,
-            data_dir,
-            asked: config.session.copies.map(|copies| copies as usize),
+            data_dir: config.node.data_dir.clone(),
+            config: config.session.clone(),
             durability: config.durability,
-            copy_rate: config.session.copy_rate.0,
-            copies: Mutex::new([(me, own.clone())].into()),
+            copies: Mutex::default(),
+            counts: Mutex::default(),
+            paced_until: Mutex::new(Instant::now()),
+            left_behind: Notify::new(),
+            failure: Mutex::default(),
             stopping: AtomicBool::new(false),
         });
+        let mut irreplaceable = BTreeSet::from_iter(homes.only_here());
+        irreplaceable.insert(homes.raft.id());
+        for id in irreplaceable {
+            let copy = homes.watch(id, false);
+            blocking(move || copy.open()).await?;
+        }
         homes.raft.peers().on_wire(Wires(homes.clone()));
         report::serve(&homes);
         standby::serve(&homes);
+        balance::serve(&homes);
         homes.spawn(homes.router.clone().follow());
         homes.spawn(homes.clone().announce_zone(config.node.zone.clone()));
-        homes.spawn(HomeRole::new(homes.clone(), me, own).run(first));
         homes.spawn(homes.clone().follow());
-        let mut served = homes.router.watch_served();
-        let back = served.wait_for(|served| served.contains_key(&me));
-        if tokio::time::timeout(RETURN_LIMIT, back).await.is_err() {
-            tracing::warn!(
-                "this node's home is not back yet; clients are relayed to its current primary"
-            );
-        }
+        homes.spawn(homes.clone().open_homes());
+        homes.spawn(homes.clone().pass_on_demands());
+        homes.spawn(homes.clone().deliver_left_behind());
+        homes.spawn(homes.clone().balance());
+        homes.until_served().await?;
         Ok(homes)
+    }
+
+    /// The homes whose only copy is on this node.
+    fn only_here(&self) -> Vec<NodeId> {
+        let is_only_here = |home: &&Home| home.server == self.raft.id() && !home.has_mirrors();
+        self.router.registers().values().filter(is_only_here).map(|home| home.id).collect()
+    }
+
+    /// Waits for this node's first home and for those that no other node can serve: up to
+    /// [`RETURN_LIMIT`], and beyond it while their journals are being read.
+    async fn until_served(&self) -> anyhow::Result<()> {
+        let (limit, mut served) = (Instant::now() + RETURN_LIMIT, self.router.watch_served());
+        loop {
+            if let Some(error) = self.failure.lock().take() {
+                return Err(error);
+            }
+            let mut awaited = [self.only_here(), vec![self.raft.id()]].concat();
+            awaited.retain(|id| !served.borrow_and_update().contains_key(id));
+            let is_loading = |id: &NodeId| {
+                let is_active = self.copy(*id).is_some_and(|it| it.status().active_in > 0);
+                is_active && self.router.register(*id).is_some_and(|it| it.server == self.raft.id())
+            };
+            if awaited.is_empty() {
+                return Ok(());
+            }
+            if Instant::now() >= limit && !awaited.iter().any(is_loading) {
+                match self.upgrade_problem() {
+                    Some(problem) => tracing::error!("this node is not ready: {problem}"),
+                    None => tracing::warn!("this node does not serve its homes yet"),
+                }
+                return Ok(());
+            }
+            let _ = tokio::time::timeout(TICK, served.changed()).await;
+        }
+    }
+
+    /// Why this node serves no clients in a cluster with an older release, and what to do.
+    pub(crate) fn upgrade_problem(&self) -> Option<String> {
+        let has_mirrors = self.router.register(self.raft.id()).is_some_and(|it| it.has_mirrors());
+        let old = self
+            .launcher
+            .placer
+            .blocked_by()
+            .filter(|_| !has_mirrors && self.launcher.placer.anchor().is_none())?;
+        Some(format!(
+            "{old} runs an older release and its sessions have no copies, so the cluster cannot be \
+             upgraded node by node; stop all nodes and start them with this release"
+        ))
     }
 
     /// Spawns a replication task. A panic in it stops the node, because publishers would otherwise
@@ -115,63 +171,44 @@ impl Homes {
         self.launcher.runtime.spawn(Critical::of("a task of the session homes", task));
     }
 
-    /// Starts a task for each home that has a register in Raft or a copy on disk.
+    fn copy(&self, home: NodeId) -> Option<Arc<JournalCopy>> {
+        self.copies.lock().get(&home).cloned()
+    }
+
+    fn new_copy(&self, home: NodeId) -> JournalCopy {
+        let me = self.raft.id();
+        let dir = if home == me { "sessions".into() } else { format!("homes/{home}") };
+        JournalCopy::new(me, self.data_dir.join(dir))
+    }
+
+    /// Starts the task of a home unless it is running. Returns this node's copy. While the home
+    /// `is_opening`, the task waits for its register.
+    fn watch(self: &Arc<Self>, home: NodeId, is_opening: bool) -> Arc<JournalCopy> {
+        let start = || {
+            let copy = Arc::new(self.new_copy(home));
+            copy.wishes.lock().is_opening = is_opening;
+            let (homes, own) = (self.clone(), copy.clone());
+            self.spawn(async move { HomeRole::new(homes, home, own).run().await });
+            copy
+        };
+        self.copies.lock().entry(home).or_insert_with(start).clone()
+    }
+
+    /// Keeps a task running for each home that has a register in Raft or a copy on disk.
     async fn follow(self: Arc<Self>) {
-        let dir = self.data_dir.join("homes");
-        let on_disk = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-        let mut ids: Vec<NodeId> =
-            on_disk.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        let mut registers = self.router.watch_registers();
+        let on_disk =
+            std::fs::read_dir(self.data_dir.join("homes")).into_iter().flatten().flatten();
+        let on_disk = on_disk.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let mut ids: Vec<NodeId> = on_disk.collect();
+        let (mut registers, mut ticks) = (self.router.watch_registers(), ticker(SLOW_TICK));
         loop {
             ids.extend(registers.borrow_and_update().keys());
-            for id in ids.drain(..) {
-                self.copies.lock().entry(id).or_insert_with(|| {
-                    let copy = Arc::new(JournalCopy::new(self.raft.id(), dir.join(id.to_string())));
-                    self.spawn(HomeRole::new(self.clone(), id, copy.clone()).run(None));
-                    copy
-                });
-            }
-            if registers.changed().await.is_err() {
-                return;
+            ids.drain(..).for_each(|id| drop(self.watch(id, false)));
+            tokio::select! {
+                _ = registers.changed() => {}
+                _ = ticks.tick() => {}
             }
         }
-    }
-
-    async fn announce_zone(self: Arc<Self>, zone: Option<String>) {
-        while self.zone_of(self.raft.id()) != zone {
-            let key = zone_key(self.raft.id()).into();
-            let value = zone.as_ref().map(|zone| serde_json::json!(zone).to_string().into());
-            // Ignore a failed proposal (no quorum): the loop repeats until the zone is stored.
-            let _ = self
-                .raft
-                .propose(vec![Command::Cluster(ClusterCommand::PutSetting { key, value })])
-                .await;
-            tokio::time::sleep(TICK).await;
-        }
-    }
-
-    fn zone_of(&self, node: NodeId) -> Option<String> {
-        serde_json::from_str(&self.raft.state().cluster().setting(&zone_key(node))?.value).ok()
-    }
-
-    /// How many copies a home should have where there are enough nodes.
-    fn copies_asked(&self) -> usize {
-        if self.durability == Durability::Memory { 1 } else { self.asked.unwrap_or(COPIES) }
-    }
-
-    fn members(&self) -> Vec<NodeId> {
-        self.raft.state().cluster().members().map(|member| member.id).collect()
-    }
-
-    fn is_up(&self, node: NodeId) -> bool {
-        node == self.raft.id()
-            || self.raft.peers().state(node).is_some_and(|it| it.borrow().is_up())
-    }
-
-    /// Whether a home has persistent sessions. A home without any gains nothing from moving to
-    /// another node.
-    fn has_sessions(&self, home: NodeId) -> bool {
-        self.raft.state().sessions().persistent_in(home) > 0
     }
 
     fn is_stopping(&self) -> bool {
@@ -183,33 +220,31 @@ impl Homes {
         !self.is_stopping() && !self.broker.is_draining() && !self.raft.is_disk_full()
     }
 
-    /// Proposes the next version of a home's register. Returns false if it was rejected or the
-    /// outcome is unknown.
-    async fn put(&self, home: Home) -> bool {
-        let replies =
-            self.raft.propose(vec![Command::Cluster(ClusterCommand::PutHome(home))]).await;
-        matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
+    /// Charges bytes of a new copy to `session.copy_rate`. Returns when the next may be sent.
+    fn pace(&self, bytes: usize) -> Instant {
+        let mut until = self.paced_until.lock();
+        let time = Duration::from_secs_f64(bytes as f64 / self.config.copy_rate.0 as f64);
+        *until = Instant::now().max(*until) + time;
+        *until
     }
 
-    /// Returns the homes that this node serves and should move to other nodes before it stops.
-    fn to_move(&self) -> Vec<Home> {
-        let me = self.raft.id();
-        let mut homes: Vec<_> = self.router.registers().values().cloned().collect();
-        homes.retain(|home| {
-            home.server == me && home.in_sync.len() > 1 && self.has_sessions(home.id)
-        });
-        homes
+    /// Proposes a change of the cluster. Returns false if it was rejected or the outcome is unknown.
+    async fn propose(&self, command: ClusterCommand) -> bool {
+        let replies = self.raft.propose(vec![Command::Cluster(command)]).await;
+        matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
     }
 
     /// Moves homes to other nodes where possible, then stops the broker and closes all journal
     /// copies.
     pub(crate) async fn stop(&self, limit: Duration) {
         self.stopping.store(true, Ordering::Release);
-        let has_successor = |home: &Home| {
-            home.in_sync.iter().any(|it| it.node != home.server && self.is_up(it.node))
+        let must_move = |home: &Home| {
+            let has_successor =
+                home.in_sync.iter().any(|it| it.node != home.server && self.is_up(it.node));
+            home.server == self.raft.id() && has_successor && self.sessions_in(home.id) > 0
         };
         let leaving = async {
-            while self.to_move().iter().any(has_successor) {
+            while self.registers().iter().any(must_move) {
                 tokio::time::sleep(TICK / 10).await;
             }
         };
@@ -221,11 +256,6 @@ impl Homes {
         let copies: Vec<_> = self.copies.lock().values().cloned().collect();
         blocking(move || copies.iter().for_each(|copy| copy.close())).await;
     }
-}
-
-/// Returns the key under which a node's zone is stored in the replicated settings.
-fn zone_key(node: NodeId) -> String {
-    format!("node.{node}.zone")
 }
 
 /// Runs blocking file I/O on the blocking thread pool.

@@ -13,12 +13,17 @@ pub(crate) const READY_LIMIT: Duration = Duration::from_millis(500);
 /// A standby broker instance is stopped if it has not been requested for this long.
 pub(crate) const WANTED_FOR: Duration = Duration::from_secs(5);
 
+/// Size in bytes from which a mirror indexes its copy of a journal in advance; smaller copies load
+/// quickly. A busy home with short queues stays below this, so its mirrors never read their copies.
+pub(super) const READ_AHEAD_FROM: u64 = 64 << 20;
+
 /// A mirror's standby broker instance, which loads a home's sessions before the mirror becomes the
 /// primary, and the requests to start that instance.
 #[derive(Default)]
 pub(super) struct Preparation {
     /// The epoch and time of the latest request for a standby.
     pub(crate) wanted: Mutex<Option<(u64, Instant)>>,
+    /// Notified when a standby is requested, the copy has become large, or the home has ended.
     pub(crate) asked: Notify,
     /// The standby broker instance, and how many times it has read new journal records to catch up.
     /// Locked during each read.

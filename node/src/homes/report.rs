@@ -5,33 +5,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use spanmq_api::{HomeCopy, HomeInfo, HomeState, HomesInfo};
+use spanmq_api::{HomeCopy, HomeInfo, HomeState, HomesInfo, NodeLoad};
 use spanmq_port::RequestError;
-use spanmq_replica::CopyStatus;
-use spanmq_state::command::HOMES_LEVEL;
+use spanmq_replica::{Answer, CopyStatus};
 use spanmq_state::{Home, NodeId};
 use tokio::task::JoinSet;
 
+use super::Homes;
 use super::wire::json;
-use super::{COPIES, Homes};
 use crate::query_kind::QueryKind;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Report {
-    pub(super) standing: CopyStatus,
+    standing: CopyStatus,
     /// Whether the node is willing to become the home's primary.
     pub(super) is_willing: bool,
     /// The state of all of the home's copies if the reporting node is its primary, otherwise empty.
     copies: Vec<HomeCopy>,
+    #[serde(default)]
+    reaches_primary: bool,
+    /// The node to which the reporting primary is moving the home.
+    #[serde(default)]
+    moving_to: Option<NodeId>,
 }
 
-pub(super) enum Unanswered {
-    /// The node is dead or unreachable.
-    Gone,
-    /// The node is busy, or is still reading its copy from disk.
-    Slow,
+impl From<Report> for Answer {
+    fn from(Report { standing, is_willing, reaches_primary, .. }: Report) -> Self {
+        Self::Status { status: standing, is_willing, reaches_primary }
+    }
 }
 
 pub(super) fn serve(homes: &Arc<Homes>) {
@@ -43,24 +46,30 @@ pub(super) fn serve(homes: &Arc<Homes>) {
 }
 
 impl Homes {
-    pub(super) async fn ask(&self, node: NodeId, home: NodeId) -> Result<Report, Unanswered> {
+    pub(super) async fn ask(&self, node: NodeId, home: NodeId) -> Result<Report, Answer> {
         if node == self.raft.id() {
-            return self.report(home).ok_or(Unanswered::Gone);
+            return self.report(home).ok_or(Answer::Gone);
         }
         let kind = QueryKind::HomeReport;
         match self.raft.peers().query(node, kind, json(&home), ANSWER_LIMIT).await {
-            Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Unanswered::Slow),
-            Err(RequestError::Deadline) if self.is_up(node) => Err(Unanswered::Slow),
-            Err(_) => Err(Unanswered::Gone),
+            Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Answer::Slow),
+            Err(RequestError::Deadline) if self.is_up(node) => Err(Answer::Slow),
+            Err(_) => Err(Answer::Gone),
         }
     }
 
     fn report(&self, id: NodeId) -> Option<Report> {
-        let (copy, home) = (self.copies.lock().get(&id)?.clone(), self.router.register(id)?);
+        let (copy, home) = (self.copy(id)?, self.router.register(id)?);
         let is_served = self.router.served().contains_key(&id);
         let feeds = copy.feeds.lock().upgrade().filter(|_| is_served);
+        let moving_to = copy.wishes.lock().moving_to;
         let copies = feeds.map(|feeds| {
-            let nodes = self.place(&home, &self.members()).into_iter().chain(feeds.nodes());
+            let nodes = self
+                .view(id)
+                .facts()
+                .place(&home, moving_to, |_| true)
+                .into_iter()
+                .chain(feeds.nodes());
             let one = |node| {
                 let in_sync = node == home.server || feeds.primary(|it| it.is_in_sync(node));
                 let (progress, problem) = if in_sync { (1.0, None) } else { feeds.progress(node) };
@@ -73,6 +82,8 @@ impl Homes {
             standing: copy.known_status()?,
             is_willing,
             copies: copies.unwrap_or_default(),
+            reaches_primary: self.is_up(home.server),
+            moving_to,
         })
     }
 
@@ -89,77 +100,87 @@ impl Homes {
         let problem = (!self.is_up(node)).then(|| "its node does not answer".to_owned());
         HomeCopy {
             node: self.name_of(node),
-            zone: self.zone_of(node),
+            zone: self.zone_of(node).map(|zone| zone.to_string()),
             in_sync: true,
             progress: 1.0,
             problem,
         }
     }
 
-    /// A home with fewer copies than this counts as under-replicated.
-    fn copies_due(&self) -> usize {
-        if self.asked.is_none() && self.members().len() < COPIES { 1 } else { self.copies_asked() }
-    }
-
-    fn is_upgraded(&self) -> bool {
-        self.raft.state().cluster().members().all(|it| it.features >= HOMES_LEVEL)
-    }
-
     /// Returns the status of all homes, each as reported by its primary.
     pub(crate) async fn status(self: Arc<Self>) -> HomesInfo {
-        let mut ids: BTreeSet<_> = self.members().into_iter().collect();
-        ids.extend(self.router.registers().keys());
-        let asked = ids.into_iter().map(|id| {
-            let homes = self.clone();
-            async move {
-                match homes.router.register(id) {
-                    Some(home) => homes.registered(home).await,
-                    None => homes.unregistered(id),
-                }
-            }
-        });
-        let mut homes = asked.collect::<JoinSet<_>>().join_all().await;
+        let (registers, members) = (self.registers(), self.members());
+        let asked = registers.iter().map(|home| self.clone().registered(home.clone()));
+        let asked: JoinSet<_> = asked.collect();
+        let statuses = self.balance_statuses().await;
+        let mut homes = asked.join_all().await;
+        let new = members.iter().filter(|id| registers.iter().all(|home| home.id != **id));
+        homes.extend(new.map(|id| self.unregistered(*id)));
         homes.iter_mut().for_each(|home| home.copies.sort_by(|a, b| a.node.cmp(&b.node)));
-        homes.sort_by(|a, b| a.home.cmp(&b.home));
-        HomesInfo { copies: self.copies_due(), homes }
-    }
-
-    fn unregistered(&self, id: NodeId) -> HomeInfo {
-        let (state, advice) = if !self.is_up(id) {
-            (
-                HomeState::Unavailable,
-                Some("Its only copy is on a node that does not answer. Start that node."),
-            )
-        } else if self.copies_due() == 1 {
-            (HomeState::Ok, None)
-        } else if self.members().len() < COPIES {
-            (HomeState::Degraded, Some(TOO_FEW))
-        } else if self.is_upgraded() {
-            (HomeState::Copying, Some(UNEQUAL))
-        } else {
-            (HomeState::Degraded, Some("Copies are made once all nodes are upgraded."))
+        homes.sort_by_key(|it| (it.home.clone(), it.name.len(), it.name.clone()));
+        let load = |node: &NodeId| {
+            let served = || registers.iter().filter(|home| home.server == *node);
+            NodeLoad {
+                node: self.name_of(*node),
+                homes: served().count(),
+                sessions: served().map(|home| self.sessions_in(home.id)).sum(),
+                mirrors: registers
+                    .iter()
+                    .filter(|it| it.server != *node && it.is_on(*node))
+                    .count(),
+            }
         };
-        let (name, advice) = (self.name_of(id), advice.map(str::to_owned));
-        HomeInfo { home: name.clone(), server: name, state, advice, copies: vec![self.copy_on(id)] }
+        let mut nodes: Vec<_> = members.iter().map(load).collect();
+        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        let balance = statuses.iter().filter_map(|(_, status)| status.as_ref()).all(|it| it.is_on);
+        HomesInfo { copies: self.copies_due(), balance, homes, nodes }
     }
 
-    async fn registered(&self, home: Home) -> HomeInfo {
-        let mut copies =
-            self.ask(home.server, home.id).await.map(|it| it.copies).unwrap_or_default();
+    /// Describes the first home of a member that is starting, or that runs a released version and
+    /// has no copies.
+    fn unregistered(&self, id: NodeId) -> HomeInfo {
+        let (state, advice) = match self.upgrade_problem() {
+            Some(problem) => (HomeState::Unavailable, Some(format!("{problem}."))),
+            None if self.is_up(id) => (HomeState::Copying, None),
+            None => (HomeState::Unavailable, Some(ONLY_COPY.to_owned())),
+        };
+        let (name, copies, sessions) =
+            (self.name_of(id), vec![self.copy_on(id)], self.sessions_in(id));
+        HomeInfo {
+            home: name.clone(),
+            name: name.clone(),
+            server: name,
+            state,
+            advice,
+            copies,
+            sessions,
+            moving_to: None,
+        }
+    }
+
+    async fn registered(self: Arc<Self>, home: Home) -> HomeInfo {
+        let report = self.ask(home.server, home.id).await;
+        let (mut copies, moving_to) =
+            report.map(|it| (it.copies, it.moving_to)).unwrap_or_default();
+        let sessions = self.sessions_in(home.id);
         let in_sync = copies.iter().filter(|copy| copy.in_sync).count();
         let broken = copies.iter().find_map(|copy| Some((&copy.node, copy.problem.as_ref()?)));
         let is_filling = copies.iter().any(|copy| !copy.in_sync && copy.problem.is_none());
         let (state, advice) = match broken {
             _ if copies.is_empty() => {
                 copies = home.in_sync.iter().map(|copy| self.copy_on(copy.node)).collect();
-                let advice = if self.has_sessions(home.id) {
-                    "No node serves it. If this persists, start a majority of the nodes, including one that has a copy."
-                } else {
-                    "It has no persistent sessions, and waits for its node."
+                let advice = match sessions {
+                    0 => "It has no persistent sessions, and waits for its node.",
+                    _ if !home.has_mirrors() && !self.is_up(home.server) => ONLY_COPY,
+                    _ => {
+                        "No node serves it. If this persists, start a majority of the nodes, including one that has a copy."
+                    }
                 };
                 (HomeState::Unavailable, Some(advice.to_owned()))
             }
-            _ if is_filling || self.is_returning(&home).await => (HomeState::Copying, None),
+            _ if is_filling || moving_to.is_some() || self.is_returning(&home).await => {
+                (HomeState::Copying, None)
+            }
             _ if in_sync >= self.copies_due() => (HomeState::Ok, None),
             Some((node, problem)) => (
                 HomeState::Degraded,
@@ -167,54 +188,62 @@ impl Homes {
                     "The copy on {node} is out of sync: {problem}. Repair or replace that node."
                 )),
             ),
-            None if self.members().len() < COPIES => {
-                (HomeState::Degraded, Some(TOO_FEW.to_owned()))
-            }
-            None => (HomeState::Degraded, Some(UNEQUAL.to_owned())),
+            None if self.has_enough_members() => (HomeState::Degraded, Some(UNEQUAL.to_owned())),
+            None => (HomeState::Degraded, Some(TOO_FEW.to_owned())),
         };
-        let former = if self.members().contains(&home.id) { "" } else { " (removed)" };
+        let is_member = {
+            let state = self.raft.state();
+            let is_first = home.origin() == &*home.name;
+            state
+                .cluster()
+                .members()
+                .any(|it| if is_first { it.id == home.id } else { *it.name == *home.origin() })
+        };
         HomeInfo {
-            home: format!("{}{former}", home.name),
+            home: format!("{}{}", home.origin(), if is_member { "" } else { " (removed)" }),
+            name: home.name.to_string(),
             server: self.name_of(home.server),
             state,
             advice,
             copies,
+            sessions,
+            moving_to: moving_to.map(|node| self.name_of(node)),
         }
     }
 
-    /// Whether a home is about to move back to the node that it belongs to, from the node that is
-    /// its primary now.
+    /// Whether a node's first home is about to move back to that node.
     async fn is_returning(&self, home: &Home) -> bool {
         home.server != home.id
-            && home.is_on(home.id)
+            && self.is_up(home.id)
             && self.ask(home.id, home.id).await.is_ok_and(|it| it.is_willing)
     }
 
     /// Returns the primaries of all under-replicated homes.
     pub(crate) fn short_of_copies(&self) -> BTreeSet<NodeId> {
-        let (due, registers) = (self.copies_due(), self.router.registers().clone());
-        let is_short =
-            |home: &&Home| home.in_sync.iter().filter(|it| self.is_up(it.node)).count() < due;
-        let alone = self.members().into_iter().filter(|id| due > 1 && !registers.contains_key(id));
-        registers.values().filter(is_short).map(|home| home.server).chain(alone).collect()
+        let due = self.copies_due();
+        let is_short = |home: &Home| {
+            due > 1 && home.in_sync.iter().filter(|it| self.is_up(it.node)).count() < due
+        };
+        self.registers().into_iter().filter(is_short).map(|home| home.server).collect()
     }
 
-    /// Counts the homes that still depend on this node: it is their primary, or too few in-sync
-    /// copies are on other nodes.
+    /// Counts the homes that still depend on this node: it is their primary although another node
+    /// could be, or too few in-sync copies are on other nodes.
     pub(crate) fn depending(&self) -> usize {
-        let (me, registers) = (self.raft.id(), self.router.registers().clone());
-        let elsewhere = (self.copies_asked() - 1).min(self.members().len().saturating_sub(1));
+        let (me, members, copies) = (self.raft.id(), self.members(), self.copies_kept());
+        let elsewhere = (copies - 1).min(members.len().saturating_sub(1));
+        let has_company = members.iter().any(|node| *node != me && self.is_up(*node));
         let depends = |home: &&Home| {
             let others =
                 home.in_sync.iter().filter(|it| it.node != me && self.is_up(it.node)).count();
-            home.is_on(me)
-                && self.has_sessions(home.id)
-                && (others < elsewhere || home.server == me && others > 0)
+            let could_move = home.server == me && (others > 0 || copies == 1 && has_company);
+            home.is_on(me) && self.sessions_in(home.id) > 0 && (others < elsewhere || could_move)
         };
-        registers.values().filter(depends).count()
+        self.registers().iter().filter(depends).count()
     }
 }
 
+const ONLY_COPY: &str = "Its only copy is on a node that does not answer. Start that node.";
 const TOO_FEW: &str = "Three copies need three nodes. Add nodes, or set `session.copies = 1`.";
 const UNEQUAL: &str =
     "If this persists, give all nodes the same `session.copies` and `durability`.";

@@ -1,27 +1,22 @@
-//! Runs a home's primary for one epoch: maintains the home's copies, and decides when to step down.
+//! Runs a home's primary for one epoch, and carries out the plans of its [`Steward`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_mqtt::HomeJournal;
-use spanmq_replica::{Candidate, History, move_to, place};
-use spanmq_state::{Home, NodeId};
+use spanmq_config::Durability;
+use spanmq_replica::{Change, Condition, Departure, Steward};
+use spanmq_state::command::{ClusterCommand, RouteCommand};
+use spanmq_state::{Command, Home, NodeId};
 use spanmq_supervisor::Critical;
 use spanmq_transport::Served;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::feed::Feeds;
-use super::launcher::Unregistered;
 use super::role::HomeRole;
-use super::{Homes, TICK, blocking};
+use super::{Homes, blocking};
+use crate::disk::is_no_space;
 
-/// A copy that has been unhealthy for this long is replaced, if another node is available. A normal
-/// restart takes less time.
-const REPLACE_AFTER: Duration = Duration::from_secs(30);
-/// A primary that cannot write its journal or update the home's register for this long lets a
-/// mirror take over.
-const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// A disk that takes this long for one write counts as failed.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
 /// How long a planned move of a home waits for wills to be published, and for the mirrors to
@@ -31,135 +26,125 @@ const FLUSH_LIMIT: Duration = Duration::from_millis(500);
 /// busy, so the freeing is delayed until the home has moved to its next primary.
 const MANY_SESSIONS: u64 = 10_000;
 const FREE_AFTER: Duration = Duration::from_secs(1);
+/// Interval at which the intake gets the home's size from the directory. In between it counts the
+/// sessions that it has placed, which the directory does not have yet.
+const RECOUNT_EVERY: Duration = Duration::from_secs(2);
 
-/// Why this node stops being the primary of a home.
-enum End {
-    Deposed,
-    MoveTo(NodeId),
-}
+/// A node that is willing to serve the home, and whether it has loaded the sessions.
+type Successor = (NodeId, bool);
 
 /// The state that a home's primary needs to replicate the journal to the mirrors.
 struct Serving {
     homes: Arc<Homes>,
     feeds: Arc<Feeds>,
+    steward: Steward,
     streams: BTreeMap<NodeId, JoinHandle<()>>,
-    /// For each node whose mirror of the journal is failing, the time at which it began to fail.
-    unhealthy: BTreeMap<NodeId, Instant>,
     /// The pending proposal to change the home's register, if any.
     proposing: JoinSet<()>,
     /// The running search for the next primary, if any.
-    searching: JoinSet<Option<NodeId>>,
-    stuck_since: Option<Instant>,
+    searching: JoinSet<Option<Successor>>,
+    /// When the last search began.
+    searched_at: Option<Instant>,
     /// This home's contribution to the node's `home_copies_missing` gauge.
     missing: i64,
 }
 
 impl HomeRole {
-    /// Starts replicating a journal that the running broker has so far written without copies.
-    pub(super) async fn serve_first(&mut self, home: Home, first: Unregistered) {
-        let Unregistered { served, journal } = first;
-        // Check first that this node is still the primary, because the home's register may date
-        // from this node's previous run.
-        while self.is_primary(&home) {
-            let copy = self.copy.clone();
-            match blocking(move || copy.begin_first()).await {
-                Ok(history) => return self.serve_epoch(home, history, journal, Some(served)).await,
-                Err(error) => {
-                    tracing::error!("cannot start replicating the session journal yet: {error:#}")
-                }
-            }
-            tokio::time::sleep(STUCK_AFTER).await;
-        }
-        self.close(served, None).await;
-        self.copy.end(&journal);
-    }
-
     pub(super) async fn serve(&mut self, home: Home) {
-        let (copy, epoch) = (self.copy.clone(), home.epoch);
-        let Some(run) = home.in_sync.iter().copied().find(|it| it.node == home.server) else {
-            return;
-        };
-        match blocking(move || copy.begin(epoch, run)).await {
-            Ok((journal, history)) => self.serve_epoch(home, history, journal, None).await,
-            Err(error) => self.fail(&home, &error),
+        if let Err(error) = self.serve_epoch(&home).await {
+            tracing::error!(home = %home.name, "this node cannot serve a home: {error:#}");
+            self.copy.note_failure();
+            // A full disk does not prevent the start: the home is served once there is space.
+            if !home.has_mirrors() && !is_no_space(error.as_ref()) {
+                *self.homes.failure.lock() = Some(error);
+            }
         }
+        self.former = None;
     }
 
-    fn fail(&self, home: &Home, error: &anyhow::Error) {
-        tracing::error!(home = %home.name, "this node cannot serve a home: {error:#}");
-        self.copy.note_failure();
-    }
-
-    async fn serve_epoch(
-        &mut self,
-        home: Home,
-        history: History,
-        journal: Arc<HomeJournal>,
-        running: Option<Served>,
-    ) {
-        let homes = self.homes.clone();
-        let feeds = match Feeds::attach(homes.clone(), home.clone(), history, journal.clone()) {
-            Ok(feeds) => feeds,
-            Err(error) => return self.fail(&home, &error),
-        };
+    async fn serve_epoch(&mut self, home: &Home) -> anyhow::Result<()> {
+        let (homes, copy, epoch, run) =
+            (self.homes.clone(), self.copy.clone(), home.epoch, self.copy.status().copy);
+        anyhow::ensure!(home.in_sync.contains(&run), "the copy was closed meanwhile");
+        let (journal, history) = blocking(move || copy.begin(epoch, run)).await?;
+        let feeds = Feeds::attach(homes.clone(), home.clone(), history, journal.clone())?;
         *self.copy.feeds.lock() = Arc::downgrade(&feeds);
         let mut serving = Serving::new(homes.clone(), feeds);
         // Start replication now, so that the mirrors connect while the journal is being loaded.
-        serving.reconcile(&home, None).await;
-        let served = match running {
-            Some(served) => Ok(served),
-            None => {
-                let copy = self.copy.clone();
-                let prepared = blocking(move || copy.preparation.take()).await;
-                homes.launcher.serve(&homes.broker, &home, journal.clone(), prepared).await
-            }
-        };
+        serving.tick(home, None).await;
+        let (copy, former) = (self.copy.clone(), self.former.map(|(_, run)| run));
+        let prepared = blocking(move || copy.preparation.take()).await;
+        let served =
+            homes.launcher.serve(&homes.broker, (home, former), journal.clone(), prepared).await;
         let mut successor = None;
-        match served {
-            Ok(served) => {
-                tracing::info!(home = %home.name, epoch = home.epoch, "this node serves a home");
-                match self.until_end(&home, &mut serving, &served).await {
-                    End::Deposed => served.fence.raise(),
-                    End::MoveTo(node) => successor = Some(node),
-                }
-                tracing::info!(home = %home.name, successor, "this node no longer serves a home");
-                self.close(served, successor.map(|_| &serving)).await;
-            }
-            Err(error) => self.fail(&home, &error),
+        if let Ok(served) = &served {
+            tracing::info!(home = %home.name, epoch, "this node serves a home");
+            successor = self.until_end(epoch, &mut serving, served).await;
+            tracing::info!(home = %home.name, successor, "this node no longer serves a home");
+            self.close(served.clone(), successor.map(|_| &serving)).await;
         }
         serving.end().await;
         self.copy.end(&journal);
-        // Propose the successor as the next primary. If the proposal fails, the mirrors notice that
-        // there is no primary, and one takes over.
-        if let Some((successor, now)) = successor.zip(homes.router.register(self.id))
-            && now.epoch == home.epoch
-            && now.is_on(successor)
+        let now = homes.router.register(self.id).filter(|now| now.epoch == epoch);
+        let moved = |(now, to)| Steward::moved(&now, to, &homes.view(self.id).facts());
+        if let Some(next) = now.zip(successor).and_then(moved)
+            && homes.propose(ClusterCommand::PutHome(next)).await
         {
-            homes.put(move_to(&now, successor)).await;
+            homes.broker.metrics().home_moves.inc();
         }
+        self.copy.wishes.lock().moving_to = None;
+        served.map(drop)
     }
 
-    async fn until_end(&mut self, begun: &Home, serving: &mut Serving, served: &Served) -> End {
+    /// Serves until the home is ready to move to the returned node, or until this node is deposed.
+    async fn until_end(
+        &mut self,
+        epoch: u64,
+        serving: &mut Serving,
+        served: &Served,
+    ) -> Option<NodeId> {
+        let (homes, mut counted_at) = (self.homes.clone(), None::<Instant>);
         loop {
-            let home = self.homes.router.register(self.id).filter(|home| home.epoch == begun.epoch);
-            let Some(home) = home.filter(|home| self.copy.handshake_epoch() <= home.epoch) else {
+            let home = homes.router.register(self.id).filter(|home| home.epoch == epoch);
+            let Some(home) = home.filter(|_| self.copy.handshake_epoch() <= epoch) else {
                 #[cfg(feature = "mutants")]
                 if fail::eval("mutant::old-server-answers", |_| ()).is_some() {
                     serving.feeds.journal.confirm(u64::MAX);
-                    tokio::time::sleep(TICK).await;
+                    tokio::time::sleep(super::TICK).await;
                 }
-                return End::Deposed;
+                return None;
             };
-            let continues = serving.reconcile(&home, Some(served)).await;
-            self.copy.set_active_in(if continues { home.epoch } else { 0 });
+            // A new home takes sessions once it can store their messages on two disks.
+            let is_ready = home.id == home.server
+                || home.has_mirrors()
+                || homes.copies_kept().min(homes.members().len()) == 1;
+            if is_ready && counted_at.is_none_or(|at| at.elapsed() >= RECOUNT_EVERY) {
+                let sessions = homes.sessions_in(self.id);
+                homes.launcher.placer.with_intake(|intake| intake.offer(self.id, sessions));
+                counted_at = Some(Instant::now());
+            }
+            // The front's messages for this home must not be overtaken by those that start in it.
+            if homes.launcher.placer.anchor() == Some(self.id)
+                && homes.launcher.peers.is_direct(self.id)
+            {
+                served.broker.publish_through_this();
+            }
+            if let Some(to) = self.copy.wishes.lock().requested.take() {
+                serving.steward.request_move(Instant::now(), to);
+            }
+            let is_active = serving.tick(&home, Some(served)).await;
+            self.copy.set_active_in(if is_active { epoch } else { 0 });
+            self.copy.wishes.lock().moving_to = serving.steward.moving_to();
             if cannot_write(served) {
                 self.copy.note_failure();
             }
-            serving.search_successor(&home);
             tokio::select! {
-                () = self.pause(TICK) => {}
+                () = self.pause(true) => {}
                 () = serving.feeds.changed.notified() => {}
-                Some(Ok(Some(successor))) = serving.searching.join_next() => return End::MoveTo(successor),
+                Some(Ok(found)) = serving.searching.join_next() => match found {
+                    Some((node, true)) if serving.steward.moving_to() == Some(node) => return Some(node),
+                    found => serving.chose(found.map(|(node, _)| node)),
+                }
             }
         }
     }
@@ -168,19 +153,21 @@ impl HomeRole {
     /// finishes the work in flight, to minimise duplicates.
     async fn close(&self, served: Served, moving: Option<&Serving>) {
         let homes = &self.homes;
+        homes.launcher.placer.with_intake(|intake| intake.withdraw(self.id));
         homes.router.stop_serving(self.id);
-        if self.id == homes.raft.id() {
-            let accepts_after = if homes.is_stopping() { Duration::MAX } else { Duration::ZERO };
-            if let Err(error) = homes.launcher.gateway(&homes.broker, accepts_after).await {
-                Critical("the node").end(&format!("has nothing behind its listeners: {error:#}"));
+        if moving.is_none() {
+            served.fence.raise();
+            if homes.durability == Durability::Memory {
+                // The home may have been adopted, and its queues are then delivered from the journal.
+                let _ = tokio::time::timeout(DISK_LIMIT, served.broker.start_journal()).await;
             }
         }
-        served.broker.release(moving.map_or(Duration::ZERO, |_| FLUSH_LIMIT)).await;
+        served.broker.release(moving.map(|_| FLUSH_LIMIT)).await;
         if let Some(serving) = moving {
             serving.flush().await;
         }
         served.fence.raise();
-        let is_large = homes.raft.state().sessions().persistent_in(self.id) >= MANY_SESSIONS;
+        let is_large = homes.sessions_in(self.id) >= MANY_SESSIONS;
         homes.launcher.retire(served.broker, if is_large { FREE_AFTER } else { Duration::ZERO });
     }
 }
@@ -195,78 +182,43 @@ impl Serving {
         Self {
             homes,
             feeds,
+            steward: Steward::default(),
             streams: BTreeMap::new(),
-            unhealthy: BTreeMap::new(),
             proposing: JoinSet::new(),
             searching: JoinSet::new(),
-            stuck_since: None,
+            searched_at: None,
             missing: 0,
         }
     }
 
-    /// Updates the replication streams and the home's register to match the nodes that should hold
-    /// a copy. Returns false if this primary has been unable to write its journal or the register
-    /// for too long, and has closed its streams so that a mirror takes over.
-    async fn reconcile(&mut self, home: &Home, served: Option<&Served>) -> bool {
-        let (homes, now) = (self.homes.clone(), Instant::now());
-        let members = homes.members();
-        let copies = homes.copies_asked().min(members.len());
-        self.feeds.primary(|primary| primary.registered(home));
-        let healthy = 1 + self
-            .feeds
-            .primary(|primary| members.iter().filter(|node| primary.is_in_sync(**node)).count());
-        self.count_missing(copies.saturating_sub(healthy));
-        let usable = self.usable(&members, now, healthy == 1);
-        let wanted = homes.place(home, &usable);
-        // Also try to replicate to unhealthy nodes, so that they become mirrors again on recovery.
-        let mut fed = [wanted.clone(), homes.place(home, &members)].concat();
-        fed.extend(home.in_sync.iter().map(|copy| copy.node));
-        fed.retain(|node| *node != home.server);
-        let change = self.feeds.primary(|primary| {
-            let dead = |node: &&NodeId| primary.acked_by(**node).is_none() && !homes.is_up(**node);
-            let dead: Vec<_> = fed.iter().filter(dead).collect();
-            dead.into_iter().for_each(|node| primary.lost(*node));
-            primary.plan(now, &wanted, copies)
-        });
-        let is_stuck =
-            change.is_some() && !homes.raft.lease_held() || served.is_some_and(cannot_write);
-        let could_move = home.in_sync.len() > 1 && homes.has_sessions(home.id);
-        self.stuck_since = (is_stuck && could_move).then(|| self.stuck_since.unwrap_or(now));
-        let continues = self.stuck_since.is_none_or(|since| now - since < STUCK_AFTER);
-        self.feed(if continues { &fed } else { &[] }).await;
-        self.proposing.try_join_next();
-        if self.proposing.is_empty() {
-            let id = home.id;
-            let is_empty = !homes.has_sessions(id)
-                && served.is_some_and(|it| it.broker.link_buffers().is_empty());
-            if !members.contains(&id) && is_empty {
-                self.proposing.spawn(async move { homes.remove(id).await });
-            } else if let Some(next) = change {
-                self.proposing.spawn(async move {
-                    let (name, nodes) = (
-                        next.name.clone(),
-                        next.in_sync.iter().map(|it| it.node).collect::<Vec<_>>(),
-                    );
-                    if homes.put(next).await {
-                        tracing::info!(home = %name, ?nodes, "the copies in sync have changed");
-                    }
-                });
-            }
-        }
-        continues
-    }
-
-    /// Returns the members that can hold a copy. A member whose replication failed only recently
-    /// still counts, because it may be restarting, unless a working copy is needed `at_once`.
-    fn usable(&mut self, members: &[NodeId], now: Instant, at_once: bool) -> Vec<NodeId> {
-        let unhealthy = members.iter().filter(|node| self.feeds.progress(**node).1.is_some());
-        self.unhealthy = unhealthy
-            .map(|node| (*node, self.unhealthy.get(node).copied().unwrap_or(now)))
-            .collect();
-        let is_usable = |node: &NodeId| {
-            self.unhealthy.get(node).is_none_or(|since| !at_once && now - *since < REPLACE_AFTER)
+    /// Carries out the steward's next plan. Returns false if this primary has given up the home.
+    async fn tick(&mut self, home: &Home, served: Option<&Served>) -> bool {
+        let (homes, view) = (self.homes.clone(), self.homes.view(home.id));
+        let failing = view.members.iter().filter(|it| self.feeds.progress(it.node).1.is_some());
+        let condition = Condition {
+            departure: match homes.is_stopping() {
+                true => Departure::Stopping,
+                false if homes.broker.is_drained() => Departure::Drained,
+                false => Departure::Staying,
+            },
+            is_anchor: homes.launcher.placer.anchor() == Some(home.id),
+            is_in_use: served.is_none_or(|it| !it.broker.link_buffers().is_empty()),
+            cannot_write: served.is_some_and(cannot_write),
+            failing: failing.map(|it| it.node).collect(),
         };
-        members.iter().copied().filter(is_usable).collect()
+        let plan = self.feeds.primary(|primary| {
+            self.steward.tick(Instant::now(), home, primary, &condition, &view.facts())
+        });
+        self.count_missing(plan.missing);
+        self.feed(&plan.feed).await;
+        self.proposing.try_join_next();
+        if let Some(change) = plan.change.filter(|_| self.proposing.is_empty()) {
+            self.proposing.spawn(homes.change(home.id, change));
+        }
+        if let Some(served) = served {
+            self.search(home, served, plan.successors);
+        }
+        plan.is_active
     }
 
     /// Starts and stops replication streams so that exactly `nodes` have one.
@@ -284,29 +236,41 @@ impl Serving {
         }
     }
 
-    /// Starts a search for a mirror to move the home to. Normally only the node that the home
-    /// originally belongs to qualifies; if this node is stopping or drained, any in-sync mirror
-    /// does.
-    fn search_successor(&mut self, home: &Home) {
-        let (homes, id) = (self.homes.clone(), home.id);
-        let leaves = (homes.is_stopping() || homes.broker.is_drained())
-            && (id != home.server || homes.has_sessions(id));
-        let mut successors: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
-        successors.retain(|node| {
-            (leaves || *node == id) && self.feeds.primary(|it| it.is_in_sync(*node))
-        });
-        successors.sort_by_key(|node| node.wrapping_sub(id));
-        if successors.is_empty() || !self.searching.is_empty() || !homes.raft.lease_held() {
+    fn chose(&mut self, successor: Option<NodeId>) {
+        if successor != self.steward.moving_to() {
+            self.searched_at = None;
+        }
+        self.steward.chose(successor);
+    }
+
+    /// Starts to look for the first of `successors` that is willing to serve the home. If that is the
+    /// chosen one and it is in sync, it is also asked to load the sessions.
+    fn search(&mut self, home: &Home, served: &Served, successors: Vec<NodeId>) {
+        let is_too_soon = self.searched_at.is_some_and(|at| at.elapsed() < super::TICK / 2);
+        if successors.is_empty()
+            || !self.searching.is_empty()
+            || is_too_soon
+            || !self.homes.raft.lease_held()
+        {
             return;
         }
-        let home = home.clone();
+        self.searched_at = Some(Instant::now());
+        let in_sync = self
+            .steward
+            .moving_to()
+            .filter(|it| self.feeds.primary(|primary| primary.is_in_sync(*it)));
+        let (homes, home, broker) = (self.homes.clone(), home.clone(), served.broker.clone());
         self.searching.spawn(async move {
-            // Require a working Raft leader, or clients would wait for an election during the move.
-            homes.raft.read_barrier().await.ok()?;
             for node in successors {
-                if homes.ask(node, id).await.is_ok_and(|report| report.is_willing) {
-                    return homes.prepare_on(node, &home).await.then_some(node);
+                if !homes.ask(node, home.id).await.is_ok_and(|report| report.is_willing) {
+                    continue;
                 }
+                if homes.durability == Durability::Memory && !broker.start_journal().await {
+                    return None;
+                }
+                // Require a working Raft leader, or clients would wait for an election during the move.
+                let can_move = in_sync == Some(node) && homes.raft.read_barrier().await.is_ok();
+                return Some((node, can_move && homes.prepare_on(node, &home).await));
             }
             None
         });
@@ -334,15 +298,24 @@ impl Serving {
 }
 
 impl Homes {
-    /// Chooses which of `nodes` should hold a copy of a home.
-    pub(super) fn place(&self, home: &Home, nodes: &[NodeId]) -> Vec<NodeId> {
-        let candidate =
-            |node: &NodeId| Candidate { node: *node, zone: self.zone_of(*node).map(Arc::from) };
-        place(
-            home.id,
-            home.server,
-            &nodes.iter().map(candidate).collect::<Vec<_>>(),
-            self.copies_asked(),
-        )
+    /// Proposes a change of a home's register. If that fails, the next plan repeats it.
+    async fn change(self: Arc<Self>, id: NodeId, change: Change) {
+        match change {
+            Change::Put(next) => {
+                let (name, nodes) =
+                    (next.name.clone(), Vec::from_iter(next.in_sync.iter().map(|it| it.node)));
+                if self.propose(ClusterCommand::PutHome(next)).await {
+                    tracing::info!(home = %name, ?nodes, "the copies in sync have changed");
+                }
+            }
+            Change::Remove => {
+                let routes = RouteCommand::NodeGone { node: id, incarnation: u64::MAX };
+                let commands = vec![
+                    Command::Cluster(ClusterCommand::RemoveHome { id }),
+                    Command::Route(routes),
+                ];
+                let _ = self.raft.propose(commands).await;
+            }
+        }
     }
 }

@@ -13,7 +13,7 @@ use spanmq_state::{Home, NodeId};
 
 use super::copy::JournalCopy;
 use super::launcher::Prepared;
-use super::preparation::{READY_LIMIT, WANTED_FOR};
+use super::preparation::{READ_AHEAD_FROM, READY_LIMIT, WANTED_FOR};
 use super::wire::json;
 use super::{Homes, blocking};
 use crate::query_kind::QueryKind;
@@ -24,9 +24,6 @@ const ROUND: Duration = Duration::from_millis(5);
 /// After this many rounds of reading new journal records, a standby broker instance counts as
 /// ready, because more rounds would not reduce its lag.
 const ROUNDS_MAX: u32 = 10;
-/// Size in bytes from which a mirror indexes its copy of a journal in advance; smaller copies load
-/// quickly. A busy home with short queues stays below this, so its mirrors never read their copies.
-const READ_AHEAD_FROM: u64 = 64 << 20;
 /// A mirror stops indexing a home's journal copy for this long after the home has moved, while the
 /// home's clients reconnect.
 const AFTER_A_MOVE: Duration = Duration::from_secs(3);
@@ -70,8 +67,9 @@ impl Homes {
                 pause = AFTER_A_MOVE;
                 continue;
             }
-            let (homes, copy) = (self.clone(), copy.clone());
-            pause = blocking(move || {
+            let (homes, read) = (self.clone(), copy.clone());
+            let next = blocking(move || {
+                let copy = read;
                 homes.catch_up_once(home, &copy).unwrap_or_else(|error| {
                     tracing::error!(
                         home,
@@ -79,17 +77,19 @@ impl Homes {
                     );
                     copy.note_failure();
                     copy.preparation.take();
-                    WANTED_FOR
+                    Some(WANTED_FOR)
                 })
             })
             .await;
+            pause = next.unwrap_or(Duration::MAX);
         }
         blocking(move || drop(copy.preparation.take())).await;
     }
 
     /// Reads the new records of a journal copy into its index, or into the broker instance that is
-    /// prepared to take over. Returns the pause before the next call.
-    fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
+    /// prepared to take over. Returns the pause before the next call, or `None` if there is nothing to
+    /// do until the copy grows or a standby is requested.
+    fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Option<Duration>> {
         let (preparation, began) = (&copy.preparation, Instant::now());
         let mut standby = preparation.standby.lock();
         let (journal, wanted) = (copy.journal(), preparation.wanted());
@@ -99,26 +99,27 @@ impl Homes {
         if standby.take_if(|(it, _)| !wanted.is_some_and(|epoch| fits(it, epoch))).is_some() {
             preparation.ready.send_replace(None);
         }
-        let Some(journal) = journal else { return Ok(READ_AHEAD_EVERY) };
+        let Some(journal) = journal else {
+            return Ok(standby.is_some().then_some(READ_AHEAD_EVERY));
+        };
         let Some(epoch) = wanted else {
             if copy.bytes() < READ_AHEAD_FROM {
                 copy.forget_journal();
-            } else if !journal.read_ahead()? {
-                return Ok(Duration::ZERO);
+                return Ok(None);
             }
-            return Ok(READ_AHEAD_EVERY);
+            return Ok(Some(if journal.read_ahead()? { READ_AHEAD_EVERY } else { Duration::ZERO }));
         };
         let (prepared, rounds) = match &mut *standby {
             Some(standby) => standby,
-            None => standby.insert((self.launcher.prepare(&self.broker, home, epoch, journal)?, 0)),
+            None => standby.insert((self.launcher.prepare(&self.broker, home, epoch, journal), 0)),
         };
         prepared.standby.catch_up()?;
         *rounds += 1;
         #[cfg(feature = "testing")]
-        fail::fail_point!("homes::standby", |_| Ok(ROUND));
+        fail::fail_point!("homes::standby", |_| Ok(Some(ROUND)));
         if began.elapsed() <= ROUND || *rounds >= ROUNDS_MAX {
             preparation.ready.send_replace(Some(epoch));
         }
-        Ok(ROUND)
+        Ok(Some(ROUND))
     }
 }

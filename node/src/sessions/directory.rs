@@ -1,28 +1,32 @@
 //! Applies the events of the session directory to the sessions of one home.
 
-pub(crate) mod orphans;
-
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::{BrokerHandle, HomeJournal};
 use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::command::Holder;
-use spanmq_state::{Event, NodeId};
+use spanmq_state::{Event, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::Fence;
 use tokio::runtime::Handle;
 use tokio::task::coop::consume_budget;
 
-use super::handover::{self, orphan};
-use super::{presence, wills};
+use super::presence::{self, FormerPrimary};
+use super::{legacy, wills};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
 /// Delay before a home that has just moved is reconciled with the directory, so that its clients
 /// can reconnect first.
 const COMPARE_AFTER: Duration = Duration::from_millis(500);
+
+/// Where a broker instance got its sessions from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Journal,
+    Standby,
+}
 
 /// Keeps the sessions of one home, and the broker that serves them, in sync with the session
 /// directory.
@@ -31,6 +35,9 @@ pub(crate) struct DirectoryFollower {
     pub(crate) raft: RaftNode,
     pub(crate) home: NodeId,
     pub(crate) broker: BrokerHandle,
+    pub(crate) journal: Arc<HomeJournal>,
+    /// Present if the journal is that of a released version.
+    pub(crate) upgrading: Option<legacy::Marker>,
     pub(crate) fence: Fence,
     pub(crate) runtime: Handle,
 }
@@ -38,37 +45,29 @@ pub(crate) struct DirectoryFollower {
 impl DirectoryFollower {
     /// Keeps the home's sessions in sync with the directory until this node stops being the home's
     /// primary. The first full comparison completes before this returns, so that no client finds a
-    /// session that belongs to another home. `is_in_step` means that the sessions were mirrored
-    /// from a primary that was already in sync; the comparison then runs later.
+    /// session that belongs to another home. If the sessions were mirrored from a primary that was
+    /// already in sync, the comparison runs later.
     pub(crate) async fn follow(
         self,
-        lost_after: Duration,
-        is_in_step: bool,
+        origin: Origin,
+        former: FormerPrimary,
         supervisor: &Supervisor,
     ) {
         // Subscribe to directory events before reconciling, so that none is missed in between. If
         // the task restarts, it subscribes and reconciles again.
         let mut first = Some(self.events());
-        if is_in_step {
+        if origin == Origin::Standby {
             let follower = self.clone();
             self.spawn(async move {
                 tokio::time::sleep(COMPARE_AFTER).await;
-                follower.compare().await;
-                follower.forget_ended().await;
+                follower.compare(Some(origin)).await;
             });
         } else {
-            self.compare().await;
-            self.forget_ended_later();
+            self.compare(Some(origin)).await;
         }
         self.supervise(supervisor, "session directory", move |it| it.run(first.take()));
-        self.supervise(supervisor, "sessions that left", |it| {
-            handover::settle(it.raft, it.home, it.broker)
-        });
-        self.supervise(supervisor, "late messages", |it| {
-            handover::forward_late(it.raft, it.broker)
-        });
         self.supervise(supervisor, "presence sync", move |it| {
-            presence::follow(it.raft, it.home, it.broker, lost_after)
+            presence::follow(it.raft, it.home, it.broker, former)
         });
     }
 
@@ -82,7 +81,7 @@ impl DirectoryFollower {
         supervisor.spawn(name, move || follower.fence.clone().guard(make(follower.clone())));
     }
 
-    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(self.fence.clone().guard(work));
     }
 
@@ -91,17 +90,14 @@ impl DirectoryFollower {
     fn events(&self) -> Events {
         let (me, broker) = (self.home, self.broker.clone());
         self.raft.events(move |event| match event {
-            // Ignore another node's claim for a new client, which has no session or will here.
-            Event::SessionClaimed { client_id, claim, previous, .. } => {
-                claim.node != me && (previous.is_some() || broker.has_session(client_id))
+            Event::SessionClaimed { client_id, claim, previous, installed: true, .. } => {
+                claim.node != me
+                    && (previous.is_some_and(|it| it.node == me) || broker.has_session(client_id))
             }
-            Event::SessionInstalled { owner, .. } => owner.node != me,
-            Event::SessionReturned { owner, .. } => owner.node == me,
-            Event::SessionEnded { .. } => true,
-            Event::PersistentSubscribed { .. }
-            | Event::Remote { .. }
-            | Event::Ban { .. }
-            | Event::Cluster => false,
+            Event::SessionEnded { client_id, owner } => {
+                owner.node == me || broker.has_session(client_id)
+            }
+            _ => false,
         })
     }
 
@@ -110,8 +106,7 @@ impl DirectoryFollower {
             Some(events) => events,
             None => {
                 let events = self.events();
-                self.compare().await;
-                self.forget_ended_later();
+                self.compare(None).await;
                 events
             }
         };
@@ -122,10 +117,7 @@ impl DirectoryFollower {
                     fail::fail_point!("sessions::event");
                     events.iter().for_each(|event| self.on_event(event));
                 }
-                StateNotification::Missed => {
-                    self.compare().await;
-                    self.forget_ended_later();
-                }
+                StateNotification::Missed => self.compare(None).await,
             }
         }
     }
@@ -133,44 +125,24 @@ impl DirectoryFollower {
     /// Handles an event that passed the filter in [`Self::events`]. Handling may wait for CONNECTs
     /// in progress, so each event gets its own task. Epochs make their order irrelevant.
     fn on_event(&self, event: &Event) {
-        let me = self.home;
-        let broker = self.broker.clone();
         match event {
-            Event::SessionClaimed { client_id, claim, previous, session_present, .. } => {
-                let (client_id, epoch) = (client_id.clone(), claim.epoch);
-                let (frozen, previous) = (*session_present, *previous);
-                if frozen && previous.is_none_or(|previous| previous.node != me) {
-                    return;
-                }
-                let raft = self.raft.clone();
+            // Keep what a hand-over has left here until its queue is delivered.
+            Event::SessionClaimed { previous: Some(previous), .. }
+                if previous.node != self.home
+                    && self.upgrading.as_ref().is_some_and(legacy::Marker::is_set) => {}
+            Event::SessionClaimed { client_id, claim, previous, .. } => {
+                let (Self { raft, home, broker, .. }, client_id) =
+                    (self.clone(), client_id.clone());
+                let (epoch, previous) = (claim.epoch, *previous);
                 self.spawn(async move {
-                    if frozen {
-                        return broker.claimed_elsewhere(client_id, epoch).await;
-                    }
-                    let end = broker.forget_session(client_id.clone(), epoch, false);
+                    let end = broker.forget_session(client_id.clone(), epoch);
                     match previous {
                         Some(of) => {
-                            wills::end_former(&raft, me, &broker, &client_id, of, end).await
+                            wills::end_former(&raft, home, &broker, &client_id, of, end).await
                         }
                         None => end.await,
                     }
                 });
-            }
-            Event::SessionInstalled { client_id, owner, previous, complete } => {
-                if !complete && previous.node == me {
-                    self.drain(client_id.clone(), *previous);
-                } else if previous.node == me || orphan(&self.raft, me, client_id).is_none() {
-                    let (client_id, epoch, previous) = (client_id.clone(), owner.epoch, *previous);
-                    let raft = self.raft.clone();
-                    self.spawn(async move {
-                        let end = broker.forget_session(client_id.clone(), epoch, true);
-                        wills::end_former(&raft, me, &broker, &client_id, previous, end).await;
-                    });
-                }
-            }
-            Event::SessionReturned { client_id, .. } => {
-                let client_id = client_id.clone();
-                self.spawn(async move { broker.claim_returned(client_id).await });
             }
             Event::SessionEnded { client_id, owner } => {
                 let (follower, client_id, owner) = (self.clone(), client_id.clone(), *owner);
@@ -190,51 +162,54 @@ impl DirectoryFollower {
                 return self.broker.confirm_presence(client_id, owner.epoch).await;
             }
         }
-        self.broker.stop_following(&client_id);
         self.broker.session_ended(client_id, owner.epoch).await;
     }
 
-    /// Reconciles all local sessions with the directory. Runs at startup and after missed events.
-    async fn compare(&self) {
-        let me = self.home;
-        let held = self.broker.held_sessions().await;
-
-        let mut owed: HashMap<_, _> =
-            self.raft.state().sessions().owed_by(me).into_iter().collect();
-        for (client_id, epoch) in held {
+    /// Reconciles all local sessions with the directory: once with their `origin`, and again after
+    /// missed events.
+    async fn compare(&self, origin: Option<Origin>) {
+        let (mut left_over, mut abandoned) = (Vec::new(), Vec::new());
+        let is_upgraded = self.upgrading.as_ref().is_some_and(legacy::Marker::is_set);
+        for (client_id, epoch) in self.broker.held_sessions().await {
             consume_budget().await;
-            owed.remove(&client_id);
-            let found = {
+            let owner = {
                 let state = self.raft.state();
-                state.sessions().get(&client_id).map(|session| {
-                    let claim = session.claim.as_ref().map(|claim| claim.holder);
-                    (session.owner, claim)
-                })
+                let entry = state.sessions().get(&client_id);
+                if legacy::is_left_over(self.home, (&client_id, epoch), entry, is_upgraded) {
+                    left_over.push((client_id, epoch));
+                    continue;
+                }
+                abandoned.extend(entry.and_then(|entry| legacy::abandon(&client_id, entry)));
+                entry.map(|entry| entry.owner)
             };
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
             // and `forget_ended` handles them.
-            let Some((owner, claim)) = found else { continue };
-            if owner.node != me && owner.epoch > epoch {
-                match orphan(&self.raft, me, &client_id) {
-                    Some(orphan) => self.drain(client_id, orphan),
-                    None => self.broker.forget_session(client_id, owner.epoch, true).await,
-                }
-            } else if let Some(claim) = claim.filter(|claim| claim.node != me) {
-                self.broker.claimed_elsewhere(client_id, claim.epoch).await;
+            if let Some(owner) = owner.filter(|it| it.node != self.home) {
+                self.broker.forget_session(client_id, owner.epoch).await;
             }
         }
-        // Finish the hand-overs that a previous run of this node did not record as complete.
-        owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
-    }
-
-    fn forget_ended_later(&self) {
+        if origin.is_some() {
+            let (node, upgrading) =
+                ((self.raft.clone(), self.broker.clone()), self.upgrading.clone());
+            let finishing = legacy::finish(node, (self.home, self.journal.clone()), left_over);
+            self.spawn(async move {
+                finishing.await;
+                upgrading.iter().for_each(legacy::Marker::clear);
+            });
+        }
         let follower = self.clone();
-        self.spawn(async move { follower.forget_ended().await });
+        self.spawn(async move {
+            for commands in portions(abandoned) {
+                // Ignore a failure: the client's next connection replaces the claim.
+                let _ = follower.raft.propose(commands).await;
+            }
+            follower.forget_ended().await;
+        });
     }
 
-    /// Drops recovered sessions that ended while this node was down. Only an up-to-date directory
-    /// can decide that: the clock may have been changed since, and a lagging state may not know a
-    /// session yet.
+    /// Drops recovered sessions that ended while the home was not served. Only an up-to-date
+    /// directory can decide that: the clock may have been changed since, and a lagging state may not
+    /// know a session yet.
     async fn forget_ended(&self) {
         let waiting = self.broker.recovered_sessions().await;
         if waiting.is_empty() {
@@ -246,7 +221,8 @@ impl DirectoryFollower {
         let mut ended = Vec::new();
         for (client_id, epoch) in waiting {
             consume_budget().await;
-            if self.raft.state().sessions().get(&client_id).is_none() {
+            let is_gone = self.raft.state().sessions().get(&client_id).is_none();
+            if is_gone && !legacy::is_left_over(self.home, (&client_id, epoch), None, false) {
                 ended.push((client_id, epoch));
             }
         }
@@ -254,7 +230,7 @@ impl DirectoryFollower {
             tracing::info!(count = ended.len(), "sessions have ended while this node was down");
         }
         for (client_id, epoch) in ended {
-            self.broker.forget_session(client_id, epoch.saturating_add(1), false).await;
+            self.broker.forget_session(client_id, epoch.saturating_add(1)).await;
         }
     }
 }

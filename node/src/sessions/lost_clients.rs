@@ -25,7 +25,10 @@ fn client_of(raft: &RaftNode, command: &Command) -> Option<LostClient> {
     let session =
         state.sessions().get(client_id).filter(|session| session.detached_at_ms.is_none())?;
     // A removed member's name is unknown, so fall back to this node's name.
-    let node = state.cluster().member(session.owner.node).or(state.cluster().member(raft.id()))?;
+    let (cluster, home) = (state.cluster(), session.owner.node);
+    let node = [home, cluster.primary_of(home), raft.id()]
+        .into_iter()
+        .find_map(|it| cluster.member(it))?;
     Some(LostClient {
         node: node.name.clone(),
         client_id: client_id.clone(),

@@ -2,7 +2,9 @@
 
 pub(crate) mod countdown;
 pub(crate) mod directory;
-pub(crate) mod handover;
+pub(crate) mod legacy;
 pub(crate) mod lost_clients;
+pub(crate) mod old_queues;
+pub(crate) mod placer;
 pub(crate) mod presence;
 pub(crate) mod wills;

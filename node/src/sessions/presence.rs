@@ -3,20 +3,41 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, SessionCommand, WillAction};
-use spanmq_state::{Command, Epoch, NodeId, Sessions};
+use spanmq_state::{Command, Epoch, Incarnation, NodeId, Sessions};
+use spanmq_supervisor::ticker;
 
 /// Interval between checks for a lapse of this node's lease.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of lease checks between two periodic comparisons of the open connections with the session
-/// directory. The comparisons repair stale entries left by unanswered proposals.
-const CHECKS_PER_SYNC: u32 = 240;
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between comparisons of the open connections with the session directory. They repair stale
+/// entries left by unanswered proposals.
+const SYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of connected clients that are registered again in the directory concurrently.
 const AT_ONCE: usize = 256;
+
+/// The node that served a home before this one, and may have left connections behind.
+#[derive(Clone, Copy)]
+pub(crate) struct FormerPrimary {
+    /// Its ID and incarnation. `None` if there is no reason to wait for its clients.
+    pub(crate) run: Option<(NodeId, Incarnation)>,
+    /// When its clients count as disconnected, unless it restarts or is removed before.
+    pub(crate) lost_at: Instant,
+}
+
+impl FormerPrimary {
+    /// Whether its clients still have time to reconnect here, before they are marked as disconnected
+    /// and their wills are published.
+    fn has_clients(&self, raft: &RaftNode) -> bool {
+        let is_same = |(node, run)| {
+            raft.state().cluster().member(node).is_some_and(|it| it.incarnation == run)
+        };
+        Instant::now() < self.lost_at && self.run.is_some_and(is_same)
+    }
+}
 
 /// Reconciles the directory with the open connections, periodically and after each lapse of the
 /// lease, until the node stops. The cluster may consider a node without a lease dead: it then
@@ -25,40 +46,28 @@ pub(crate) async fn follow(
     raft: RaftNode,
     home: NodeId,
     broker: BrokerHandle,
-    lost_after: Duration,
+    former: FormerPrimary,
 ) {
-    // If `home` belongs to another member, first wait up to `cluster.lost_after`, so that its
-    // clients can reconnect here before they are marked as disconnected and their wills are
-    // published.
-    let is_lost = || home != raft.id() && raft.state().cluster().member(home).is_some();
-    let waiting = async {
-        while is_lost() {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-    };
-    let _ = tokio::time::timeout(lost_after, waiting).await;
-    let lease = raft.lease();
-    let (mut known, mut alone) = (lease.lapses(), raft.is_alone());
-    let mut after_start = true;
+    let (lease, mut checks) = (raft.lease(), ticker(CHECK_INTERVAL));
+    let (mut lapses, mut was_alone) = (lease.lapses(), raft.is_alone());
+    let mut synced_at = None::<Instant>;
     loop {
-        sync_presence(&raft, home, &broker, std::mem::take(&mut after_start)).await;
-        for _ in 0..CHECKS_PER_SYNC {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            // Sync as soon as a second member joins, because a single node does not register clean
-            // sessions in the directory.
-            let joined = std::mem::replace(&mut alone, raft.is_alone()) && !alone;
-            if joined {
-                break;
-            }
-            let now = lease.lapses();
-            if now != known {
-                known = now;
-                tracing::info!(
-                    "the lease is back: announcing this node's routes and clients again"
-                );
-                broker.announce_routes();
-                break;
-            }
+        checks.tick().await;
+        let has_lapsed = std::mem::replace(&mut lapses, lease.lapses()) != lapses;
+        if has_lapsed {
+            tracing::info!("the lease is back: announcing this node's routes and clients again");
+            broker.announce_routes();
+        }
+        // Sync as soon as a second member joins, because a single node does not register clean
+        // sessions in the directory.
+        let has_company = std::mem::replace(&mut was_alone, raft.is_alone()) && !was_alone;
+        let is_due = match synced_at {
+            None => !former.has_clients(&raft),
+            Some(at) => has_lapsed || has_company || at.elapsed() >= SYNC_INTERVAL,
+        };
+        if is_due {
+            sync_presence(&raft, home, &broker, synced_at.is_none()).await;
+            synced_at = Some(Instant::now());
         }
     }
 }

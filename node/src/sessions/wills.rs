@@ -9,7 +9,7 @@ use spanmq_mqtt::ports::OrphanedWill;
 use spanmq_raft::{LEASE, LeaseTime, RaftNode};
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::{Holder, SessionCommand};
-use spanmq_state::{Command, Epoch, NodeId};
+use spanmq_state::{Command, Epoch, NodeId, Opaque};
 
 /// Initial and maximum interval between polls of the session directory.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
@@ -54,11 +54,13 @@ pub(crate) async fn former(
         let waited = LeaseTime::now().since(begun);
         let is_late = |will: &UnsentWill| {
             if will.node != own.home {
-                let state = raft.peers().state(will.node);
-                return waited
-                    >= wait_limit(
-                        will.node == raft.id() || state.is_some_and(|state| state.borrow().is_up()),
-                    );
+                let node = {
+                    let state = raft.state();
+                    let cluster = state.cluster();
+                    cluster.member(will.node).map_or(cluster.primary_of(will.node), |it| it.id)
+                };
+                let is_up = || raft.peers().state(node).is_some_and(|it| it.borrow().is_up());
+                return waited >= wait_limit(node == raft.id() || is_up());
             }
             // Stop waiting for a will of this home unless this broker is publishing it right now.
             // Any other will is left over from a previous run, or was cancelled.
@@ -87,10 +89,14 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
 
 /// Whether the will was left by an earlier primary of the home, or by an earlier run of this node.
 fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
-    let message = decode_message(&will.message.0, spanmq_clock::Instant::now(), Duration::ZERO);
-    let is_older =
-        |broker: &BrokerHandle| message.is_ok_and(|it| it.timestamp_ms < broker.serves_since_ms());
+    let is_older = |broker| predates(&will.message, broker);
     Some(will.epoch) == own.inherited || own.broker.as_ref().is_some_and(is_older)
+}
+
+/// Whether a will was set before `broker` began to serve its home.
+fn predates(will: &Opaque, broker: &BrokerHandle) -> bool {
+    let message = decode_message(&will.0, spanmq_clock::Instant::now(), Duration::ZERO);
+    message.is_ok_and(|it| it.timestamp_ms < broker.serves_since_ms())
 }
 
 /// Returns the wills left by another node or a previous run, which the client's new node must
@@ -121,7 +127,8 @@ async fn take(
 
 /// Runs `end` to close the connection `previous`, because another node has claimed its client ID.
 /// If the broker is not publishing that connection's will afterwards, the will was cancelled or
-/// already published, so it is removed from the directory.
+/// already published, so it is removed from the directory. A will that an earlier primary left
+/// stays there, for the client's new node to publish.
 pub(crate) async fn end_former(
     raft: &RaftNode,
     home: NodeId,
@@ -140,7 +147,10 @@ pub(crate) async fn end_former(
     }
     let is_kept = {
         let state = raft.state();
-        state.sessions().wills_of(client_id).any(|(epoch, _)| epoch == previous.epoch)
+        state
+            .sessions()
+            .wills_of(client_id)
+            .any(|(epoch, it)| epoch == previous.epoch && !predates(&it.will.message, broker))
     };
     if is_kept {
         done(raft, client_id, previous.epoch).await;

@@ -14,15 +14,14 @@ use secret::read_secret;
 use spanmq_api::ApiConfig;
 use spanmq_config::{
     Config, DenyAction as ConfigDeny, Durability as ConfigDurability, LinksSource,
-    MinorityMode as ConfigMinority, OrInfinity, OrphanMode, SessionOverflow,
-    SharedStrategy as ConfigStrategy, SubscribeVisibility,
+    MinorityMode as ConfigMinority, OrInfinity, SessionOverflow, SharedStrategy as ConfigStrategy,
+    SubscribeVisibility,
 };
 use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_linking::LinkingConfig;
 use spanmq_mqtt::ServerCertificate;
 use spanmq_mqtt::config::{
-    BrokerConfig, ConnectionLimits, DenyAction, Durability, Minority, Orphans, StoreConfig,
-    Visibility,
+    BrokerConfig, ConnectionLimits, DenyAction, Durability, Minority, StoreConfig, Visibility,
 };
 use spanmq_mqtt::rules::{ClientRules, RetainerRules};
 use spanmq_port::{ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken};
@@ -134,7 +133,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
                 ConfigDurability::Local => Durability::Local,
                 ConfigDurability::LocalFsync => Durability::LocalFsync,
             },
-            dir: Some(config.node.data_dir.join("sessions")),
+            dir: None,
             taken_out_max: crate::process::available_memory().map(|free| free / 2),
         },
         subscribe_visibility: match config.cluster.subscribe_visibility {
@@ -149,10 +148,6 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
         deny_action: match config.authorization.deny_action {
             ConfigDeny::Ignore => DenyAction::Ignore,
             ConfigDeny::Disconnect => DenyAction::Disconnect,
-        },
-        orphans: match config.session.orphan {
-            OrphanMode::Resume => Orphans::Resume,
-            OrphanMode::Refuse => Orphans::Refuse,
         },
         shared_strategy: shared_strategy(config.mqtt.shared_subscription_strategy),
         client_events: client_events(config),

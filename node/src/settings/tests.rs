@@ -71,7 +71,6 @@ fn mqtt_limit_and_session_settings_reach_the_broker() {
     };
     assert_eq!(broker.rules, expected);
     assert_eq!(broker.connections.accept_per_second, 11);
-    assert_eq!(broker.orphans, Orphans::Refuse);
     assert_eq!((broker.workers, broker.sys_interval), (3, Duration::from_secs(19)));
     assert_eq!(broker.limits.overflow, Overflow::DropOldest);
     assert_eq!(broker.limits.awaiting_release_max, 7);

@@ -8,7 +8,7 @@ use spanmq_mqtt::ports::{
     RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
-use spanmq_state::command::BANS_LEVEL;
+use spanmq_state::command::{BALANCE_LEVEL, BANS_LEVEL, SessionCommand, WillAction};
 use spanmq_state::view::{Targets, ViewReader};
 use spanmq_state::{Command, NodeId, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
@@ -64,11 +64,17 @@ impl Propose for RaftPort {
             return Box::pin(std::future::ready(Err(ProposeError::Stopping)));
         }
         let raft = self.raft.clone();
-        if raft.level() < BANS_LEVEL {
-            for command in &mut commands {
-                if let Command::Route(routes) = command {
-                    routes.omit_offline_counts();
+        let level = raft.level();
+        for command in commands.iter_mut().take_while(|_| level < BALANCE_LEVEL) {
+            match command {
+                Command::Route(routes) if level < BANS_LEVEL => routes.omit_offline_counts(),
+                Command::Session(SessionCommand::Detached {
+                    will: will @ WillAction::Defer,
+                    ..
+                }) => {
+                    *will = WillAction::Publish;
                 }
+                _ => {}
             }
         }
         Box::pin(async move {
@@ -82,18 +88,14 @@ impl Propose for RaftPort {
         Box::pin(async move { raft.routes_visible().await.map_err(|error| refusal(&error)) })
     }
 
-    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>> {
-        let raft = self.raft.clone();
-        Box::pin(async move { raft.visible_without(node).await.map_err(|error| refusal(&error)) })
-    }
-
     fn is_alone(&self) -> bool {
         self.raft.is_alone()
     }
 
     fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
-        let mut withholding =
-            self.raft.withhold_routes().filter(|_| self.home == self.raft.id())?;
+        // Another home would need this one's routes, even on the same node.
+        let is_only_home = || self.raft.state().cluster().homes().all(|it| it.id == self.home);
+        let mut withholding = self.raft.withhold_routes().filter(|_| is_only_home())?;
         Some(Box::pin(async move {
             withholding.needed().await;
             Box::new(withholding) as Waiter

@@ -4,11 +4,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use spanmq_mqtt::ports::{BoxFuture, Done, Forward, OrphanedWill, Outcomes, Peers, Pipe};
+use spanmq_mqtt::ports::{
+    BoxFuture, Done, Forward, OrphanedWill, Outcomes, Peers, Pipe, Placement,
+};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
-use spanmq_transport::{HomeRouter, PeerPort, relay_target};
+use spanmq_transport::{HomeRouter, PeerPort};
 
+use crate::sessions::placer::Placer;
 use crate::sessions::wills;
 
 /// The connections that ended when a home lost its previous primary. The new primary must publish
@@ -22,21 +25,18 @@ pub(crate) struct InstancePeers {
     pub(crate) router: Arc<HomeRouter>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) port: Arc<PeerPort>,
+    pub(crate) placer: Arc<Placer>,
     pub(crate) home: NodeId,
     pub(crate) inherited: Inherited,
 }
 
 impl Peers for InstancePeers {
-    fn is_replicated(&self, home: NodeId) -> bool {
-        self.raft.state().cluster().home(home).is_some_and(|it| it.is_replicated())
+    fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        self.port.forward(worker, home, batch, done);
     }
 
-    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        self.port.forward(node, batch, done);
-    }
-
-    fn node_of(&self, client_id: &str) -> Option<NodeId> {
-        relay_target(&self.raft, self.home, client_id)
+    fn place(&self, client_id: &str, resumes: bool, is_persistent: bool) -> Placement {
+        self.placer.place(client_id, resumes, is_persistent)
     }
 
     fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {

@@ -60,7 +60,7 @@ pub struct Location {
     primary: NodeId,
     epoch: u64,
     /// The home's number, from which the channel numbers of its wires are computed. `None` while
-    /// the node that the home originally belongs to is its primary.
+    /// a node's first home is served by that node.
     number: Option<u16>,
 }
 
@@ -154,6 +154,10 @@ impl HomeRouter {
         location(&self.registers.borrow(), home)
     }
 
+    pub(crate) fn is_here(&self, location: Location) -> bool {
+        location.primary == self.raft.id()
+    }
+
     /// Completes when the home's location differs from `known`.
     pub(crate) async fn moved(&self, home: NodeId, known: Location) {
         // Ignore the result: waiting fails only if the watch channel's sender is dropped, and
@@ -168,7 +172,7 @@ impl HomeRouter {
         location: Location,
         channel: Channel,
     ) -> Option<WireSession> {
-        if location.primary == self.raft.id() {
+        if self.is_here(location) {
             let (session, inbound) = WireSession::local();
             tokio::spawn(self.clone().accept(
                 (location.primary, self.name.clone()),
@@ -193,6 +197,11 @@ impl HomeRouter {
     ) {
         let found = tokio::time::timeout(OPEN_LIMIT, self.until_served(number)).await;
         let Ok(Some(Served { broker, fence, inboxes })) = found else { return };
+        // The sender has given this wire up while it waited. Another primary may have served the home
+        // meanwhile, so its frames would arrive after newer ones.
+        if wire.is_closed() {
+            return;
+        }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
             return fence.guard(inbox::receive(broker, from, inbox, wire)).await;
@@ -260,6 +269,14 @@ impl ports::Pipe for RelayedPipe {
 
     fn report_progress(&self) {
         self.0.report_progress();
+    }
+
+    fn redirect(&self) {
+        self.0.redirect();
+    }
+
+    fn is_redirected(&self) -> bool {
+        self.0.is_redirected()
     }
 
     fn arrivals(&self) -> (u64, u64) {

@@ -146,7 +146,7 @@ pub(super) async fn receive(
                     answers.give(0, &frame, Urgency::Now);
                 }
                 let items = (received.deliver, received.again);
-                deliver((&broker, from), &inbox, stream, items, answers.clone());
+                deliver(&broker, &inbox, stream, items, answers.clone());
             }
             Ok((Frame::Answers { .. }, _)) => {}
             Err(error) => {
@@ -158,7 +158,7 @@ pub(super) async fn receive(
 }
 
 fn deliver(
-    (broker, from): (&BrokerHandle, NodeId),
+    broker: &BrokerHandle,
     inbox: &Arc<Mutex<Inbox>>,
     stream: u64,
     (items, again): (Vec<Item>, Vec<u64>),
@@ -190,7 +190,7 @@ fn deliver(
         // another node.
         drop(wire);
     });
-    broker.receive_peer(from, messages, done);
+    broker.receive_peer(messages, done);
 }
 
 #[cfg(test)]

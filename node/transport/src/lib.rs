@@ -1,7 +1,7 @@
 //! Carries messages and relayed clients between the nodes of a cluster.
 //!
 //! [`HomeRouter`] knows which node serves a home, connects to it, and accepts the wires of other
-//! nodes. [`PeerPort`] is the sending side: a queue for each peer, with a `spool` on disk, and the
+//! nodes. [`PeerPort`] is the sending side: a queue for each home, with a `spool` on disk, and the
 //! `relay` of clients. `inbox` is the receiving side. The protocol's decisions are in the pure
 //! crate `spanmq-forward`, and the sockets in `spanmq-port`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -23,7 +23,6 @@ use spanmq_mqtt::BrokerHandle;
 pub use fence::Fence;
 pub use home_router::{Channel, HomeRouter, Location, Registers, Served};
 pub use peers::{Parts, PeerPort};
-pub use relay::relay_target;
 
 /// The broker, for components that start before it. Set once during startup.
 pub type BrokerSlot = Arc<OnceLock<BrokerHandle>>;

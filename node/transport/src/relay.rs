@@ -9,9 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_mqtt::ports;
 use spanmq_port::Pipes;
-use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
-use spanmq_state::command::RELAY_LEVEL;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
 
@@ -23,27 +21,6 @@ const MEMBER_PAUSE: Duration = Duration::from_secs(1);
 /// Delay before reconnecting after a wire closes, because a starting node does not accept wires
 /// yet.
 const WIRE_PAUSE: Duration = Duration::from_millis(50);
-
-/// Returns the home to relay a client to: the home of its session, if that is not `own` and accepts
-/// relayed clients.
-pub fn relay_target(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<NodeId> {
-    let node = {
-        let state = raft.state();
-        let session = state.sessions().get(client_id)?;
-        let home = state.cluster().home(session.owner.node);
-        if let Some(home) = home.filter(|home| session.persistent && home.is_replicated()) {
-            return (home.id != own).then_some(home.id);
-        }
-        // Do not relay: a non-persistent session ends with its connection, so the client starts a
-        // new one here, and a claimed session is already moving to another node.
-        if !session.persistent || session.claim.is_some() {
-            return None;
-        }
-        let member = state.cluster().member(session.owner.node)?;
-        (member.id != raft.id() && member.features >= RELAY_LEVEL).then_some(member.id)?
-    };
-    raft.peers().state(node)?.borrow().is_up().then_some(node)
-}
 
 /// The relay wires to other homes. Each is opened when its first client arrives.
 pub(super) struct Relays {
@@ -70,15 +47,16 @@ impl Relays {
         wire.clone()
     }
 
-    /// Opens a byte stream to `node` for one relayed client, waiting until a wire to that node is
-    /// available.
+    /// Opens a byte stream to `home` for one relayed client, waiting until a wire to its primary is
+    /// available. Returns `None` if the home moves meanwhile.
     pub(super) fn open_pipe(
         &self,
-        node: NodeId,
+        home: NodeId,
         handshake: Bytes,
     ) -> impl Future<Output = Option<Box<dyn ports::Pipe>>> + Send + use<> {
-        let mut wire = self.wire(node);
-        async move {
+        let (mut wire, router) = (self.wire(home), self.router.clone());
+        let location = router.location(home);
+        let opening = async move {
             loop {
                 let pipes = wire.wait_for(Option::is_some).await.ok()?.clone()?;
                 if let Some(pipe) = pipes.open(handshake.clone()) {
@@ -87,15 +65,25 @@ impl Relays {
                 // The wire has just closed, so wait for the next one.
                 wire.changed().await.ok()?;
             }
+        };
+        async move {
+            tokio::select! {
+                biased;
+                pipe = opening => pipe,
+                () = router.moved(home, location) => None,
+            }
         }
     }
 }
 
-/// Keeps a relay wire open to a home's current primary.
+/// Keeps a relay wire open to a home's current primary, unless that is this node.
 async fn stay_connected(router: Arc<HomeRouter>, home: NodeId, wire: watch::Sender<Option<Pipes>>) {
     loop {
         let location = router.location(home);
         let relaying = async {
+            if router.is_here(location) {
+                return std::future::pending().await;
+            }
             let Some(session) = router.dial(location, Channel::Clients).await else {
                 return tokio::time::sleep(MEMBER_PAUSE).await;
             };

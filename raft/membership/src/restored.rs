@@ -71,7 +71,7 @@ pub fn restored_advice(restored: &[&str]) -> Option<String> {
             "a member that started from an old copy of its data folder does not vote until it has \
              caught up with a leader: {}. If no leader is elected, start the missing members, \
              because they may have changes that the others lack. If they are gone for good, use \
-             `spanmq cluster recover`",
+             `spanmq cluster recover --data-dir DIR`",
             restored.join(", ")
         )
     })

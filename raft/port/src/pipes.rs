@@ -77,6 +77,8 @@ struct End {
     reports: u64,
     /// The pipe is closed: no more data arrives, and writes fail.
     is_closed: bool,
+    /// The other end was closed after [`Pipe::redirect`].
+    is_redirected: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -152,7 +154,10 @@ impl Shared {
                     end.reports += u64::from(credit == 0);
                     end.writer.take().into_iter().for_each(Waker::wake);
                 }
-                END => end.close(),
+                END => {
+                    end.is_redirected = !body.is_empty();
+                    end.close();
+                }
                 _ => return Err(FrameError::Body { kind: "pipe" }),
             }
         }
@@ -247,6 +252,24 @@ impl Pipe {
         self.shared.send_piece(CREDIT, self.pipe, Bytes::from_static(&[0; 4]));
     }
 
+    /// Closes the stream, and tells the other side that the client was asked to connect elsewhere.
+    /// That is encoded as a body of `END`, which released versions ignore.
+    pub fn redirect(&self) {
+        self.close(Bytes::from_static(&[1]));
+    }
+
+    pub fn is_redirected(&self) -> bool {
+        self.end.lock().is_redirected
+    }
+
+    fn close(&self, body: Bytes) {
+        let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
+        // Send `END` only if the pipe was still registered; otherwise it is closed already.
+        if known.is_some() {
+            self.shared.send_piece(END, self.pipe, body);
+        }
+    }
+
     /// The bytes that have arrived so far, read or not, and the number of progress reports.
     pub fn arrivals(&self) -> (u64, u64) {
         let end = self.end.lock();
@@ -256,11 +279,7 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
-        // Send `END` only if the pipe was still registered; otherwise the other side has closed it.
-        if known.is_some() {
-            self.shared.send_piece(END, self.pipe, Bytes::new());
-        }
+        self.close(Bytes::new());
     }
 }
 

@@ -85,6 +85,11 @@ impl<T> QueueTx<T> {
 }
 
 impl<T> QueueRx<T> {
+    /// Whether all senders have been dropped. Items may still be waiting.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.items.is_closed()
+    }
+
     pub(crate) async fn recv(&mut self) -> Option<T> {
         self.items.recv().await.map(|held| held.item)
     }

@@ -281,6 +281,11 @@ impl WireInbound {
         &self.acker
     }
 
+    /// Whether the wire's connection has ended. Frames may still be waiting.
+    pub fn is_closed(&self) -> bool {
+        self.frames.is_closed()
+    }
+
     /// Why the wire's connection has ended.
     pub fn closed_reason(&self) -> WireClosed {
         self.acker.0.ending.closed()

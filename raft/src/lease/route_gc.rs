@@ -22,8 +22,9 @@ use super::Leases;
 use crate::lease_time::LeaseTime;
 use crate::types::NodeId;
 
-/// When a dead member's routes were last garbage-collected, and a digest of those that were kept.
+/// When the routes of a dead member's home were last garbage-collected, and a digest of those that were kept.
 struct RemainingRoutes {
+    primary: NodeId,
     incarnation: u64,
     at: LeaseTime,
     routes: u64,
@@ -37,9 +38,12 @@ impl Leases {
         loop {
             tokio::time::sleep(self.options.lease / 6).await;
             let gone = self.without_lease();
-            known.retain(|node, _| gone.contains(node));
-            for (node, incarnation) in self.due_for_collection(&known) {
-                let index = self.collect(node, incarnation, &mut known).await;
+            known.retain(|_, left| gone.contains(&left.primary));
+            for (node, homes) in self.due_for_collection(&known) {
+                let mut index = None;
+                for (home, incarnation) in homes {
+                    index = self.collect((home, node), incarnation, &mut known).await.or(index);
+                }
                 if let Some(leader_state) = self.leader_state.lock().as_mut() {
                     leader_state.grantor.collected(node, index);
                 }
@@ -47,7 +51,12 @@ impl Leases {
         }
     }
 
-    fn due_for_collection(&self, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
+    /// Returns the members whose routes are due, each with the ID and incarnation of the homes that
+    /// it is the primary of. Another primary manages the routes of a home that has failed over.
+    fn due_for_collection(
+        &self,
+        known: &HashMap<NodeId, RemainingRoutes>,
+    ) -> Vec<(NodeId, Vec<(NodeId, u64)>)> {
         let (now, after) = (LeaseTime::now(), self.options.gone_after);
         // Wait two lease periods before garbage-collecting the same member's routes again, because
         // each collection scans the session directory.
@@ -60,25 +69,27 @@ impl Leases {
         let mut leader_state = self.leader_state.lock();
         let Some(leader_state) = leader_state.as_mut() else { return Vec::new() };
         let state = self.consensus.state();
-        let others = state.cluster().members().filter(|member| member.id != self.consensus.me());
-        // Skip homes that have failed over to another node: their primary manages their routes.
-        let others = others.filter(|member| state.cluster().primary_of(member.id) == member.id);
-        let have = others.filter_map(|member| {
-            let run = state.routes().node(member.id)?;
-            (run.live || run.entries > 0).then_some((member.id, run.incarnation))
-        });
-        have.filter(|(node, incarnation)| {
-            !was_seen(*node, *incarnation)
-                && leader_state.grantor.begin_collecting(now, *node, after)
-        })
-        .collect()
+        let cluster = state.cluster();
+        let due = |node: NodeId| {
+            let later_homes = cluster.homes().map(|home| home.id).filter(|home| *home != node);
+            let homes = later_homes.chain([node]).filter(|home| cluster.primary_of(*home) == node);
+            let with_routes = homes.filter_map(|home| {
+                let run = state.routes().node(home).filter(|run| run.live || run.entries > 0)?;
+                (!was_seen(home, run.incarnation)).then_some((home, run.incarnation))
+            });
+            let homes: Vec<_> = with_routes.collect();
+            (!homes.is_empty() && leader_state.grantor.begin_collecting(now, node, after))
+                .then_some((node, homes))
+        };
+        let others = cluster.members().map(|it| it.id).filter(|node| *node != self.consensus.me());
+        others.filter_map(due).collect()
     }
 
-    /// Removes all routes of a member except those that its persistent sessions need. Returns the
+    /// Removes all routes of a home except those that its persistent sessions need. Returns the
     /// log index of the last change, if there was one.
     async fn collect(
         &self,
-        node: NodeId,
+        (node, primary): (NodeId, NodeId),
         incarnation: u64,
         known: &mut HashMap<NodeId, RemainingRoutes>,
     ) -> Option<u64> {
@@ -88,8 +99,8 @@ impl Leases {
         let needed = sessions.routes_of(node);
         drop(sessions);
         let routes = digest(&needed);
-        let before =
-            known.insert(node, RemainingRoutes { incarnation, at: LeaseTime::now(), routes });
+        let before = known
+            .insert(node, RemainingRoutes { primary, incarnation, at: LeaseTime::now(), routes });
         if before.is_some_and(|left| (left.incarnation, left.routes) == (incarnation, routes)) {
             return None;
         }

@@ -109,4 +109,9 @@ impl Reconfigurer {
     pub(crate) fn need_routes(&self) {
         self.withheld.request();
     }
+
+    /// Like [`Self::need_routes`], and waits until they are there.
+    pub(crate) async fn await_routes(&self) {
+        self.withheld.await_release().await;
+    }
 }

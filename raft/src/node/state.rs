@@ -127,6 +127,11 @@ impl RaftNode {
         self.0.core.reconfigurer.need_routes();
     }
 
+    /// Like [`Self::need_routes`], and waits until all routes are in the replicated state.
+    pub async fn await_routes(&self) {
+        self.0.core.reconfigurer.await_routes().await;
+    }
+
     /// Triggers a snapshot, after which the entries that it covers can be purged.
     ///
     /// # Errors

@@ -13,13 +13,15 @@ use crate::types::{Incarnation, NodeId};
 
 pub use crate::access::command::{AccessCommand, AccessReply};
 pub use crate::alarms::command::{AlarmCommand, AlarmReply};
+pub use crate::cluster::BALANCE_LEVEL;
 pub use crate::cluster::command::{ClusterCommand, ClusterReply, Limits, Member};
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
 pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
 pub use crate::retained::command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use crate::routes::command::{RouteChange, RouteCommand, RouteReply};
 pub use crate::sessions::command::{
-    Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will, WillAction,
+    DEFERRED_WILL_S, Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange,
+    Will, WillAction,
 };
 pub use crate::types::Holder;
 
@@ -57,10 +59,6 @@ pub const SITES_LEVEL: u32 = 7;
 /// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
 /// in shared-group routes, and the link features `classes`, caps and `demand`.
 pub const BANS_LEVEL: u32 = 8;
-
-/// The feature level that spreads load over the nodes: a node may open several homes, a home with
-/// one copy moves as a whole, and MQTT links run on any node.
-pub const BALANCE_LEVEL: u32 = 9;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
@@ -143,6 +141,10 @@ impl Command {
             Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
             Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {
                 HOMES_LEVEL
+            }
+            Self::Cluster(ClusterCommand::AdoptHome(_))
+            | Self::Session(SessionCommand::Detached { will: WillAction::Defer, .. }) => {
+                BALANCE_LEVEL
             }
             _ => 0,
         }

@@ -4,9 +4,10 @@ use crate::access::Access;
 use crate::alarms::Alarms;
 use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
+use crate::cluster::home::Home;
 use crate::command::{
-    Batch, ClusterCommand, Command, LinkCommand, Numbered, Reply, RouteCommand, RouteReply,
-    SessionCommand, SessionReply,
+    BALANCE_LEVEL, Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered, Reply,
+    RouteCommand, RouteReply, SessionCommand, SessionReply,
 };
 use crate::digest::Digest;
 use crate::links::command::LinkReply;
@@ -125,17 +126,25 @@ impl State {
     }
 
     /// Intercepts commands that would break a home: a claim from a node that is not the primary, a
-    /// claim that would move a session out of a replicated home, and `NodeGone` for a home with
-    /// persistent sessions. Returns the reply to give instead of applying the command.
+    /// claim that would take a session out of its home, and the removal of a home with persistent
+    /// sessions or of its routes. Returns the reply to give instead of applying the command.
     fn guard_homes(&self, proposer: Option<NodeId>, command: &Command) -> Option<Reply> {
+        // Entries from before this level may hand single sessions over, and must apply as they did.
+        let moves_whole_homes = self.cluster.features() >= BALANCE_LEVEL;
         match command {
             _ if self.cluster.homes.is_empty() => None,
+            Command::Cluster(ClusterCommand::RemoveHome { id }) => (moves_whole_homes
+                && self.sessions.persistent_in(*id) > 0)
+                .then_some(Reply::Cluster(ClusterReply::Conflict)),
             Command::Session(SessionCommand::Claim { client_id, node, clean_start, .. }) => {
                 let session = self.sessions.get(client_id);
                 let is_deposed = proposer.is_some_and(|by| by != self.cluster.primary_of(*node));
                 let resumed = session.filter(|session| session.persistent && !clean_start);
-                let home = resumed.and_then(|session| self.cluster.home(session.owner.node));
-                let leaves = home.is_some_and(|home| home.id != *node && home.is_replicated());
+                let leaves = resumed.map(|it| it.owner.node).is_some_and(|home| {
+                    let is_fixed = |it: &Home| !it.allows_hand_over();
+                    home != *node
+                        && (moves_whole_homes || self.cluster.home(home).is_some_and(is_fixed))
+                });
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))
             }
@@ -272,7 +281,7 @@ impl State {
                 if let ClusterCommand::RemoveMember { id } = command {
                     self.proposals.forget(*id);
                 }
-                Reply::Cluster(self.cluster.apply(index, command))
+                Reply::Cluster(self.apply_cluster(index, command))
             }
             Command::Route(command) => Reply::Route(self.routes.apply(command, changes)),
             Command::Session(command) => Reply::Session(self.sessions.apply(command, changes)),
@@ -306,6 +315,18 @@ impl State {
                 Reply::Alarm(self.alarms.apply(command, history_max))
             }
         }
+    }
+
+    fn apply_cluster(&mut self, index: u64, command: &ClusterCommand) -> ClusterReply {
+        let ClusterCommand::AdoptHome(home) = command else {
+            return self.cluster.apply(index, command);
+        };
+        let former = self.cluster.primary_of(home.id);
+        let reply = self.cluster.apply(index, command);
+        if reply != ClusterReply::Conflict {
+            self.sessions.leave_queues(home.id, former);
+        }
+        reply
     }
 
     /// Applies a link command. A remote's learnt routes are deleted with its link, and are matched

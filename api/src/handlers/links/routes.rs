@@ -11,7 +11,7 @@ use spanmq_state::{LearntRoute, RemoteCluster};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
-use crate::handlers::clients::node_name;
+use crate::handlers::clients::node_names;
 use crate::paging::limit_of;
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
@@ -127,11 +127,11 @@ fn sent(
     let rows = routes.into_iter().flat_map(|(filter, entry, common)| {
         let mut sources = Vec::new();
         if !entry.nodes().is_empty() {
-            let nodes = entry.nodes().iter().map(|node| node_name(state, *node)).collect();
+            let nodes = node_names(state, entry.nodes().iter().copied());
             sources.push((filter.to_string(), nodes));
         }
         for group in entry.groups() {
-            let nodes: Vec<_> = group.members.iter().map(|(n, _)| node_name(state, *n)).collect();
+            let nodes = node_names(state, group.members.iter().map(|(home, _)| *home));
             sources.push((format!("$share/{}/{filter}", group.group), nodes));
         }
         let common: Vec<String> =

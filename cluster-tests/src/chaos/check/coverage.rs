@@ -28,6 +28,12 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
         let healed = history.iter().find(|e| e.op == Op::Healed && e.key == key);
         match healed {
             None => gap(format!("fault {number} ({}) did not end", step.fault)),
+            Some(event) if step.fault.resizes() && event.value["details"]["homes"][0].is_null() => {
+                gap(format!(
+                    "fault {number} ({}) moved no home, or failed: {}",
+                    step.fault, event.value
+                ))
+            }
             Some(event) if !event.flag("effective") => {
                 gap(format!("fault {number} ({}) had no effect: {}", step.fault, event.value))
             }
@@ -114,6 +120,16 @@ mod tests {
     #[test]
     fn run_with_all_planned_faults_and_traffic_has_no_coverage_gaps() {
         assert_eq!(check(&run(true), &plan()), []);
+    }
+
+    #[test]
+    fn growth_that_moved_no_home_is_a_coverage_gap() {
+        let (mut plan, mut history) = (plan(), run(true));
+        plan.steps[0].fault = Fault::Grow;
+        assert!(check(&history, &plan)[0].text.contains("moved no home"));
+        let healed = history.iter_mut().find(|event| event.op == Op::Healed).expect("it ended");
+        healed.value["details"] = json!({"homes": ["n2@127.0.0.1/2"]});
+        assert_eq!(check(&history, &plan), []);
     }
 
     #[test]

@@ -42,10 +42,11 @@ fn acknowledged(history: &[Event], node: &str, from: u64, until: u64) -> Vec<Vio
         if !within || !message.acknowledged() {
             continue;
         }
-        let keeps = |(_, session): &(&&str, &super::sessions::Session<'_>)| {
+        let keeps = |(name, session): &(&&str, &super::sessions::Session<'_>)| {
             session.persistent
                 && session.stays_at(node, start, end)
                 && session.wanted(message).is_some_and(|subscription| subscription.qos > 0)
+                && !was_seen_elsewhere(history, name, node, (start, end))
         };
         if let Some((name, _)) = overview.sessions.iter().find(keeps) {
             let text = format!(
@@ -57,6 +58,15 @@ fn acknowledged(history: &[Event], node: &str, from: u64, until: u64) -> Vec<Vio
     found.sort_by_key(|violation| violation.at_us);
     found.truncate(EXAMPLES);
     found
+}
+
+/// Whether the last sample before a publish, or the first one after it, shows the session on
+/// another node. Its client may still connect to `node`, which then relays it.
+fn was_seen_elsewhere(history: &[Event], name: &str, node: &str, (start, end): (u64, u64)) -> bool {
+    let samples = history.iter().filter(|e| e.op == Op::Sessions && e.value[name].is_string());
+    let before = samples.clone().rfind(|sample| sample.t_us <= start);
+    let after = samples.clone().find(|sample| sample.t_us >= end);
+    before.into_iter().chain(after).any(|sample| sample.value[name] != node)
 }
 
 #[cfg(test)]
@@ -88,6 +98,16 @@ mod tests {
         assert_eq!(check(&history(150, Kind::Ok)).len(), 1);
         assert_eq!(check(&history(150, Kind::Fail)), []);
         assert_eq!(check(&history(250, Kind::Ok)), []);
+    }
+
+    #[test]
+    fn ack_on_a_full_disk_is_accepted_if_the_home_has_moved() {
+        for (node, faults) in [("a/n1", 1), ("a/n2", 0)] {
+            let mut moved = history(150, Kind::Ok);
+            moved.push(event(90, Kind::State, "observer", Op::Sessions, "", json!({"sub": node})));
+            moved.sort_by_key(|event| event.t_us);
+            assert_eq!(check(&moved).len(), faults, "{node}");
+        }
     }
 
     #[test]

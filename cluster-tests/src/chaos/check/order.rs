@@ -1,7 +1,7 @@
 //! P3 (and the ordering part of P7): a session first receives messages in publish order, per
 //! publisher connection, topic and QoS, within one session epoch. There are two exceptions:
-//! - After a takeover from an unreachable node, the messages queued there arrive as one late,
-//!   ordered batch. Each such takeover allows one step backwards.
+//! - After a takeover from an unreachable node, which includes the adoption of the session's home,
+//!   the messages queued there arrive as one late, ordered batch. Each allows one step backwards.
 //! - QoS 0 may be reordered when a link's connection moves to another node of the receiving cluster
 //!   (docs/guarantees.md).
 

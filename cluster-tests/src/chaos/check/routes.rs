@@ -14,8 +14,9 @@ type Route<'a> = (&'a str, &'a str);
 
 #[derive(Default)]
 struct Holder<'a> {
-    /// The nodes that may hold the client's session. A session stays on its first node, but may
-    /// move while that node is down.
+    /// The nodes that may hold the client's session: those that the client connected to, and the
+    /// one on which a persistent session was last seen, because the balancer may have moved its
+    /// home.
     places: BTreeSet<&'a str>,
     persistent: bool,
     /// Each subscribed filter, and whether the subscription is certainly active.
@@ -78,6 +79,10 @@ fn expected_routes(history: &[Event]) -> (RequiredRoutes<'_>, BTreeSet<Route<'_>
     let mut holders: BTreeMap<&str, Holder<'_>> = BTreeMap::new();
     for event in history {
         holders.entry(&event.proc).or_default().take(event);
+    }
+    for (name, holder) in holders.iter_mut().filter(|(_, holder)| holder.persistent) {
+        let mut samples = history.iter().rev().filter(|event| event.op == Op::Sessions);
+        holder.places.extend(samples.find_map(|event| event.value[*name].as_str()));
     }
     let (mut must, mut may) = (BTreeSet::new(), BTreeSet::new());
     for holder in holders.values() {
@@ -188,6 +193,25 @@ mod tests {
             let mut history = subscriber(true);
             let again = json!({"persistent": true, "present": true});
             history.push(event(3, Kind::Ok, "s", Op::Connect, "", again).on("a/n2"));
+            history.push(table(json!({"t": [place]})));
+            assert_eq!(check(&history).len(), faults, "{place}");
+        }
+    }
+
+    #[test]
+    fn route_may_point_to_the_node_that_last_served_the_session() {
+        for (place, faults) in [("a/n2", 2), ("a/n3", 0)] {
+            let mut history = subscriber(true);
+            for node in ["a/n2", "a/n3"] {
+                history.push(event(
+                    3,
+                    Kind::State,
+                    "observer",
+                    Op::Sessions,
+                    "",
+                    json!({"s": node}),
+                ));
+            }
             history.push(table(json!({"t": [place]})));
             assert_eq!(check(&history).len(), faults, "{place}");
         }

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations};
 use crate::chaos::plan::BANDWIDTH;
 
+/// How long after an adoption a client may still be connected to the home's former primary.
+const DEPOSED_US: u64 = 15_000_000;
+
 /// Identifies a message by its publisher's name and its sequence number.
 pub(crate) type MessageId<'a> = (&'a str, u64);
 
@@ -62,7 +65,7 @@ pub(crate) struct Session<'a> {
     /// Times at which the session was taken over from a node that may have been unreachable.
     pub(crate) takeovers: Vec<u64>,
     /// Time and node of each successful or unanswered CONNECT. The session is on one of these
-    /// nodes.
+    /// nodes, unless its home has moved.
     connects: Vec<(u64, &'a str)>,
     node: &'a str,
     epoch: u32,
@@ -108,6 +111,9 @@ impl<'a> Overview<'a> {
         }
         // Keep the sessions of publishers too, because their disconnects explain duplicates.
         sessions.retain(|_, s| !s.node.is_empty() || !s.receipts.is_empty());
+        for adoption in history.iter().filter(|event| event.op == Op::Adopted) {
+            sessions.values_mut().for_each(|session| session.adopted(adoption));
+        }
         let publishes = operations(history).into_iter().filter(|o| o.invoke.op == Op::Publish);
         let messages = publishes.map(|operation| {
             let invoke = operation.invoke;
@@ -134,15 +140,21 @@ impl<'a> Overview<'a> {
 
 /// Finds when homes got a new primary, from the periodic samples of each node's Raft status. A move
 /// lies between the first sample that shows it and the same node's previous sample.
+///
+/// The count of moves falls when a home ends, so each sample is compared with the one that has the
+/// highest applied index so far.
 fn moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
-    let (mut highest, mut asked_at, mut moves) = (HashMap::new(), HashMap::new(), Vec::new());
+    let (mut newest, mut asked_at, mut moves) = (HashMap::new(), HashMap::new(), Vec::new());
     for event in history.iter().filter(|event| event.op == Op::Raft) {
         let (count, before) =
             (event.number("home_moves"), asked_at.insert(&event.node, event.t_us));
-        let highest = highest.entry(event.cluster()).or_insert(count);
-        if count > *highest {
-            *highest = count;
-            moves.push((event.cluster(), before.unwrap_or(0), event.t_us));
+        let sample = (event.number("applied"), count);
+        let newest = newest.entry(event.cluster()).or_insert(sample);
+        if sample > *newest {
+            if count > newest.1 {
+                moves.push((event.cluster(), before.unwrap_or(0), event.t_us));
+            }
+            *newest = sample;
         }
     }
     moves
@@ -185,13 +197,29 @@ impl<'a> Session<'a> {
         self.connects.push((event.t_us, &event.node));
     }
 
+    /// Records a takeover if the session may be in the home that was adopted, whichever client
+    /// asked for that home and through whichever node. The adoption ends the connections of all its
+    /// sessions, so a client that stayed connected is not affected.
+    fn adopted(&mut self, adoption: &Event) {
+        let from = adoption.t_us.saturating_sub(adoption.number("within_us"));
+        let Some(&(back, _)) = self.connects.iter().find(|(at, _)| *at >= from) else { return };
+        let left = self.disconnects.iter().rfind(|at| **at <= back);
+        if self.persistent
+            && self.cluster == adoption.cluster()
+            && left.is_some_and(|at| *at <= adoption.t_us + DEPOSED_US)
+            && !self.takeovers.contains(&back)
+        {
+            self.takeovers.push(back);
+        }
+    }
+
     /// Whether the client connected in this interval, which may have moved its session to another
     /// worker.
     pub(crate) fn reconnected_between(&self, from_us: u64, until_us: u64) -> bool {
         self.connects.iter().any(|(at, _)| (from_us..=until_us).contains(at))
     }
 
-    /// Whether the session was certainly on `node` for the whole interval.
+    /// Whether the session was on `node` for the whole interval, unless its home has moved.
     pub(crate) fn stays_at(&self, node: &str, from_us: u64, until_us: u64) -> bool {
         let mut before = self.connects.iter().filter(|(at, _)| *at < until_us);
         // Require that all CONNECTs until the interval's end went to `node`, because a session may

@@ -211,6 +211,25 @@ fn order_check_reports_reordering_but_ignores_duplicates() {
 }
 
 #[test]
+fn adoption_allows_a_late_batch_only_for_a_client_that_reconnected() {
+    let breaks = |is_adopted: bool, reconnects: bool| {
+        let mut history = subscribed();
+        history.extend([published(3, 1, 1, 0), published(5, 2, 1, 0)].concat());
+        if is_adopted {
+            history.push(event(12, Kind::State, "observer", Op::Adopted, "", json!({})));
+        }
+        if reconnects {
+            let again = json!({"persistent": true, "present": true});
+            history.push(event(13, Kind::Info, "sub", Op::Disconnect, "", json!(null)));
+            history.push(event(14, Kind::Ok, "sub", Op::Connect, "", again));
+        }
+        history.extend([received(20, 2, 1), received(21, 1, 1)]);
+        order::check(&history).len()
+    };
+    assert_eq!([breaks(true, true), breaks(true, false), breaks(false, true)], [0, 1, 1]);
+}
+
+#[test]
 fn checker_accepts_only_one_jump_back_in_order_after_takeover_from_a_dead_node() {
     let mut history = subscribed();
     for number in 1..=4 {

@@ -4,12 +4,14 @@
 use std::thread;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use serde_json::json;
 
 use super::{Act, BACK_LIMIT, PROCESSES, result_text};
 use crate::chaos::damage;
 use crate::chaos::guest::Guest;
-use crate::chaos::plan::Target;
+use crate::chaos::history::{Kind, Op};
+use crate::chaos::plan::{Departure, Target};
 use crate::harness::within;
 
 const REST_LIMIT: Duration = Duration::from_secs(10);
@@ -50,14 +52,60 @@ impl Act<'_> {
 
     pub(super) fn guest(&self) {
         let _turn = PROCESSES.lock();
-        let grid = &self.arena.grid;
+        let (grid, plan) = (&self.arena.grid, &self.arena.plan);
+        // The node may be given homes, and a removal would lose those that have no other copy.
+        let how = if plan.without_copies { Departure::Leaves } else { Departure::Removed };
         self.begin(&[]);
-        let visited = Guest::join(grid, self.number).and_then(|guest| {
+        let visited = Guest::join_run(grid, plan, self.number).and_then(|guest| {
             thread::sleep(self.time);
-            guest.leave(grid)
+            self.dismiss(guest, how)
         });
         let visited = visited.map_err(|error| format!("{error:#}"));
         self.end(visited.is_ok(), json!({"visited": result_text(visited)}));
+    }
+
+    /// Adds a node, and ends as soon as it serves a home, so that the fault excuses little.
+    pub(super) fn grow(&self) {
+        let turn = PROCESSES.lock();
+        self.begin(&[]);
+        let joined = Guest::join_run(&self.arena.grid, &self.arena.plan, self.number);
+        // Let other faults kill or pause nodes while homes move.
+        drop(turn);
+        let homes = joined.and_then(|guest| {
+            let homes = guest.wait_for_homes();
+            *self.added.lock().expect("the guest lock is not poisoned") = Some(guest);
+            homes
+        });
+        self.end_resizing(homes);
+    }
+
+    /// Takes the node that `grow` added out of the cluster. Other faults may kill nodes meanwhile.
+    pub(super) fn shrink(&self, how: Departure) {
+        let guest = self.added.lock().expect("the guest lock is not poisoned").take();
+        self.begin(&[]);
+        let homes = guest.context("no node has joined").and_then(|guest| {
+            let homes = guest.wait_for_homes();
+            self.dismiss(guest, how).and(homes)
+        });
+        self.end_resizing(homes);
+    }
+
+    /// Records which homes a growth or a shrinkage has moved. The coverage check requires one.
+    fn end_resizing(&self, homes: anyhow::Result<Vec<String>>) {
+        match homes {
+            Ok(homes) => self.end(true, json!({"homes": homes})),
+            Err(error) => self.end(false, json!({"error": format!("{error:#}")})),
+        }
+    }
+
+    /// Takes `guest` out of the cluster, and reports a panic in its log to the health check.
+    fn dismiss(&self, mut guest: Guest, how: Departure) -> anyhow::Result<()> {
+        let departed = guest.depart(&self.arena.grid, how);
+        if let Some(line) = guest.fatal_line() {
+            let value = json!({"fatal": line});
+            self.arena.recorder.add(Kind::State, "nemesis", Op::Health, "", value, "a/guest");
+        }
+        departed
     }
 
     pub(super) fn transfer(&self) {

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::arena::Arena;
 use super::damage;
 use super::grid::{Effect, Hop};
+use super::guest::Guest;
 use super::history::{Kind, Op};
 use super::plan::{Fault as Planned, Lost, Mode, Shape, Step, Target};
 use super::workload::storm;
@@ -35,23 +36,34 @@ static PROCESSES: Mutex<()> = Mutex::new(());
 
 /// Injects all faults that are scheduled for the run. Returns when all faults have ended and all
 /// nodes are serving again.
+///
+/// Faults can run late. A growth or a shrinkage therefore waits until all earlier faults have
+/// ended, and delays the later ones by as much, so that it overlaps exactly those that the plan
+/// intends.
 pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
-    let begun = Instant::now();
-    thread::scope(|scope| {
-        for (number, step) in arena.plan.steps.iter().enumerate() {
-            scope.spawn(move || {
-                thread::sleep(Duration::from_millis(step.at_ms).saturating_sub(begun.elapsed()));
-                progress(&format!("fault {number}: {}", step.fault));
-                arena.fault(true);
-                one(arena, number, step);
-                arena.fault(false);
-            });
-        }
-    });
+    let mut steps: Vec<_> = arena.plan.steps.iter().enumerate().collect();
+    steps.sort_by_key(|(_, step)| (step.at_ms, !step.fault.resizes()));
+    let (added, mut begun) = (&Mutex::new(None), Instant::now());
+    for round in steps.chunk_by(|_, (_, next)| !next.fault.resizes()) {
+        begun += begun.elapsed().saturating_sub(Duration::from_millis(round[0].1.at_ms));
+        thread::scope(|scope| {
+            for &(number, step) in round {
+                scope.spawn(move || {
+                    thread::sleep(
+                        Duration::from_millis(step.at_ms).saturating_sub(begun.elapsed()),
+                    );
+                    progress(&format!("fault {number}: {}", step.fault));
+                    arena.fault(true);
+                    one(arena, added, number, step);
+                    arena.fault(false);
+                });
+            }
+        });
+    }
 }
 
-fn one(arena: &Arena, number: usize, step: &Step) {
-    let act = Act { arena, number, step, time: Duration::from_millis(step.for_ms) };
+fn one(arena: &Arena, added: &Mutex<Option<Guest>>, number: usize, step: &Step) {
+    let act = Act { arena, added, number, step, time: Duration::from_millis(step.for_ms) };
     match &step.fault {
         Planned::Partition { shape } => act.partition(*shape),
         Planned::Asymmetric { target, lost } => act.asymmetric(*target, *lost),
@@ -76,6 +88,8 @@ fn one(arena: &Arena, number: usize, step: &Step) {
         Planned::PowerLoss => act.power_loss(),
         Planned::Damage { follower } => act.damage(*follower),
         Planned::Guest => act.guest(),
+        Planned::Grow => act.grow(),
+        Planned::Shrink { how } => act.shrink(*how),
         Planned::Transfer => act.transfer(),
         Planned::Pause { target } => act.pause(*target),
         Planned::Lag { target } => act.lag(*target),
@@ -88,6 +102,8 @@ fn one(arena: &Arena, number: usize, step: &Step) {
 /// One fault of the schedule, while it is being injected.
 struct Act<'a> {
     arena: &'a Arena,
+    /// The node that a growth has added, until the next shrinkage.
+    added: &'a Mutex<Option<Guest>>,
     number: usize,
     step: &'a Step,
     time: Duration,

@@ -158,3 +158,18 @@ pub(super) fn last_of(seed: u64) -> Fault {
         _ => link(LinkFault::Recreated),
     }
 }
+
+/// Picks the fault that overlaps a growth or a shrinkage, if any. Each of these also works while
+/// the fourth node is the leader.
+pub(super) fn during_resize(number: u64) -> Option<Fault> {
+    let (leader, follower) = (Target::Leader, Target::Follower(0));
+    match number % 7 {
+        0 => None,
+        1 => Some(Fault::Kill { target: leader, torn: false }),
+        2 => Some(Fault::Partition { shape: Shape::LeaderAlone }),
+        3 => Some(Fault::Pause { target: follower }),
+        4 => Some(Fault::Kill { target: follower, torn: false }),
+        5 => Some(Fault::Reset { target: leader }),
+        _ => Some(Fault::Flapping { target: follower, period_ms: 800 }),
+    }
+}

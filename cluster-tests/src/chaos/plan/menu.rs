@@ -74,6 +74,18 @@ pub enum DiskFault {
     Slow,
 }
 
+/// How the fourth node leaves the cluster (N14).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Departure {
+    /// By `cluster leave`, which drains it first. Only this keeps sessions without copies.
+    Leaves,
+    /// It is removed while it serves its homes.
+    Removed,
+    /// It is killed, and then removed.
+    Killed,
+}
+
 /// A fault that a chaos run can inject. The N numbers refer to docs/dev/chaos.md.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
@@ -118,6 +130,10 @@ pub enum Fault {
     Damage { follower: u8 },
     /// N14: a fourth node joins the cluster, and is then removed again.
     Guest,
+    /// N14: a fourth node joins, and must be given a home. It stays until the next `Shrink`.
+    Grow,
+    /// N14: the node that `Grow` added leaves the cluster while it serves homes.
+    Shrink { how: Departure },
     /// N14: Raft leadership is transferred to another node.
     Transfer,
     /// N15: while a follower is down, the other nodes take a snapshot and purge their logs.
@@ -126,6 +142,14 @@ pub enum Fault {
     Link { what: LinkFault },
     /// N17: a storm of `clients` connects, in which each client ID connects to two nodes.
     Storm { clients: u32 },
+}
+
+impl Fault {
+    /// Whether the cluster has another size after this fault.
+    #[must_use]
+    pub fn resizes(&self) -> bool {
+        matches!(self, Self::Grow | Self::Shrink { .. })
+    }
 }
 
 impl fmt::Display for Fault {
@@ -156,6 +180,8 @@ impl fmt::Display for Fault {
             Self::PowerLoss => write!(f, "N12 power loss"),
             Self::Damage { .. } => write!(f, "N13 damaged Raft log"),
             Self::Guest => write!(f, "N14 a member joins and leaves"),
+            Self::Grow => write!(f, "N14 growth"),
+            Self::Shrink { how } => write!(f, "N14 shrinkage, {how:?}"),
             Self::Transfer => write!(f, "N14 leadership is handed over"),
             Self::Snapshot { .. } => write!(f, "N15 snapshot and purge while one is down"),
             Self::Link { what } => write!(f, "N16 link {what:?}"),

@@ -17,9 +17,9 @@ use rand::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use super::promise::{Promise, Violation};
-use draw::{Menu, draw, last_of};
+use draw::{Menu, draw, during_resize, last_of};
 pub use link::{LINKED_FILTER, LinkKind};
-pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};
+pub use menu::{BANDWIDTH, Departure, DiskFault, Fault, LinkFault, Lost, Shape, Target};
 
 /// `--long` runs the seeds from 1 to this number. Together they cover every group of faults except
 /// N7 and N18.
@@ -28,6 +28,8 @@ pub const LONG_SEEDS: u64 = 10;
 pub const VERSION: u32 = 1;
 /// The link bandwidth fault that all plans use, which models a slow cellular connection.
 const SLOW_LINE: Fault = Fault::Bandwidth { bytes_per_s: 20_000 };
+/// The time that a long plan reserves for its growth, and again for its shrinkage.
+const RESIZE_MS: u64 = 8_000;
 
 /// A fault with its start time, relative to the start of the fault phase, and its duration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,10 +116,14 @@ pub struct Plan {
     /// Limit of queued messages per session. Memory and the on-disk store can each hold this many.
     #[serde(default = "queue")]
     pub queue: u32,
-    /// Sets `session.copies = 1`: sessions move between nodes, and messages for an unreachable node
-    /// are spooled.
+    /// Sets `session.copies = 1`: the homes of an unreachable node are adopted without their
+    /// queues, and messages for it are spooled.
     #[serde(default)]
     pub without_copies: bool,
+    /// Sets `session.home_size = 1` and `session.balance_delay = 1s`, so that the few persistent
+    /// clients fill several homes per node, and the balancer moves them during the run.
+    #[serde(default)]
+    pub small_homes: bool,
     pub workloads: Vec<Workload>,
     /// Prefix of all topics. Empty unless the clusters are external (`--target`).
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -184,6 +190,7 @@ impl Default for Plan {
             durability: "local".into(),
             queue: queue(),
             without_copies: false,
+            small_homes: false,
             workloads: vec![
                 Workload::Seq,
                 Workload::Retained,
@@ -267,6 +274,15 @@ impl Plan {
         self.left_out.extend(left_out.map(|step| format!("{}: {why}", step.fault)));
     }
 
+    /// Adapts the plan to a binary that has one home per node, and lists the faults that need more
+    /// in `left_out`.
+    pub(super) fn skip_balancing(&mut self) {
+        self.small_homes = false;
+        let left_out = self.steps.extract_if(.., |step| step.fault.resizes());
+        let why = "the binary does not balance homes";
+        self.left_out.extend(left_out.map(|step| format!("{}: {why}", step.fault)));
+    }
+
     /// Whether the plan runs against external clusters (`--target`).
     #[must_use]
     pub fn is_external(&self) -> bool {
@@ -289,12 +305,14 @@ impl Plan {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
     }
 
-    /// If sessions are replicated, tolerates QoS 1 duplicates caused by a home's move, and no QoS 2
-    /// duplicates.
+    /// Tolerates QoS 1 duplicates caused by a home's move if homes can move, and no QoS 2
+    /// duplicates if sessions are replicated.
     pub(crate) fn adjust_exemptions(&mut self) {
         if !self.without_copies {
             // Stop tolerating QoS 2 duplicates, because replicated sessions must never cause one.
             self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
+        }
+        if !self.without_copies || self.small_homes {
             self.not_claimed.push(Exemption {
                 promise: Promise::P1,
                 contains: "unanswered while a home moved".into(),
@@ -308,7 +326,7 @@ impl Plan {
     #[must_use]
     pub fn of_seed(seed: u64, mode: Mode) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut plan = Self { seed, mode, ..Self::default() };
+        let mut plan = Self { seed, mode, small_homes: true, ..Self::default() };
         if mode == Mode::Long {
             plan.faults_ms = 60_000;
             plan.after_ms = 15_000;
@@ -340,8 +358,31 @@ impl Plan {
             // Add a bandwidth limit that overlaps the random faults. Append it last, so that it
             // does not change their step numbers.
             plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
+            plan.add_resizing();
         }
         plan
+    }
+
+    /// Appends a growth and a shrinkage, most of them overlapped by another fault.
+    fn add_resizing(&mut self) {
+        let how = match self.seed % 3 {
+            _ if self.without_copies => Departure::Leaves,
+            0 => Departure::Leaves,
+            1 => Departure::Killed,
+            _ => Departure::Removed,
+        };
+        // Aim at the first moves, which follow the join and the balancer's delay, and at the start
+        // of the shrinkage.
+        let growth = (Fault::Grow, during_resize(self.seed), 1_500 + self.seed % 4 * 300);
+        let shrinkage =
+            (Fault::Shrink { how }, during_resize(self.seed % 7 + 3), self.seed % 4 * 50);
+        for (fault, overlapping, after_ms) in [growth, shrinkage] {
+            let at_ms = self.faults_ms;
+            self.steps.push(Step { at_ms, for_ms: RESIZE_MS, fault });
+            let later = |fault| Step { at_ms: at_ms + after_ms, for_ms: 3_000, fault };
+            self.steps.extend(overlapping.map(later));
+            self.faults_ms += RESIZE_MS;
+        }
     }
 }
 

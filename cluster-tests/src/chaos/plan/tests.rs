@@ -43,3 +43,20 @@ fn chaos_runs_with_different_link_kinds_write_to_different_folders() {
     assert_eq!(Plan { link: LinkKind::Mqtt, ..Plan::of_seed(7, Mode::Short) }.folder(), "7-mqtt");
     assert_eq!(Plan { link: LinkKind::Site, ..Plan::slow_line(1) }.folder(), "slow-line-site");
 }
+
+#[test]
+fn long_plans_grow_and_shrink_and_drain_homes_without_copies() {
+    for seed in 1..=LONG_SEEDS {
+        let mut plan = Plan::of_seed(seed, Mode::Long);
+        let resizing: Vec<_> = plan.steps.iter().filter(|step| step.fault.resizes()).collect();
+        let [Step { fault: Fault::Grow, .. }, Step { fault: Fault::Shrink { how }, .. }] =
+            resizing[..]
+        else {
+            panic!("{resizing:?}");
+        };
+        assert!(plan.small_homes && (!plan.without_copies || *how == Departure::Leaves));
+        plan.skip_balancing();
+        assert!(!plan.small_homes && plan.left_out.len() == 2);
+    }
+    assert!(!Plan::default().small_homes);
+}

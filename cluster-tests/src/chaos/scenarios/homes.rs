@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{REST_LIMIT, SETTLE};
 use crate::chaos::grid::Grid;
@@ -22,7 +22,11 @@ fn all_in_sync(grid: &Grid) -> anyhow::Result<()> {
     within(SETTLE, || {
         let all = grid.direct(PRIMARY, REST_LIMIT).get("/cluster/homes")?.expect(200)?;
         let mut homes = all["homes"].as_array().context("no homes")?.iter();
-        ensure!(homes.all(|it| it["state"] == "ok" && it["server"] == it["home"]), "{all}");
+        // Only a node's first home returns to it. The others are named `NODE/2`, `NODE/3`, ….
+        let is_placed = |it: &Value| {
+            it["server"] == it["home"] || it["name"].as_str().is_some_and(|name| name.contains('/'))
+        };
+        ensure!(homes.all(|it| it["state"] == "ok" && is_placed(it)), "{all}");
         Ok(())
     })
 }

@@ -107,6 +107,9 @@ impl World {
 
     /// The connection of `publisher`, if it leads to the primary on node `at`.
     fn wire(&mut self, publisher: usize, at: usize) -> Option<&mut Wire> {
+        if !self.reaches(at, publisher) {
+            return None;
+        }
         let epoch = self.nodes[at].serving.as_ref().map(|_| self.nodes[at].disk.history.epoch())?;
         self.nodes[publisher].publisher.wire.as_mut().filter(|wire| wire.epoch == epoch)
     }
@@ -143,10 +146,11 @@ impl World {
         {
             let answer = (due.sequence..due.sequence + 1, Outcome::Held);
             inbox.receivers.entry(due.publisher).or_default().done(due.stream, answer.clone());
-            if self.nodes[due.publisher].publisher.stream == due.stream
-                && let Some(wire) = self.wire(due.publisher, at)
-            {
-                wire.answers.push(answer);
+            if self.nodes[due.publisher].publisher.stream == due.stream {
+                match self.wire(due.publisher, at) {
+                    Some(wire) => wire.answers.push(answer),
+                    None => self.nodes[due.publisher].publisher.hang_up(self.now),
+                }
             }
         }
     }

@@ -1,10 +1,11 @@
-/** The table of session homes, with each home's primary and copies. Hidden if there are no homes. */
+/** The load of each node, and the table of session homes with their primaries, copies and moves. Hidden if there are no homes. */
 import { useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
-import type { Home } from "../../api/types";
+import type { Home, Homes } from "../../api/types";
 import { t, word } from "../../i18n";
 import type { Tone } from "../../model/status";
+import { showCount } from "../../model/units";
 import { usePoll } from "../../state/poll";
 import { Card } from "../../ui/blocks";
 import { Tag } from "../../ui/controls";
@@ -23,24 +24,42 @@ export function SessionHomes() {
       return undefined;
     }
   };
-  const polled = usePoll(read, 5000, ["homes"]);
+  const polled = usePoll(read, 2000, ["homes"]);
   if (!polled.value?.homes.length) return null;
-  const { homes, copies } = polled.value;
+  const { homes, copies, nodes, balance } = polled.value;
   return (
-    <Card title={t("homes.title")} note={t("homes.note")} class="span2">
+    <Card title={t("homes.title")} note={t(balance === false ? "homes.balance_off" : "homes.note")} class="span2">
+      {nodes && nodes.length > 1 ? <Load nodes={nodes} /> : null}
       <Table
         label={t("homes.title")}
         rows={homes}
         source={polled}
         columns={[
-          [t("homes.home"), (row) => row.home],
-          [t("homes.server"), (row) => row.server || "–"],
+          [t("homes.home"), (row) => (row.name?.includes("/") ? row.name : row.home)],
+          [t("homes.sessions"), (row) => (row.sessions === undefined ? "–" : showCount(row.sessions))],
+          [t("homes.server"), (row) => [row.server || "–", row.moving_to ? <p class="hint">{t("homes.moving_to", { node: row.moving_to })}</p> : null]],
           [t("status"), (row) => [<Tag tone={TONES[row.state] ?? "warn"}>{word("home", row.state)}</Tag>, row.advice ? <p class="hint">{row.advice}</p> : null]],
           [t("homes.in_sync"), (row) => t("count.of", { shown: row.copies.filter((copy) => copy.in_sync).length, all: copies })],
           [t("homes.copies"), (row) => row.copies.map((copy) => <Copy key={copy.node} {...copy} />)],
         ]}
       />
     </Card>
+  );
+}
+
+function Load({ nodes }: { nodes: NonNullable<Homes["nodes"]> }) {
+  const most = Math.max(1, ...nodes.map((row) => row.sessions));
+  return (
+    <Table
+      label={t("homes.load")}
+      rows={nodes}
+      columns={[
+        [t("node"), (row) => row.node],
+        [t("homes.sessions"), (row) => [<meter value={row.sessions} max={most} aria-label={t("homes.sessions")} />, " ", showCount(row.sessions)]],
+        [t("homes.served"), (row) => showCount(row.homes)],
+        [t("homes.mirrors"), (row) => showCount(row.mirrors)],
+      ]}
+    />
   );
 }
 

@@ -10,6 +10,7 @@ use spanmq_topic::{SharedFilter, TopicFilter};
 
 use crate::routing::balancers::{GroupBalancer, GroupBalancers};
 use crate::routing::view::ViewReader;
+use crate::worker::siblings;
 
 /// Maximum number of shared groups for which a worker caches the parsed filter and the
 /// load-balancing state.
@@ -28,6 +29,7 @@ pub(crate) struct Chooser {
     /// Parsed filters, keyed by the memory address of the replicated group.
     filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     balancers: BalancerCache,
+    among_homes: BalancerCache,
     // The workers and nodes among which the current message's recipient is chosen. They are fields
     // so that their allocations are reused.
     workers: Vec<Share>,
@@ -53,10 +55,11 @@ impl BalancerCache {
 }
 
 impl Chooser {
-    pub(super) fn new(node: NodeId, worker: u16, all: Arc<GroupBalancers>) -> Self {
-        let balancers = BalancerCache { all, cached: HashMap::new() };
+    pub(super) fn new(node: NodeId, worker: u16, all: [&Arc<GroupBalancers>; 2]) -> Self {
+        let [balancers, among_homes] =
+            all.map(|all| BalancerCache { all: all.clone(), cached: HashMap::new() });
         let (workers, nodes) = (Vec::new(), Vec::new());
-        Self { node, worker, filters: HashMap::new(), balancers, workers, nodes }
+        Self { node, worker, filters: HashMap::new(), balancers, among_homes, workers, nodes }
     }
 
     /// Returns the group's parsed name and filter, cached per version of the replicated group.
@@ -130,11 +133,22 @@ impl Chooser {
             );
             here = if any_online && !is_online_here { 0 } else { here };
         }
+        // To the user, `local` means any home of this node.
+        let is_near = |(home, members): &Share| *members > 0 && siblings::is_local(*home);
+        if self.balancers.all.prefers_local() && here == 0 && nodes.iter().any(is_near) {
+            nodes.retain(is_near);
+        }
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
-        let mut balancer = self.balancers.of(filter).lock();
+        // All homes of this node take turns together, unless only this one has members.
+        let turns = if nodes.len() > 1 { &mut self.among_homes } else { &mut self.balancers };
+        let mut balancer = turns.of(filter).lock();
         let (node, place) = balancer.node(nodes, me, message)?;
         if node != me {
             return Some(Chosen::Node(node));
+        }
+        if nodes.len() > 1 {
+            drop(balancer);
+            balancer = self.balancers.of(filter).lock();
         }
         let chosen = balancer.worker(workers, Some(place), message)?;
         let chosen = balancer.nearer(chosen, u64::from(self.worker), workers, now);

@@ -7,16 +7,12 @@ mod dispatches;
 mod leftovers;
 mod redeliveries;
 
-use std::sync::Arc;
-
-use spanmq_state::NodeId;
-
 use self::backlog::Backlog;
 use self::chooser::Chooser;
 use self::dispatches::Dispatches;
 use self::leftovers::Leftovers;
 use self::redeliveries::Redeliveries;
-use crate::routing::balancers::GroupBalancers;
+use crate::worker::shared::Shared;
 
 pub(super) use chooser::Chosen;
 pub(super) use dispatches::{Attempt, Dispatch, Next};
@@ -38,7 +34,9 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(node: NodeId, worker: u16, balancers: Arc<GroupBalancers>) -> Self {
+    pub(super) fn new(shared: &Shared, worker: u16) -> Self {
+        let (node, balancers) =
+            (shared.ports.identity.node, [&shared.balancers, &shared.home_balancers]);
         Self {
             chooser: Chooser::new(node, worker, balancers),
             dispatches: Dispatches::new(node),
@@ -51,10 +49,11 @@ impl Groups {
 
 /// A message and a group for unit tests.
 #[cfg(test)]
-fn sample() -> (Arc<spanmq_session::Message>, Arc<spanmq_topic::SharedFilter>) {
+fn sample() -> (std::sync::Arc<spanmq_session::Message>, std::sync::Arc<spanmq_topic::SharedFilter>)
+{
     let mut ids = crate::ids::MessageIds::new();
     let mut message = super::sys_topics::message("t".parse().unwrap(), "x".into(), &mut ids);
     message.qos = spanmq_session::QoS::AtLeastOnce;
     let filter = spanmq_topic::SharedFilter { group: "g".into(), filter: "t".parse().unwrap() };
-    (Arc::new(message), Arc::new(filter))
+    (std::sync::Arc::new(message), std::sync::Arc::new(filter))
 }

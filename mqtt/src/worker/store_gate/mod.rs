@@ -89,8 +89,9 @@ impl StoreGate {
         self.handle.is_some()
     }
 
-    fn is_replicated(&self) -> bool {
-        self.handle.as_ref().is_some_and(StoreHandle::is_replicated)
+    /// Starts to write to the journal, unless that has begun already. Returns whether it had not.
+    pub(super) fn enable(&mut self, handle: &StoreHandle) -> bool {
+        self.handle.replace(handle.clone()).is_none()
     }
 
     /// Whether this tick has collected any records.
@@ -117,10 +118,9 @@ impl StoreGate {
             return false;
         };
         slot.journaled = true;
-        // Delay SUBACK and UNSUBACK until the change is replicated, or a failover could lose it.
+        // Delay SUBACK and UNSUBACK until the change is confirmed, or a crash could lose it.
         let subscribes = |op: &JournalOp| {
             matches!(op, JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_))
-                && self.is_replicated()
         };
         let gates = ops.iter().any(|op| op.goes_before_the_packet() || subscribes(op));
         self.awaited |= !ops.iter().all(JournalOp::may_wait);
@@ -173,20 +173,11 @@ impl StoreGate {
         self.when_stored()
     }
 
-    /// Deletes the journal entries of a session that has ended or moved away.
+    /// Deletes the journal entries of a session that has ended.
     pub(super) fn forget(&mut self, slot: &Slot) {
         if self.is_enabled() && slot.journaled {
             self.records.forget(slot.client.client_id.clone());
             self.send_this_tick();
-        }
-    }
-
-    /// Deletes from the store a session that has moved away. The write is sent immediately, because
-    /// the session may return to another worker before this tick ends.
-    pub(super) fn forget_now(&mut self, client_id: &Arc<str>) {
-        if self.is_enabled() {
-            self.records.forget(client_id.clone());
-            self.send_now();
         }
     }
 
@@ -207,7 +198,7 @@ impl StoreGate {
     /// The session already has the message, but the journal's replicas may not.
     pub(super) fn await_copies(&mut self, ticket: Option<u32>, tickets: &mut Tickets) {
         if let Some(ticket) = ticket
-            && self.is_replicated()
+            && self.is_enabled()
         {
             tickets.hold(ticket);
             self.tickets.push(ticket);
@@ -218,7 +209,7 @@ impl StoreGate {
     /// Holds back a reconnected client's output until the journal is replicated, because the
     /// messages that are resent to it may not be replicated yet.
     pub(super) fn hold_for_copies(&mut self, slots: &mut Slots, key: SlotKey) {
-        if self.is_replicated()
+        if self.is_enabled()
             && let Some(slot) = slots.get_mut(key).filter(|slot| slot.journaled)
         {
             self.hold_output(key, slot);
@@ -241,11 +232,6 @@ impl StoreGate {
         }
         self.held_peers.push_back((self.last_sent(), batches));
         None
-    }
-
-    /// Gives up waiting for the journal, and returns all publishes that are held back for peers.
-    pub(super) fn drain_peers(&mut self) -> impl Iterator<Item = Vec<PeerBatch>> {
-        self.held_peers.drain(..).map(|(_, batches)| batches)
     }
 
     /// Returns a receiver that completes when the records collected so far are written, with false
@@ -371,8 +357,13 @@ mod tests {
     /// Creates a `StoreGate` that has sent batch 1 to a store that never runs.
     fn gate() -> StoreGate {
         let mut gate = StoreGate::new(0, Some(StoreHandle::new(Arc::default())), Rc::default());
-        gate.forget_now(&"c".into());
+        send_batch(&mut gate);
         gate
+    }
+
+    fn send_batch(gate: &mut StoreGate) {
+        gate.records.forget("c".into());
+        gate.send_now();
     }
 
     fn confirm(gate: &mut StoreGate, batch: u64, unwritten: Option<Vec<Unwritten>>) -> Outcome {
@@ -392,7 +383,7 @@ mod tests {
     #[test]
     fn failed_journal_write_does_not_refuse_messages_of_later_batches() {
         let mut gate = gate();
-        gate.forget_now(&"d".into());
+        send_batch(&mut gate);
         assert_eq!(confirm(&mut gate, 1, Some(Vec::new())), Outcome::Refused(BUSY));
         assert!(gate.next_released().is_some());
         assert!(gate.next_released().is_none(), "batch 2 is still open");

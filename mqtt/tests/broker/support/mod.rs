@@ -13,19 +13,17 @@ pub use rules::Rules;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
-    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, Forward,
-    HandoverPeers, Identity, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome,
-    Outcomes, Peers, Ports, Verdict,
+    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, Forward, Identity,
+    LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome, Outcomes, Peers, Ports,
+    Verdict,
 };
 use spanmq_mqtt::{Broker, BrokerHandle, StartError};
 use spanmq_state::NodeId;
-use spanmq_state::command::Holder;
 
 /// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,58 +40,12 @@ pub struct Outside {
     pub control: Mutex<Vec<ControlPublish>>,
     pub closed: Mutex<Vec<u64>>,
     pub verdict: Mutex<Option<Verdict>>,
-    /// The number of requests to freeze a session on another node. They get no reply while a test
-    /// holds the write lock of `freeze_gate`.
-    pub freezes: AtomicU64,
-    pub freeze_gate: tokio::sync::RwLock<()>,
 }
 
 pub struct OutsidePort(pub Arc<Outside>, pub Arc<OneNode>);
 
-impl HandoverPeers for OutsidePort {
-    fn freeze(
-        &self,
-        _: Holder,
-        _: Arc<str>,
-        _: spanmq_state::Epoch,
-    ) -> BoxFuture<Option<bytes::Bytes>> {
-        let outside = self.0.clone();
-        Box::pin(async move {
-            outside.freezes.fetch_add(1, Ordering::SeqCst);
-            let _open = outside.freeze_gate.read().await;
-            None
-        })
-    }
-
-    fn fence(&self, _: NodeId) -> BoxFuture<Vec<NodeId>> {
-        Box::pin(async { Vec::new() })
-    }
-
-    fn take_over(
-        &self,
-        _: Holder,
-        _: Arc<str>,
-        _: spanmq_state::Epoch,
-        _: Vec<NodeId>,
-    ) -> BoxFuture<Option<bytes::Bytes>> {
-        Box::pin(async { None })
-    }
-
-    fn others(&self) -> Vec<NodeId> {
-        Vec::new()
-    }
-
-    fn owes(&self, _: &str) -> bool {
-        false
-    }
-
-    fn is_member(&self, _: NodeId) -> bool {
-        true
-    }
-}
-
 impl Peers for OutsidePort {
-    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+    fn forward(&self, _: u16, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
         self.0.bursts.lock().extend(batch.iter().map(|forward| 1 + forward.rest.count()));
         let batch: Vec<_> = batch.into_iter().flat_map(forward::singles).collect();
         let mut next = self.0.outcomes.lock();
@@ -208,7 +160,6 @@ impl TestBroker {
             propose: Arc::new(ProposeHere(node.clone())),
             routes: Arc::new(RoutesHere(node.clone())),
             peers: Arc::new(OutsidePort(outside.clone(), node.clone())),
-            handover: Arc::new(OutsidePort(outside.clone(), node.clone())),
             link_out: Arc::new(OutsidePort(outside.clone(), node.clone())),
             link_in: Arc::new(OutsidePort(outside.clone(), node.clone())),
             authenticate: Arc::new(Users),

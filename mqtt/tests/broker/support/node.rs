@@ -9,10 +9,7 @@ use spanmq_mqtt::ports::{
 };
 use spanmq_session::Message;
 use spanmq_session::codec::encode_message;
-use spanmq_state::command::{
-    Handover, RouteChange, RouteCommand, SessionCommand, SessionReply, Subscription,
-    SubscriptionChange, Will,
-};
+use spanmq_state::command::{RouteChange, RouteCommand, SessionCommand, Will};
 use spanmq_state::view::{ViewReader, ViewReaderFactory, ViewWriter};
 use spanmq_state::{Batch, Changes, Command, NodeId, Opaque, Reply, State};
 use spanmq_topic::{TopicFilter, TopicName};
@@ -27,9 +24,6 @@ pub struct OneNode {
     /// Whether the cluster has a quorum. If false, all proposals fail.
     pub quorum: std::sync::atomic::AtomicBool,
     pub lease: Arc<std::sync::atomic::AtomicBool>,
-    /// The ID of a dead node with an unexpired lease, on which changes never become visible; 0 for
-    /// none.
-    pub dead: std::sync::atomic::AtomicU64,
     /// Whether the broker sees this node as the only member of the cluster.
     pub alone: std::sync::atomic::AtomicBool,
     /// If set, the next retained lookup fails once, as if the state were being updated.
@@ -64,7 +58,6 @@ impl OneNode {
             readers,
             quorum,
             lease,
-            dead: 0.into(),
             alone,
             changing,
             disk: Default::default(),
@@ -146,47 +139,6 @@ impl OneNode {
         self.apply(vec![Command::Route(gone)]).unwrap();
     }
 
-    /// Claims a persistent session for `node` in the directory.
-    fn claim(&self, client_id: &str, node: NodeId) -> Vec<Reply> {
-        let claim = SessionCommand::Claim {
-            client_id: client_id.into(),
-            node,
-            clean_start: false,
-            principal: "user:anonymous".into(),
-            expiry_s: 600,
-            persistent: true,
-            will: None,
-            at_ms: 0,
-        };
-        self.apply(vec![Command::Session(claim)]).unwrap()
-    }
-
-    /// Makes another node take over a session without a hand-over from this node.
-    pub fn take_session(&self, client_id: &str, node: NodeId) {
-        let replies = self.claim(client_id, node);
-        let [Reply::Session(SessionReply::Claimed { epoch, session_present: true, .. })] =
-            replies[..]
-        else {
-            panic!("{replies:?}");
-        };
-        let (client_id, handover) = (client_id.into(), Handover::WithoutOwner);
-        let installed = SessionCommand::Installed { client_id, epoch, handover };
-        self.apply(vec![Command::Session(installed)]).unwrap();
-    }
-
-    /// Records that another node has a persistent session with one subscription.
-    pub fn add_session(&self, node: NodeId, client_id: &str, filter: &str) {
-        let replies = self.claim(client_id, node);
-        let [Reply::Session(SessionReply::Claimed { epoch, .. })] = replies[..] else {
-            panic!("{replies:?}");
-        };
-        let subscription = Subscription { filter: filter.into(), options: 1, id: None };
-        let changes = vec![SubscriptionChange::Put(subscription)];
-        let subscribed =
-            SessionCommand::Subscriptions { client_id: client_id.into(), epoch, changes };
-        self.apply(vec![Command::Session(subscribed)]).unwrap();
-    }
-
     /// Records a will left in the directory by a client whose node has died.
     pub fn leave_will(&self, node: NodeId, client_id: &str, topic: &str, payload: &[u8]) {
         let message = Message {
@@ -237,19 +189,6 @@ impl Directory for ProposeHere {
     }
 }
 
-impl ProposeHere {
-    fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>> {
-        if let Some(stalled) = self.0.stalled(Step::Visible) {
-            return stalled;
-        }
-        let dead = self.0.dead.load(std::sync::atomic::Ordering::SeqCst);
-        match dead == 0 || without == Some(dead) {
-            true => Box::pin(async { Ok(()) }),
-            false => Box::pin(std::future::pending()),
-        }
-    }
-}
-
 impl Propose for ProposeHere {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         if let Some(stalled) = self.0.stalled(Step::Propose) {
@@ -260,11 +199,7 @@ impl Propose for ProposeHere {
     }
 
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {
-        self.visible(None)
-    }
-
-    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>> {
-        self.visible(Some(node))
+        self.0.stalled(Step::Visible).unwrap_or_else(|| Box::pin(async { Ok(()) }))
     }
 
     fn is_alone(&self) -> bool {

@@ -108,8 +108,10 @@ fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let mut cluster = client.get("/cluster")?;
     cluster["nodes"] = client.get("/nodes")?;
     // Ignore errors: nodes of version 0.1.0 have no `/cluster/homes` endpoint.
-    cluster["homes"] =
-        client.get("/cluster/homes").map(|mut all| all["homes"].take()).unwrap_or_default();
+    let mut homes = client.get("/cluster/homes").unwrap_or_else(|_| serde_json::json!({}));
+    for (field, source) in [("homes", "homes"), ("load", "nodes"), ("balance", "balance")] {
+        cluster[field] = homes[source].take();
+    }
     Ok(cluster)
 }
 
@@ -143,11 +145,16 @@ fn show(cluster: &Value, format: Format) -> Exit {
     }
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let mut table = Table::new();
-    let header = ["NODE", "STATUS", "ROLE", "CLUSTER PORT", "VERSION", "COMMIT"];
+    let header =
+        ["NODE", "STATUS", "ROLE", "CLUSTER PORT", "VERSION", "COMMIT", "HOMES", "SESSIONS"];
     table.load_preset(NOTHING).set_header(header);
     for node in cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default() {
         let fields = ["node", "node_status", "role", "cluster_addr", "version", "commit"];
-        table.add_row(fields.map(|field| text(&node[field])));
+        let load =
+            cluster["load"].as_array().into_iter().flatten().find(|it| it["node"] == node["node"]);
+        let counts =
+            ["homes", "sessions"].map(|it| load.map_or("-".into(), |load| load[it].to_string()));
+        table.add_row(fields.map(|field| text(&node[field])).into_iter().chain(counts));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {
         (false, _) => "no majority is reachable: changes are blocked, traffic continues".to_owned(),
@@ -161,7 +168,7 @@ fn show(cluster: &Value, format: Format) -> Exit {
     out::print(format!(
         "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}",
         table.trim_fmt(),
-        homes::table(&cluster["homes"]),
+        homes::table(&cluster["homes"], cluster["balance"] == false),
         cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
     ))
 }

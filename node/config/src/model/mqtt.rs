@@ -127,13 +127,13 @@ choice! {
 }
 
 settings! {
-    /// How persistent sessions survive the failure of their node.
+    /// How persistent sessions survive the failure of their node, and spread over the nodes.
     pub struct SessionConfig {
         /// Number of nodes that store each persistent session: 1 or 3, the same on all nodes.
         /// Defaults to 3 in a cluster of three or more, otherwise 1. Use 1 to save disk space and
         /// CPU if queues may be lost with their node.
         "copies" => copies: Option<u32> = None,
-        /// Bytes per second at which a new copy of a node's sessions is filled. Lower it if copying
+        /// Bytes per second at which a node fills new copies of its sessions. Lower it if copying
         /// slows client traffic, or raise it to restore redundancy sooner.
         "copy_rate" => copy_rate: ByteSize = ByteSize(64 << 20)
             => ByteSize(64 << 10)..=ByteSize(u64::MAX),
@@ -141,6 +141,20 @@ settings! {
         /// node and delivers the old queue later, and `refuse` rejects the client (CONNACK 0x88)
         /// until the node returns. Use `refuse` if message order matters more than availability.
         "orphan" => orphan: OrphanMode = OrphanMode::Resume,
+        /// Whether homes and MQTT links move between nodes to even out the load. A move makes the
+        /// home's clients reconnect. `false` on any node turns it off for the cluster; failovers
+        /// and drains still move homes.
+        "balance" => balance: bool = true,
+        /// How long balancing waits after a node has joined or returned. While a member is down or
+        /// draining, it waits 2.5 times as long. Raise it if restarting a node takes longer.
+        "balance_delay" => balance_delay: Duration = Duration::from_secs(10)
+            => Duration::from_secs(1)..=Duration::from_secs(86_400),
+        /// How many homes a node opens for its persistent sessions; more in a cluster that would
+        /// otherwise have fewer than 12. More homes spread more evenly, but cost CPU. With 1, sessions
+        /// are not spread. A change applies only to new sessions.
+        "homes_per_node" => homes_per_node: u32 = 4 => 1..=64,
+        /// How many persistent sessions each home of a node must have before the node opens another.
+        "home_size" => home_size: u32 = 100 => 1..=u32::MAX,
     }
 }
 

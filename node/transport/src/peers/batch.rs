@@ -15,6 +15,8 @@ use spanmq_session::{Origin, QoS};
 pub(super) struct Batch {
     pub(super) entries: Vec<Entry>,
     pub(super) done: Done<Outcomes>,
+    /// Whether a former primary on this node has had the messages, and did not answer.
+    pub(super) was_sent: bool,
 }
 
 /// One message of a [`Batch`], or a burst.
@@ -48,7 +50,7 @@ impl Batch {
             let rest = (count > 0).then(|| BurstRest { count, bytes: records.slice(rest) });
             Entry::new(forward, records.slice(first), rest)
         });
-        Self { entries: entries.collect(), done }
+        Self { entries: entries.collect(), done, was_sent: false }
     }
 
     /// Returns the total number of messages in all entries.

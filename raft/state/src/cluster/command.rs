@@ -102,8 +102,11 @@ pub enum ClusterCommand {
     /// Compare-and-swap of a home's record: succeeds only if its version is the stored one plus 1.
     /// Requires feature level 5.
     PutHome(Home),
-    /// Removes the home of a former member. Requires feature level 5.
+    /// Removes an empty home, unless it is a member's first one. Requires feature level 5.
     RemoveHome { id: NodeId },
+    /// Like `PutHome`, for a new primary that does not have the journal. Records that the former
+    /// primary must deliver the queues that it still has. Requires feature level 9.
+    AdoptHome(Home),
 }
 
 /// The result of a [`ClusterCommand`].
@@ -143,6 +146,6 @@ pub enum ClusterReply {
         features: u32,
     },
     /// A home command failed: the version is outdated, another home has the same number, or the
-    /// home to remove belongs to a current member.
+    /// home to remove is a member's first one or has persistent sessions.
     Conflict,
 }

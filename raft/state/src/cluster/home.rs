@@ -17,13 +17,14 @@ pub struct Replica {
     pub run: u64,
 }
 
-/// The record of a home: the sessions created on one node, and their journal.
+/// The record of a home: a set of sessions that move together, and their journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
-    /// The ID of the home's original node. Routes and the session directory use this ID whichever
-    /// node is the primary.
+    /// The ID by which routes and the session directory name the home, whichever node is its
+    /// primary. A node's first home has the ID of that node.
     pub id: NodeId,
-    /// The name of the original node. It is kept after that node leaves the cluster.
+    /// The name of the node that opened the home, followed by `/2`, `/3`, … unless it is that
+    /// node's first home.
     pub name: Arc<str>,
     /// A small number, unique among homes, that selects the home's channels on the cluster port.
     pub number: u16,
@@ -38,11 +39,24 @@ pub struct Home {
 }
 
 impl Home {
-    /// Whether the home has several in-sync copies or is served by another node. The sessions of
-    /// such a home never move to another home.
+    /// Whether the journal is in sync on more than one node.
     #[must_use]
-    pub fn is_replicated(&self) -> bool {
-        self.in_sync.len() > 1 || self.server != self.id
+    pub fn has_mirrors(&self) -> bool {
+        self.in_sync.len() > 1
+    }
+
+    /// Whether a node below [`BALANCE_LEVEL`] would take single sessions out of this home.
+    ///
+    /// [`BALANCE_LEVEL`]: crate::command::BALANCE_LEVEL
+    #[must_use]
+    pub fn allows_hand_over(&self) -> bool {
+        !self.has_mirrors() && self.server == self.id
+    }
+
+    /// The name of the node that opened the home.
+    #[must_use]
+    pub fn origin(&self) -> &str {
+        self.name.split_once('/').map_or(&self.name, |(node, _)| node)
     }
 
     /// Whether `node` has an in-sync copy, regardless of the copy's `run` ID.

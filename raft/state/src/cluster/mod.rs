@@ -16,6 +16,12 @@ use crate::types::{NodeId, Revision};
 use command::{ClusterCommand, ClusterReply, Limits, Member};
 use home::Home;
 
+/// The feature level that spreads load over the nodes: a node may open several homes, a home with
+/// one copy moves as a whole, and MQTT links run on any node.
+pub const BALANCE_LEVEL: u32 = 9;
+/// The setting that remembers that the cluster has had three members.
+const KEEPS_COPIES: &str = "homes.copies";
+
 /// A run-time setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
@@ -113,6 +119,15 @@ impl Cluster {
     }
 
     pub(crate) fn apply(&mut self, index: u64, command: &ClusterCommand) -> ClusterReply {
+        let kept_copies = self.keeps_copies();
+        let reply = self.change(index, command);
+        if self.features >= BALANCE_LEVEL && kept_copies {
+            self.put_setting(index, &KEEPS_COPIES.into(), Some(&"true".into()));
+        }
+        reply
+    }
+
+    fn change(&mut self, index: u64, command: &ClusterCommand) -> ClusterReply {
         match command {
             ClusterCommand::Found { cluster_id, name } => self.found(index, *cluster_id, name),
             ClusterCommand::PutMember(member) => self.put_member(index, member),
@@ -129,6 +144,7 @@ impl Cluster {
                 ClusterReply::Done { revision: index }
             }
             ClusterCommand::PutHome(home) => self.put_home(index, home),
+            ClusterCommand::AdoptHome(home) => self.adopt_home(index, home),
             ClusterCommand::RemoveHome { id } => self.remove_home(index, *id),
             ClusterCommand::RaiseFeatures { level } => self.raise(index, *level),
             ClusterCommand::Refound { cluster_id } => match &mut self.identity {
@@ -204,12 +220,28 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// All registered homes, by id. A node whose journal never had copies has no entry.
+    /// Whether homes may have mirrors: the cluster has three members, or has had them. Two nodes
+    /// without mirrors can each go on without the other.
+    #[must_use]
+    pub fn keeps_copies(&self) -> bool {
+        self.members.len() >= 3
+            || self.settings.contains_key(KEEPS_COPIES)
+            || self.features < BALANCE_LEVEL && self.homes().any(Home::has_mirrors)
+    }
+
+    /// The keys of the settings that say that `home` was adopted while `node` had its only copy.
+    /// That node removes them once it has set its copy aside.
+    #[must_use]
+    pub fn left_behind(&self, home: NodeId, node: NodeId) -> Vec<Arc<str>> {
+        self.settings_below(&left_behind_prefix(home, node)).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// All homes, by ID.
     pub fn homes(&self) -> impl ExactSizeIterator<Item = &Home> {
         self.homes.values()
     }
 
-    /// Looks up a home by the ID of its original node.
+    /// Looks up a home by ID.
     #[must_use]
     pub fn home(&self, id: NodeId) -> Option<&Home> {
         self.homes.get(&id)
@@ -232,6 +264,16 @@ impl Cluster {
         ClusterReply::Done { revision: index }
     }
 
+    fn adopt_home(&mut self, index: u64, new: &Home) -> ClusterReply {
+        let former = self.primary_of(new.id);
+        let reply = self.put_home(index, new);
+        if reply != ClusterReply::Conflict {
+            let key = format!("{}{}", left_behind_prefix(new.id, former), new.epoch);
+            self.put_setting(index, &key.into(), Some(&"true".into()));
+        }
+        reply
+    }
+
     pub(crate) fn remove_home(&mut self, index: u64, id: NodeId) -> ClusterReply {
         if self.member(id).is_some() {
             return ClusterReply::Conflict;
@@ -241,4 +283,8 @@ impl Cluster {
             None => ClusterReply::NotFound,
         }
     }
+}
+
+fn left_behind_prefix(home: NodeId, node: NodeId) -> String {
+    format!("homes.{home}.left_on.{node}.")
 }

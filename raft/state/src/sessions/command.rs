@@ -25,7 +25,13 @@ pub enum WillAction {
     /// Publish the will after its delay or when the session ends, whichever is first. It stays in
     /// the directory until [`SessionCommand::WillDone`].
     Publish,
+    /// Like `Publish`, with a delay of at least [`DEFERRED_WILL_S`]: the broker closed the
+    /// connection to move it, and expects the client back. Requires feature level 9.
+    Defer,
 }
+
+/// How long a client has to reconnect after a planned move before its will is published, in seconds.
+pub const DEFERRED_WILL_S: u32 = 30;
 
 /// One subscription of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

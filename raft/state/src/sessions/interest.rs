@@ -9,7 +9,7 @@ use spanmq_topic::{Subscription, TopicFilter};
 use crate::routes::command::RouteChange;
 use crate::sessions::Sessions;
 use crate::sessions::session::Session;
-use crate::types::{Epoch, Holder, NodeId};
+use crate::types::{Epoch, NodeId};
 
 impl Sessions {
     /// The client IDs of a home's persistent sessions. Scans only the shards that contain any.
@@ -36,16 +36,27 @@ impl Sessions {
         attached.map(row).collect()
     }
 
-    /// The sessions for which `node`, as a former owner, must still send its queued messages to the
-    /// new owner, each with the epoch that `node` had. Scans the whole directory.
+    /// The sessions of `home` for which `node` still has to deliver an old queue, each with the
+    /// epoch to put into `OrphanDrained`. A session is listed once for each such queue.
     #[must_use]
-    pub fn owed_by(&self, node: NodeId) -> Vec<(Arc<str>, Holder)> {
+    pub fn owed_by(&self, node: NodeId, home: NodeId) -> Vec<(Arc<str>, Epoch)> {
         let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
-        let owed = sessions.filter_map(|(client_id, session)| {
-            let orphan = session.orphans.iter().rev().find(|orphan| orphan.node == node)?;
-            Some((client_id.clone(), *orphan))
+        let sessions = sessions.filter(|(_, session)| session.owner.node == home);
+        let owed = sessions.flat_map(|(client_id, session)| {
+            let orphans = session.orphans.iter().filter(move |orphan| orphan.node == node);
+            orphans.map(|orphan| (client_id.clone(), orphan.epoch))
         });
         owed.collect()
+    }
+
+    /// The number of persistent sessions of each home that has any.
+    #[must_use]
+    pub fn persistent_by_home(&self) -> BTreeMap<NodeId, u64> {
+        let mut counts = BTreeMap::new();
+        for (home, count) in self.shards.iter().flat_map(|shard| &shard.persistent) {
+            *counts.entry(*home).or_default() += count;
+        }
+        counts
     }
 
     /// The routes that the persistent sessions of `node` need, so that their messages are kept

@@ -2,10 +2,9 @@
 //! take over if the owner is dead (docs/guarantees.md). Session content is not stored here; it
 //! lives on the owner and is fenced by the epoch.
 //!
-//! A takeover needs two log entries. `Claim` issues a new epoch and freezes the old owner, which
-//! keeps the session but may no longer change it. `Installed` makes the claimant the owner. A
-//! second claim between the two supersedes the first, and the old owner then hands over to the
-//! second claimant.
+//! A `Claim` issues a new epoch and makes the claiming connection the owner. A session never leaves
+//! its home. Releases before feature level 9 could hand one over in two steps, `Claim` and then
+//! `Installed` or `Abandon`; those commands remain so that their logs and snapshots can be read.
 
 pub(crate) mod command;
 mod interest;
@@ -20,8 +19,8 @@ use std::sync::Arc;
 use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::shards::{Shards, page};
-use crate::types::{Epoch, Millis, NodeId};
-use command::{SessionCommand, SessionReply, SubscriptionChange, WillAction};
+use crate::types::{Epoch, Holder, Millis, NodeId};
+use command::{DEFERRED_WILL_S, SessionCommand, SessionReply, SubscriptionChange, WillAction};
 use session::{PendingWill, Session};
 use shard::SessionShard;
 
@@ -227,6 +226,18 @@ impl Sessions {
         }
     }
 
+    /// Records for each persistent session of `home` that `node` may still have a queue for it.
+    pub(crate) fn leave_queues(&mut self, home: NodeId, node: NodeId) {
+        // Sort the sessions, because every member must give them the same epochs.
+        let mut sessions = self.persistent_of(home);
+        sessions.sort_unstable();
+        for client_id in sessions {
+            let shard = self.shards.of_mut(&client_id);
+            let orphan = Holder { node, epoch: shard.next_epoch() };
+            shard.update(&client_id, |session| session.add_orphan(orphan));
+        }
+    }
+
     fn drained(&mut self, client_id: &Arc<str>, epoch: Epoch) -> SessionReply {
         let known = |s: &Session| s.orphans.iter().any(|orphan| orphan.epoch == epoch);
         if !self.get(client_id).is_some_and(known) {
@@ -278,9 +289,11 @@ impl Sessions {
             taken =
                 session.will.take().map(|will| (*will, session.owner, session.principal.clone()));
         });
-        let Some((will, owner, principal)) = taken else { return };
-        if end.will == WillAction::Discard {
-            return;
+        let Some((mut will, owner, principal)) = taken else { return };
+        match end.will {
+            WillAction::Discard => return,
+            WillAction::Publish => {}
+            WillAction::Defer => will.delay_s = will.delay_s.max(DEFERRED_WILL_S),
         }
         let due_at_ms = match u64::from(will.delay_s.min(end.expiry_s)) {
             0 => DUE_NOW,

@@ -31,8 +31,8 @@ pub struct Session {
     pub will: Option<Box<Will>>,
     /// A takeover that has been claimed but not completed.
     pub claim: Option<Box<PendingClaim>>,
-    /// Former owners of the session that may still have queued messages to pass to the current
-    /// owner, oldest first.
+    /// The nodes that may still have queued messages for the session, because it was resumed while
+    /// they were unreachable. Oldest first.
     pub orphans: Vec<Holder>,
     /// The subscriptions of a persistent session, sorted by filter.
     pub(crate) subscriptions: Vec<Subscription>,
@@ -85,6 +85,13 @@ impl Session {
     #[must_use]
     pub fn subscriptions(&self) -> &[Subscription] {
         &self.subscriptions
+    }
+
+    pub(crate) fn add_orphan(&mut self, orphan: Holder) {
+        if self.orphans.len() == ORPHANS_MAX {
+            self.orphans.remove(0);
+        }
+        self.orphans.push(orphan);
     }
 
     /// Adds a subscription, and returns the one with the same filter that it replaced.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
 use crate::sessions::command::{Handover, SessionCommand, SessionReply, WillAction};
-use crate::sessions::session::{ORPHANS_MAX, PendingClaim, PendingWill, Session};
+use crate::sessions::session::{PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
 
@@ -90,12 +90,7 @@ impl Sessions {
         }
         self.install(client_id);
         if handover == Handover::WithoutOwner {
-            self.shards.of_mut(client_id).update(client_id, |session| {
-                if session.orphans.len() == ORPHANS_MAX {
-                    session.orphans.remove(0);
-                }
-                session.orphans.push(previous);
-            });
+            self.shards.of_mut(client_id).update(client_id, |session| session.add_orphan(previous));
         }
         let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
         changes.events.push(Event::SessionInstalled {

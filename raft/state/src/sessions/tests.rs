@@ -222,12 +222,36 @@ fn unreachable_former_owner_is_remembered_until_it_passes_on_the_sessions_messag
     let e2 = rig.epoch(Connect::to(2));
     rig.installed(e2, Handover::WithoutOwner);
     assert_eq!(rig.get().orphans, [Holder { node: 1, epoch: e1 }]);
-    assert_eq!(rig.sessions.owed_by(1), [("c".into(), Holder { node: 1, epoch: e1 })]);
-    assert_eq!(rig.sessions.owed_by(2), []);
+    assert_eq!(rig.sessions.owed_by(1, 2), [("c".into(), e1)]);
+    assert_eq!(rig.sessions.owed_by(2, 2), []);
     let drained = SessionCommand::OrphanDrained { client_id: "c".into(), epoch: e1 };
     assert_eq!(rig.apply(&drained), SessionReply::Done);
     assert_eq!(rig.apply(&drained), SessionReply::Unknown);
     assert!(rig.get().orphans.is_empty());
+}
+
+#[test]
+fn every_member_gives_the_queues_of_an_adopted_home_the_same_epochs() {
+    let adopt = || {
+        let mut rig = Rig::default();
+        for number in 0..5_000 {
+            rig.apply(&SessionCommand::Claim {
+                client_id: format!("c{number}").into(),
+                node: 1,
+                clean_start: false,
+                principal: "p".into(),
+                expiry_s: 60,
+                persistent: true,
+                will: None,
+                at_ms: 0,
+            });
+        }
+        rig.sessions.leave_queues(1, 7);
+        std::collections::BTreeMap::from_iter(rig.sessions.owed_by(7, 1))
+    };
+    let (first, second) = (adopt(), adopt());
+    assert_eq!(first.len(), 5_000);
+    assert!(first == second);
 }
 
 #[test]

@@ -13,16 +13,12 @@ use crate::terminal::prompt::confirm;
 
 /// Interval between two polls of a node's drain status.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// Stop waiting for clients to reconnect elsewhere and take their sessions along once the node's
-/// session count is unchanged for this many polls.
-const UNCHANGED_POLLS_MAX: u32 = 6;
 
 /// Moves a node's clients and leadership to other nodes, in preparation for a restart.
 ///
 /// First `/readyz` starts to fail, and the node waits until load balancers have noticed. Then it
-/// disconnects its clients; MQTT 5.0 clients get the reason Use Another Server (0x9C). A node that
-/// has a copy of the persistent sessions takes them over; sessions without copies move when their
-/// clients reconnect. A restart or --cancel ends the drain.
+/// disconnects its clients; MQTT 5.0 clients get the reason Use Another Server (0x9C). Other nodes
+/// then take over its persistent sessions, with their queues. A restart or --cancel ends the drain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -103,19 +99,6 @@ fn drain(
     wait_for(remote, |client| client.get(&path), is_drained)
 }
 
-/// Waits while disconnected clients reconnect elsewhere and move their sessions. Sessions that
-/// remain are lost when the node leaves, so `--timeout` does not limit this wait.
-fn wait_for_session_moves(client: &Client, node: &str, mut state: Value) -> Result<Value, Failure> {
-    let mut quiet = 0;
-    while state["sessions"] != 0 && quiet < UNCHANGED_POLLS_MAX {
-        std::thread::sleep(POLL_PERIOD);
-        let next = client.get(&path(node))?;
-        quiet = if next["sessions"] == state["sessions"] { quiet + 1 } else { 0 };
-        state = next;
-    }
-    Ok(state)
-}
-
 fn ensure_copies_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
     if homes(state) == 0 {
         return Ok(());
@@ -162,7 +145,6 @@ pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, F
     let question = format!("Permanently remove {node} from its cluster?");
     confirm(args.yes, &question, "nothing was changed")?;
     let (state, _) = drain(&client, &node, &json!({}), remote)?;
-    let state = wait_for_session_moves(&client, &node, state)?;
     let left = ensure_copies_elsewhere(&node, &state)
         .and_then(|()| client.delete(&format!("/cluster/{}/force_leave", segment(&node))));
     if let Err(failure) = left {

@@ -22,23 +22,35 @@ pub(crate) fn are_settled(homes: &Value) -> bool {
 }
 
 /// Formats the table of session homes. Empty for a healthy single node.
-pub(crate) fn table(homes: &Value) -> String {
+pub(crate) fn table(homes: &Value, is_balance_off: bool) -> String {
     let homes = read(homes);
-    if homes.len() < 2 && homes.iter().all(|home| home.state == HomeState::Ok) {
+    if homes.iter().all(|home| {
+        home.state == HomeState::Ok && home.server == homes[0].server && home.copies.len() < 2
+    }) {
         return String::new();
     }
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(["SESSIONS OF", "SERVED BY", "STATE", "COPIES"]);
+    table.load_preset(NOTHING).set_header([
+        "SESSIONS OF",
+        "SERVED BY",
+        "STATE",
+        "COPIES",
+        "SESSIONS",
+    ]);
     let mut advice = String::new();
     for home in homes {
         let copies: Vec<_> = home.copies.iter().map(copy).collect();
-        advice.extend(home.advice.map(|text| format!("{}: {text}\n", home.home)));
-        table.add_row([
-            home.home,
-            home.server,
-            format!("{:?}", home.state).to_lowercase(),
-            copies.join(", "),
-        ]);
+        // A node's later homes have names of their own.
+        let name = if home.name.contains('/') { &home.name } else { &home.home };
+        advice.extend(home.advice.iter().map(|text| format!("{name}: {text}\n")));
+        let state = match &home.moving_to {
+            Some(node) => format!("moving to {node}"),
+            None => format!("{:?}", home.state).to_lowercase(),
+        };
+        table.add_row([name, &home.server, &state, &copies.join(", "), &home.sessions.to_string()]);
+    }
+    if is_balance_off {
+        advice.push_str("Balancing is off: a node has `session.balance = false`.\n");
     }
     format!("\n{}\n{advice}", table.trim_fmt())
 }

@@ -1,0 +1,90 @@
+use super::*;
+use crate::placement::Member;
+use crate::placement::tests::{facts, home, members};
+
+fn own(node: NodeId, run: u64, next: u64) -> OwnCopy {
+    let position = if next == 0 { Position::default() } else { Position { epoch: 1, next } };
+    let status = CopyStatus { copy: Replica { node, run }, position, active_in: 0 };
+    OwnCopy { status, is_willing: true, is_partial: false, is_left_behind: false }
+}
+
+fn reply(of: OwnCopy, reaches_primary: bool) -> (NodeId, Answer) {
+    (of.status.copy.node, Answer::Status { status: of.status, is_willing: true, reaches_primary })
+}
+
+fn first_is_down() -> Vec<Member> {
+    let mut all = members("---");
+    all[0].is_up = false;
+    all
+}
+
+#[test]
+fn mirrors_ask_one_after_the_other_once_the_primary_is_silent() {
+    let (all, home, start) = (first_is_down(), home(1, &[1, 2, 3]), Instant::now());
+    let asks_after = |me| {
+        let mut watcher = Watcher::default();
+        (0..20).map(|ticks| ticks * 100).find(|millis| {
+            let now = start + Duration::from_millis(*millis);
+            watcher.tick(now, &home, &own(me, 0, 5), &facts(me, &all, 3)) != Step::Watch
+        })
+    };
+    assert_eq!([asks_after(2), asks_after(3)], [Some(400), Some(600)]);
+}
+
+#[test]
+fn restarted_node_resumes_its_only_copy_at_once() {
+    let (all, home, now) = (members("-"), home(1, &[1]), Instant::now());
+    let (mut watcher, facts, own) = (Watcher::default(), facts(1, &all, 1), own(1, 7, 5));
+    assert_eq!(watcher.tick(now, &home, &own, &facts), Step::Ask { nodes: vec![], prepare: false });
+    let next = watcher.answered(now, &home, &own, &[], &facts);
+    assert!(matches!(next, Some(Takeover::FailOver(it)) if it.in_sync == [own.status.copy]));
+}
+
+#[test]
+fn reopened_copy_defers_to_an_intact_one_and_to_one_that_is_further_ahead() {
+    let (all, home, now) = (members("---"), home(1, &[1, 2]), Instant::now());
+    let takes_over = |other| {
+        let answers = [reply(other, true)];
+        Watcher::default()
+            .answered(now, &home, &own(2, 7, 5), &answers, &facts(2, &all, 3))
+            .is_some()
+    };
+    assert_eq!([own(1, 0, 4), own(1, 8, 6), own(1, 8, 5)].map(takes_over), [false, false, true]);
+}
+
+#[test]
+fn home_without_sessions_waits_for_its_primary() {
+    let (all, home, start) = (first_is_down(), home(1, &[1, 2, 3]), Instant::now());
+    let facts = Facts { has_sessions: false, ..facts(2, &all, 3) };
+    let mut watcher = Watcher { links_wait: Some(Duration::from_secs(60)), ..Watcher::default() };
+    let mut at =
+        |seconds| watcher.tick(start + Duration::from_secs(seconds), &home, &own(2, 0, 5), &facts);
+    assert_eq!([at(0), at(59)], [Step::Watch, Step::Rest]);
+    assert!(matches!(at(60), Step::Ask { .. }), "it may hold messages for links");
+}
+
+#[test]
+fn home_with_one_copy_is_adopted_only_for_a_client_and_only_if_nobody_reaches_it() {
+    let (all, home, now) = (first_is_down(), home(1, &[1]), Instant::now());
+    let (mut watcher, facts, empty) = (Watcher::default(), facts(2, &all, 1), own(2, 0, 0));
+    assert_eq!(watcher.tick(now, &home, &empty, &facts), Step::Rest);
+    watcher.demand(now);
+    let step = watcher.tick(now, &home, &own(2, 0, 5), &facts);
+    assert!(matches!(step, Step::Ask { .. }), "a copy is kept, because it may be in sync by now");
+    let step = watcher.tick(now, &home, &empty, &facts);
+    assert_eq!(step, Step::Ask { nodes: vec![3, 1], prepare: false });
+    let decide = |reaches| {
+        let answers = [reply(own(3, 0, 0), reaches), (1, Answer::Gone)];
+        watcher.answered(now, &home, &empty, &answers, &facts)
+    };
+    assert_eq!(decide(true), None);
+    assert!(matches!(decide(false), Some(Takeover::Adopt(_))));
+}
+
+#[test]
+fn copy_that_was_left_behind_is_set_aside_instead_of_deleted() {
+    let (all, home, now) = (first_is_down(), home(1, &[1]), Instant::now());
+    let (mut watcher, own) = (Watcher::default(), OwnCopy { is_left_behind: true, ..own(2, 0, 5) });
+    watcher.demand(now);
+    assert_eq!(watcher.tick(now, &home, &own, &facts(2, &all, 1)), Step::SetAside);
+}

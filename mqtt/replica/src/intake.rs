@@ -1,0 +1,193 @@
+//! Chooses the home of a new session among those that its node serves.
+//!
+//! Clean sessions all go to one home, the node's *anchor*, which the balancer never moves.
+//! Persistent sessions fill one home after the other up to a minimum size, so a small node has only
+//! one. A node that has all the homes it may open keeps them equal in size.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use spanmq_state::NodeId;
+
+/// How long new sessions wait for a home that is being opened, or for the node's first home to
+/// return, before they go to another.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+/// A cluster may open at least this many homes, so that a single node can share its load evenly
+/// with one, two, three, five or eleven others.
+const CLUSTER_HOMES: usize = 12;
+
+/// The settings that decide when a node opens another home.
+#[derive(Debug, Clone, Copy)]
+pub struct IntakeLimits {
+    /// The number of persistent sessions that each home must have before another is opened.
+    pub home_size: u64,
+    /// The number of homes from which a node opens no more.
+    pub homes: usize,
+}
+
+impl IntakeLimits {
+    /// The limits for each node of a cluster with this many members.
+    #[must_use]
+    pub fn among(self, members: usize) -> Self {
+        let share = CLUSTER_HOMES.div_ceil(members.max(1));
+        Self { homes: if self.homes > 1 { self.homes.max(share) } else { 1 }, ..self }
+    }
+}
+
+/// Where a new session goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice {
+    Home(NodeId),
+    /// Open another home, unless one is being opened, and ask again.
+    Open,
+    /// Ask again soon.
+    Wait,
+    /// This node cannot serve the session. Relay the client to the primary of the node's first home.
+    Relay,
+}
+
+/// The homes of one node that take new sessions.
+#[derive(Debug)]
+pub struct Intake {
+    me: NodeId,
+    /// The number of persistent sessions of each home, including those that are still connecting.
+    sizes: BTreeMap<NodeId, u64>,
+    anchor: Option<NodeId>,
+    /// Since when sessions have waited for a home.
+    waiting_since: Option<Instant>,
+}
+
+impl Intake {
+    #[must_use]
+    pub fn new(me: NodeId) -> Self {
+        Self { me, sizes: BTreeMap::new(), anchor: None, waiting_since: None }
+    }
+
+    /// The home that takes this node's clean sessions. It changes only when that home leaves.
+    #[must_use]
+    pub fn anchor(&self) -> Option<NodeId> {
+        self.anchor
+    }
+
+    /// The number of homes that take new sessions.
+    #[must_use]
+    pub fn homes(&self) -> usize {
+        self.sizes.len()
+    }
+
+    /// Notes that a home takes new sessions, and how many persistent ones it has.
+    pub fn offer(&mut self, home: NodeId, sessions: u64) {
+        if self.sizes.insert(home, sessions).is_none() && (home == self.me || self.anchor.is_some())
+        {
+            self.waiting_since = None;
+        }
+        if home == self.me {
+            self.anchor.get_or_insert(home);
+        }
+    }
+
+    /// Notes that a home is leaving this node.
+    pub fn withdraw(&mut self, home: NodeId) {
+        self.sizes.remove(&home);
+        if self.anchor.take_if(|anchor| *anchor == home).is_some() {
+            self.waiting_since = None;
+        }
+    }
+
+    /// Chooses the home of a new session. `limits` is `None` if this node cannot open homes.
+    pub fn choose(
+        &mut self,
+        now: Instant,
+        is_persistent: bool,
+        limits: Option<IntakeLimits>,
+    ) -> Choice {
+        let Some(anchor) = self.anchor else {
+            return match (limits, self.smallest()) {
+                (None, _) => Choice::Relay,
+                _ if self.may_wait(now) => Choice::Wait,
+                (_, None) => Choice::Open,
+                (_, Some(home)) => {
+                    (self.anchor, self.waiting_since) = (Some(home), None);
+                    self.choose(now, is_persistent, limits)
+                }
+            };
+        };
+        let Some(limits) = limits.filter(|_| is_persistent) else { return Choice::Home(anchor) };
+        let unfilled = self.sizes.iter().filter(|(_, size)| **size < limits.home_size);
+        let next = unfilled.max_by_key(|(home, size)| (**home == anchor, **size)).map(|it| *it.0);
+        let home = match next {
+            Some(home) => home,
+            None if self.sizes.len() < limits.homes && self.may_wait(now) => return Choice::Open,
+            None => self.smallest().unwrap_or(anchor),
+        };
+        self.sizes.entry(home).and_modify(|size| *size += 1);
+        Choice::Home(home)
+    }
+
+    fn smallest(&self) -> Option<NodeId> {
+        self.sizes.iter().min_by_key(|(_, size)| **size).map(|(home, _)| *home)
+    }
+
+    /// Whether sessions may still wait. After a wait in vain, they may do so again a minute later.
+    fn may_wait(&mut self, now: Instant) -> bool {
+        self.waiting_since.take_if(|since| now - *since >= WAIT_MAX * 20);
+        now - *self.waiting_since.get_or_insert(now) < WAIT_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Option<IntakeLimits> = Some(IntakeLimits { home_size: 100, homes: 4 });
+
+    /// Adds persistent sessions to a node that opens each home at once, and returns the sizes.
+    fn sizes_after(sessions: u64) -> Vec<u64> {
+        let (mut intake, now) = (Intake::new(1), Instant::now());
+        intake.offer(1, 0);
+        for _ in 0..sessions {
+            while intake.choose(now, true, LIMITS) == Choice::Open {
+                intake.offer(100 + intake.sizes.len() as u64, 0);
+            }
+        }
+        intake.sizes.into_values().collect()
+    }
+
+    #[test]
+    fn homes_are_filled_in_turn_and_then_grow_evenly() {
+        assert_eq!(sizes_after(100), [100]);
+        assert_eq!(sizes_after(250), [100, 100, 50]);
+        assert_eq!(sizes_after(4_000), [1_000; 4]);
+    }
+
+    #[test]
+    fn session_goes_to_a_full_home_if_no_other_opens_in_time() {
+        let (mut intake, now) = (Intake::new(1), Instant::now());
+        intake.offer(1, 100);
+        assert_eq!(intake.choose(now, true, LIMITS), Choice::Open);
+        assert_eq!(
+            intake.choose(now, false, LIMITS),
+            Choice::Home(1),
+            "clean sessions do not wait"
+        );
+        assert_eq!(intake.choose(now + WAIT_MAX, true, LIMITS), Choice::Home(1));
+    }
+
+    #[test]
+    fn clean_sessions_stay_in_another_home_if_the_first_one_returns_late() {
+        let (mut intake, now) = (Intake::new(1), Instant::now());
+        assert_eq!(intake.choose(now, false, None), Choice::Relay);
+        assert_eq!(intake.choose(now, false, LIMITS), Choice::Wait);
+        assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Open);
+        intake.offer(100, 0);
+        assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Home(100));
+        intake.offer(1, 0);
+        assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Home(100));
+    }
+
+    #[test]
+    fn small_cluster_may_open_more_homes_per_node_unless_it_is_limited_to_one() {
+        let homes = |homes, members| IntakeLimits { home_size: 1, homes }.among(members).homes;
+        assert_eq!([homes(4, 1), homes(4, 2), homes(4, 6), homes(1, 1)], [12, 6, 4, 1]);
+    }
+}

@@ -1,0 +1,97 @@
+//! The threads that all broker instances of a node share: `mqtt-sys` and the workers.
+
+use std::any::Any;
+use std::thread::JoinHandle;
+
+use ntex_rt::{Arbiter, BlockFuture, Runner, System};
+use parking_lot::Mutex;
+use spanmq_supervisor::Critical;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{mpsc, oneshot};
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Starts tasks on one thread. The queue holds one entry for each instance that is starting.
+#[derive(Clone)]
+pub(crate) struct Spawner(mpsc::UnboundedSender<Job>);
+
+impl Spawner {
+    /// Creates a task on the thread, so the task need not be `Send`. A panic in it ends the node.
+    pub(crate) fn spawn<T: Future<Output = ()> + 'static>(
+        &self,
+        name: &'static str,
+        make: impl FnOnce() -> T + Send + 'static,
+    ) {
+        // Ignore a send error: the threads have ended because the node is stopping.
+        let _ = self
+            .0
+            .send(Box::new(move || drop(tokio::task::spawn_local(Critical::of(name, make())))));
+    }
+}
+
+pub(crate) struct Threads {
+    pub(crate) system: Spawner,
+    pub(crate) workers: Vec<Spawner>,
+    stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
+}
+
+impl Threads {
+    /// Starts the threads. They end on [`Self::stop`], or when this value is dropped.
+    pub(crate) fn start(workers: usize) -> std::io::Result<Self> {
+        let queue = |_| {
+            let (spawner, jobs) = mpsc::unbounded_channel();
+            (Spawner(spawner), jobs)
+        };
+        let ((system, jobs), (stop, stopped)) = (queue(0), oneshot::channel());
+        let (workers, worker_jobs): (Vec<_>, Vec<_>) = (0..workers).map(queue).unzip();
+        let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn(move || {
+            let _critical = Critical("the main thread of MQTT");
+            // Disable ntex's pings between threads: they would only wake idle workers.
+            System::build().name("mqtt").ping_interval(0).build(LocalRuntime).block_on(async {
+                let start = |(id, jobs)| {
+                    let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
+                    arbiter.handle().spawn(async {
+                        crate::net::socket::keep_pages();
+                        run_jobs(jobs).await;
+                    });
+                    arbiter
+                };
+                let arbiters: Vec<_> = worker_jobs.into_iter().enumerate().map(start).collect();
+                tokio::task::spawn_local(run_jobs(jobs));
+                let _ = stopped.await;
+                for mut arbiter in arbiters {
+                    arbiter.stop();
+                    // Ignore a worker's panic here: it was reported when it occurred.
+                    let _ = arbiter.join();
+                }
+            });
+        })?;
+        Ok(Self { system, workers, stop: Mutex::new(Some((stop, thread))) })
+    }
+
+    /// Ends the threads, and waits until they have ended.
+    pub(crate) async fn stop(&self) {
+        let Some((stop, thread)) = self.stop.lock().take() else { return };
+        drop(stop);
+        let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+    }
+}
+
+async fn run_jobs(mut jobs: mpsc::UnboundedReceiver<Job>) {
+    while let Some(job) = jobs.recv().await {
+        job();
+    }
+}
+
+/// Runs thread-local tasks on tokio's `LocalRuntime`. ntex's default puts a `LocalSet` on top of a
+/// runtime, so each wake-up would pass through two schedulers.
+struct LocalRuntime;
+
+impl Runner for LocalRuntime {
+    fn block_on(&self, future: BlockFuture) -> Result<(), Box<dyn Any + Send>> {
+        let runtime =
+            Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+        runtime.expect("descriptors for the runtime of an MQTT thread").block_on(future);
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds the home that serves a connecting client, on this node or another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_reason_code::ReasonCode;
+use tokio::time::timeout;
+
+use super::abandoned::abandoned;
+use super::relay;
+use crate::codec::Connect;
+use crate::net::relay_handshake::RelayHandshake;
+use crate::net::transport::Opened;
+use crate::ports::{Client, Pipe, Placement};
+use crate::worker::{WorkerCell, siblings};
+
+/// How long a client waits for its home to have a primary.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
+/// Pause before a client's home is looked up again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The same, while a request to relay the client is unanswered.
+const RECHECK_PAUSE: Duration = Duration::from_millis(250);
+
+pub(super) enum Found {
+    /// The home's worker on this thread.
+    Local(WorkerCell),
+    Remote(Box<dyn Pipe>),
+}
+
+/// Waits until the client's home accepts it.
+///
+/// # Errors
+/// The reason code for CONNACK, mainly when the home has no primary.
+pub(super) async fn find_home(
+    front: &WorkerCell,
+    opened: &Opened,
+    client: &Arc<Client>,
+    connect: &Connect,
+    is_persistent: bool,
+) -> Result<Found, ReasonCode> {
+    let shared = front.borrow().shared.clone();
+    let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
+    let local = |placement| match placement {
+        Placement::Here => Some(front.clone()),
+        Placement::Local(home) => siblings::of(home),
+        _ => None,
+    };
+    let mut placement = place();
+    if let Some(worker) = local(placement) {
+        return Ok(Found::Local(worker));
+    }
+    let waiting = async {
+        loop {
+            if let Placement::Remote(home) = placement {
+                let handshake = RelayHandshake::new(client, connect, &opened.listener.config);
+                let handshake = handshake.encode().ok_or(ReasonCode::PACKET_TOO_LARGE)?;
+                // Stop waiting for the wire if the home's only copy turns out to be unreachable.
+                let is_moved = async {
+                    tokio::time::sleep(RECHECK_PAUSE).await;
+                    while place() == placement {
+                        tokio::time::sleep(RECHECK_PAUSE).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    pipe = relay::offer(&shared, home, handshake) => if let Some(pipe) = pipe {
+                        return Ok(Found::Remote(pipe));
+                    },
+                    () = is_moved => {}
+                }
+            } else if placement == Placement::Refuse {
+                return Err(ReasonCode::SERVER_UNAVAILABLE);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            placement = place();
+            if let Some(worker) = local(placement) {
+                return Ok(Found::Local(worker));
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = abandoned(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE),
+        found = timeout(FAILOVER_TIMEOUT, Box::pin(waiting)) => found.unwrap_or(Err(ReasonCode::SERVER_UNAVAILABLE)),
+    }
+}

@@ -1,0 +1,75 @@
+//! Reads the queues of sessions that have continued without this journal, so that their messages can
+//! still be delivered.
+
+use std::sync::Arc;
+
+use spanmq_clock::Instant;
+use spanmq_segment::SegmentReader;
+use spanmq_session::codec::encode_export;
+use spanmq_session::{InboxEntry, JournalOp, Message, SessionExport};
+
+use super::error::StoreError;
+use super::rebuild::load_body;
+use super::recovery::{Recovery, SharedIndex};
+use super::reduce::reduce;
+
+/// Maximum messages and bytes in one batch, chosen to fit into a frame.
+const BATCH_MESSAGES: usize = 1_000;
+const BATCH_BYTES: usize = 4 << 20;
+
+/// The queues in a journal. Its methods block.
+pub struct OldQueues {
+    log: SegmentReader,
+    found: Recovery,
+}
+
+impl OldQueues {
+    /// Reads the journal's index.
+    ///
+    /// # Errors
+    /// [`StoreError`]: a record cannot be read.
+    pub fn read(log: SegmentReader) -> Result<Self, StoreError> {
+        let mut found = Recovery::default();
+        found.read(&log, &SharedIndex::default(), usize::MAX)?;
+        found.index.settle_remembered();
+        Ok(Self { log, found })
+    }
+
+    /// The names under which sessions are stored.
+    #[must_use]
+    pub fn names(&self) -> Vec<Arc<str>> {
+        self.found.sessions.keys().cloned().collect()
+    }
+
+    /// The QoS 1 and 2 entries in the queue of the session that is stored under `name`, oldest first.
+    #[must_use]
+    pub fn entries(&self, name: &str) -> Vec<InboxEntry> {
+        let ops = self.found.sessions.get(name).map(|it| it.ops.clone()).unwrap_or_default();
+        let entries = reduce(ops, Default::default()).into_iter().filter_map(|op| match op {
+            JournalOp::Enqueued(entry) if entry.qos.is_acknowledged() => Some(entry),
+            _ => None,
+        });
+        // An entry has no body once its client has answered with PUBREC.
+        entries
+            .filter(|entry| self.found.index.bodies.sequence_of(entry.message).is_some())
+            .collect()
+    }
+
+    /// Encodes the first of `entries` for `BrokerHandle::take_old_queue`, as possible duplicates.
+    /// Returns how many the batch has, or `None` if a message cannot be read.
+    #[must_use]
+    pub fn batch(&self, client_id: &Arc<str>, entries: &[InboxEntry]) -> Option<(usize, Vec<u8>)> {
+        let (mut ops, mut messages, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for entry in entries.iter().take(BATCH_MESSAGES) {
+            bytes += entry.size as usize;
+            if bytes > BATCH_BYTES && !ops.is_empty() {
+                break;
+            }
+            let message = load_body(&self.log, &self.found.index, entry.message)?;
+            ops.push(JournalOp::Enqueued(entry.clone()));
+            messages.push(Arc::new(Message { repeated: true, ..Arc::unwrap_or_clone(message) }));
+        }
+        let export = SessionExport { client_id: client_id.clone(), ops, messages };
+        Some((export.ops.len(), encode_export(&export, Instant::now()).ok()?))
+    }
+}

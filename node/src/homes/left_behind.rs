@@ -1,0 +1,122 @@
+//! Delivers the queues of a home that another node adopted while this node had its only copy.
+//!
+//! The copy is first moved to `old-queues/HOME-TIME`, so that this node can mirror the home again.
+//! The directory lists the sessions whose queues are still due, so a restart repeats few of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::ensure;
+use spanmq_mqtt::{HomeJournal, OldQueues};
+use spanmq_state::NodeId;
+use spanmq_state::command::ClusterCommand;
+
+use super::copy::JournalCopy;
+use super::{Homes, blocking};
+use crate::sessions::legacy;
+use crate::sessions::old_queues::{RETRY, deliver, record};
+
+const FOLDER: &str = "old-queues";
+/// How many sessions get their queues before the directory records that.
+const SESSIONS_AT_ONCE: usize = 64;
+
+impl Homes {
+    /// Moves this node's copy of a home aside, and records that in the cluster's state.
+    pub(super) async fn set_aside(&self, home: NodeId, copy: Arc<JournalCopy>) {
+        let keys = self.raft.state().cluster().left_behind(home, self.raft.id());
+        // Wait for a quorum first, or each attempt would leave an empty folder.
+        if self.raft.read_barrier().await.is_err() {
+            return;
+        }
+        let aside =
+            self.data_dir.join(FOLDER).join(format!("{home}-{:020}", spanmq_clock::wall_ms()));
+        if let Err(error) = blocking(move || copy.set_aside(&aside)).await {
+            tracing::error!(home, "cannot set an old session journal aside: {error:#}");
+            return tokio::time::sleep(RETRY).await;
+        }
+        for key in keys {
+            self.propose(ClusterCommand::PutSetting { key, value: None }).await;
+        }
+        self.left_behind.notify_one();
+    }
+
+    pub(super) async fn deliver_left_behind(self: Arc<Self>) {
+        loop {
+            let mut is_done = true;
+            for home in self.old_journals().into_keys() {
+                if let Err(error) = self.deliver_home(home).await {
+                    tracing::warn!(
+                        home,
+                        "the queues in an old session journal must wait: {error:#}"
+                    );
+                    is_done = false;
+                }
+            }
+            if is_done {
+                self.left_behind.notified().await
+            } else {
+                tokio::time::sleep(RETRY).await
+            }
+        }
+    }
+
+    /// The folders that were set aside, oldest first, by home.
+    fn old_journals(&self) -> BTreeMap<NodeId, BTreeSet<PathBuf>> {
+        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        for entry in std::fs::read_dir(self.data_dir.join(FOLDER)).into_iter().flatten().flatten() {
+            let home = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse().ok());
+            if let Some(home) = home {
+                all.entry(home).or_default().insert(entry.path());
+            }
+        }
+        all
+    }
+
+    async fn deliver_home(&self, home: NodeId) -> anyhow::Result<()> {
+        self.raft.read_barrier().await?;
+        let (state, me) = (self.raft.state().clone(), self.raft.id());
+        // List the folders only now: each queue that is due is then in one of them.
+        ensure!(
+            state.cluster().left_behind(home, me).is_empty(),
+            "another copy is being set aside"
+        );
+        let folders = self.old_journals().remove(&home).unwrap_or_default();
+        let opened = folders.clone();
+        let (owed, journals) = blocking(move || {
+            let read = |dir: &PathBuf| {
+                anyhow::Ok(Arc::new(OldQueues::read(HomeJournal::open_files(dir)?.reader())?))
+            };
+            let journals: anyhow::Result<Vec<_>> = opened.iter().map(read).collect();
+            (state.sessions().owed_by(me, home), journals)
+        })
+        .await;
+        let journals = journals?;
+        let sessions: Vec<_> = owed.chunk_by(|a, b| a.0 == b.0).collect();
+        for some in sessions.chunks(SESSIONS_AT_ONCE) {
+            for (client_id, epoch) in some.iter().filter_map(|records| records.first()) {
+                // Skip a session that has ended since, even if its client has a new one.
+                let is_owed =
+                    |it: &spanmq_state::Session| it.orphans.iter().any(|it| it.epoch == *epoch);
+                if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
+                    for queues in &journals {
+                        deliver((&self.raft, &self.broker), queues, client_id, client_id).await?;
+                    }
+                }
+            }
+            record(&self.raft, &some.concat()).await?;
+        }
+        if home == me && self.launcher.upgrading.is_set() {
+            for queues in &journals {
+                legacy::finish_set_aside((&self.raft, &self.broker), queues).await?;
+            }
+            self.launcher.upgrading.clear();
+        }
+        tracing::info!(
+            home,
+            sessions = sessions.len(),
+            "the queues of an old session journal were delivered"
+        );
+        Ok(blocking(move || folders.iter().try_for_each(std::fs::remove_dir_all)).await?)
+    }
+}

@@ -1,0 +1,99 @@
+//! Registers homes: this node's first one, further ones for new sessions, and those of members that
+//! a released version removed without ever registering their home.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use spanmq_state::command::{ClusterCommand, HOMES_LEVEL};
+use spanmq_state::{Home, NodeId};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::task::JoinSet;
+
+use super::copy::JournalCopy;
+use super::{Homes, TICK};
+
+/// The IDs of later homes: above all node IDs, and exact as numbers in JSON.
+const LATER_IDS: std::ops::Range<NodeId> = 1 << 32..1 << 53;
+/// The numbers of homes. Each stands for four channels of the cluster port, which has 65,536.
+const NUMBERS: std::ops::Range<u16> = 0..16_000;
+/// How long a new home may take to get a mirror, before another is opened instead.
+const READY_LIMIT: Duration = Duration::from_secs(3);
+
+impl Homes {
+    /// Registers this node's first home, once the cluster allows it.
+    pub(super) async fn register_first(&self, copy: &JournalCopy) {
+        let me = self.raft.id();
+        // The replicated state lists this node as a member shortly after it has joined.
+        let is_ready = self.raft.level() >= HOMES_LEVEL && self.members().contains(&me);
+        if is_ready && self.launcher.placer.blocked_by().is_none() {
+            if copy.status().position.next > 0
+                && let Err(error) = self.launcher.upgrading.set()
+            {
+                return tracing::error!("cannot take over the session journal: {error:#}");
+            }
+            self.register(me, self.launcher.name.clone(), copy).await;
+        }
+    }
+
+    /// Proposes the first register of a home. If another has taken its number, the caller retries.
+    async fn register(&self, id: NodeId, name: Arc<str>, copy: &JournalCopy) {
+        // A random number, so that a wire to a home that has ended does not lead to a new one.
+        let (number, own) = (rand::random_range(NUMBERS), copy.status());
+        let (epoch, server) = (own.position.epoch + 1, self.raft.id());
+        let home = Home { id, name, number, version: 1, epoch, server, in_sync: vec![own.copy] };
+        self.propose(ClusterCommand::PutHome(home)).await;
+    }
+
+    async fn open(self: Arc<Self>, id: NodeId, name: Arc<str>) {
+        self.raft.await_routes().await;
+        let copy = self.watch(id, true);
+        self.register(id, name, &copy).await;
+        copy.wishes.lock().is_opening = false;
+    }
+
+    /// Opens homes whenever new sessions wait for one. In a connection storm, the number of this
+    /// node's homes doubles at each step.
+    pub(super) async fn open_homes(self: Arc<Self>) {
+        let (placer, mut opened_at) = (&self.launcher.placer, None::<Instant>);
+        let count = || placer.with_intake(|intake| intake.homes());
+        loop {
+            placer.wants_home.notified().await;
+            let (before, began) = (count(), Instant::now());
+            let room = placer.limits().map_or(0, |limits| limits.homes.saturating_sub(before));
+            let is_storm = opened_at.is_some_and(|at| began - at < TICK * 5);
+            let wanted = room.min(if is_storm { before.max(1) } else { 1 });
+            let taken = self.registers();
+            let names = (2..).map(|number| Arc::from(format!("{}/{number}", self.launcher.name)));
+            let free = names.filter(|name| taken.iter().all(|home| home.name != *name));
+            let opening = free
+                .take(wanted)
+                .map(|name| self.clone().open(rand::random_range(LATER_IDS), name));
+            opening.collect::<JoinSet<()>>().join_all().await;
+            while count() < before + wanted && began.elapsed() < READY_LIMIT {
+                tokio::time::sleep(TICK / 20).await;
+            }
+            opened_at = Some(Instant::now());
+        }
+    }
+
+    /// Tells the tasks of homes that clients wait for them.
+    pub(super) async fn pass_on_demands(self: Arc<Self>) {
+        let mut demands = self.launcher.placer.demands.subscribe();
+        loop {
+            let id = match demands.recv().await {
+                Ok(id) => id,
+                Err(RecvError::Lagged(_)) => continue,
+                Err(RecvError::Closed) => return,
+            };
+            if let Some(copy) = self.copy(id) {
+                copy.wishes.lock().is_demanded = true;
+                copy.changed.notify_one();
+            } else if self.router.register(id).is_none()
+                && !self.members().contains(&id)
+                && self.sessions_in(id) > 0
+            {
+                self.clone().open(id, id.to_string().into()).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Tells each connecting client its home. [`Intake`] chooses the home of a new session.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use spanmq_config::{Config, OrphanMode};
+use spanmq_mqtt::ports::Placement;
+use spanmq_raft::RaftNode;
+use spanmq_replica::{Choice, Intake, IntakeLimits};
+use spanmq_state::command::BALANCE_LEVEL;
+use spanmq_state::{Home, NodeId};
+use spanmq_transport::HomeRouter;
+use tokio::sync::{Notify, broadcast};
+
+/// How many requests for unserved homes may wait. Older ones are dropped; clients repeat them.
+const DEMANDS_MAX: usize = 64;
+
+pub(crate) struct Placer {
+    raft: RaftNode,
+    router: Arc<HomeRouter>,
+    limits: IntakeLimits,
+    orphans: OrphanMode,
+    intake: Mutex<Intake>,
+    /// Notified while new sessions wait for another home.
+    pub(crate) wants_home: Notify,
+    /// The homes that clients wait for, and whose only copy is unreachable.
+    pub(crate) demands: broadcast::Sender<NodeId>,
+}
+
+impl Placer {
+    pub(crate) fn new(raft: RaftNode, router: Arc<HomeRouter>, config: &Config) -> Self {
+        let session = &config.session;
+        Self {
+            intake: Mutex::new(Intake::new(raft.id())),
+            raft,
+            router,
+            limits: IntakeLimits {
+                home_size: session.home_size.into(),
+                homes: session.homes_per_node as usize,
+            },
+            orphans: session.orphan,
+            wants_home: Notify::new(),
+            demands: broadcast::Sender::new(DEMANDS_MAX),
+        }
+    }
+
+    pub(crate) fn place(&self, client_id: &str, resumes: bool, is_persistent: bool) -> Placement {
+        let resumed = || {
+            Some(self.raft.state().sessions().get(client_id).filter(|it| it.persistent)?.owner.node)
+        };
+        if let Some(home) = resumes.then(resumed).flatten() {
+            return self.locate(home);
+        }
+        match self.choose(client_id, is_persistent) {
+            Choice::Home(home) => self.locate(home),
+            Choice::Relay => self.locate(self.raft.id()),
+            Choice::Wait => Placement::Wait,
+            Choice::Open => {
+                self.wants_home.notify_waiters();
+                Placement::Wait
+            }
+        }
+    }
+
+    fn choose(&self, client_id: &str, is_persistent: bool) -> Choice {
+        // A single node leaves clean sessions out of the directory, so only their own home can check
+        // who takes over their client ID.
+        let has_session = |home| {
+            self.router.served().get(&home).is_some_and(|it| it.broker.has_session(client_id))
+        };
+        match self.anchor() {
+            Some(anchor) if !is_persistent || has_session(anchor) => Choice::Home(anchor),
+            _ => {
+                let limits = self.limits();
+                self.with_intake(|intake| intake.choose(Instant::now(), is_persistent, limits))
+            }
+        }
+    }
+
+    /// The limits for opening homes, or `None` if this node cannot open any.
+    pub(crate) fn limits(&self) -> Option<IntakeLimits> {
+        let state = self.raft.state();
+        let can_open = state.cluster().features() >= BALANCE_LEVEL && !self.raft.is_disk_full();
+        can_open.then(|| self.limits.among(state.cluster().members().len()))
+    }
+
+    fn locate(&self, id: NodeId) -> Placement {
+        if self.router.served().contains_key(&id) {
+            return Placement::Local(id);
+        }
+        let home = self.router.register(id);
+        let primary = home.as_ref().map_or(id, |home| home.server);
+        let has_mirrors = home.as_ref().is_some_and(Home::has_mirrors);
+        if primary == self.raft.id() {
+            let is_blocked = !has_mirrors && self.blocked_by().is_some();
+            return if is_blocked { Placement::Refuse } else { Placement::Wait };
+        }
+        if has_mirrors || self.raft.peers().state(primary).is_some_and(|it| it.borrow().is_up()) {
+            return Placement::Remote(id);
+        }
+        if self.orphans == OrphanMode::Refuse
+            && self.raft.state().cluster().member(primary).is_some()
+        {
+            return Placement::Refuse;
+        }
+        // Ignore a send error: nobody listens while the node starts or stops.
+        let _ = self.demands.send(id);
+        Placement::Wait
+    }
+
+    /// The name of a member whose release hands single sessions over, and whose own sessions have no
+    /// copies. Such a node would take sessions out of homes without mirrors, so those are not served
+    /// until it is upgraded.
+    pub(crate) fn blocked_by(&self) -> Option<Arc<str>> {
+        let state = self.raft.state();
+        let cluster = state.cluster();
+        let mut old =
+            cluster.members().filter(|it| it.features < BALANCE_LEVEL && it.id != self.raft.id());
+        old.find(|it| cluster.home(it.id).is_none_or(Home::allows_hand_over))
+            .map(|it| it.name.clone())
+    }
+
+    /// The home that takes this node's clean sessions.
+    pub(crate) fn anchor(&self) -> Option<NodeId> {
+        self.intake.lock().anchor()
+    }
+
+    pub(crate) fn with_intake<T>(&self, change: impl FnOnce(&mut Intake) -> T) -> T {
+        change(&mut self.intake.lock())
+    }
+}

@@ -1,0 +1,168 @@
+//! The entrance of a home's queue, and the short way around that queue to a home on this node.
+//!
+//! A batch that takes the short way goes straight to the home's worker, and is kept here until it is
+//! answered. If the home leaves this node first, the batch enters the queue, like any other that the
+//! former primary left unanswered. So does a batch for which the worker has no room. To keep the
+//! order of messages, the short way opens only once the queue is empty, and new batches are held
+//! back until then.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::metrics::Counter;
+use spanmq_mqtt::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
+use tokio::sync::mpsc;
+
+use super::batch::{Batch, Entry};
+
+pub(super) struct Inlet {
+    queue: mpsc::Sender<Batch>,
+    /// Counts the messages that the full queue refuses.
+    refused: Arc<Counter>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    way: Way,
+    /// The batches that are held back or unanswered, by arrival, each with the worker that sent it.
+    /// The Receive Maximum of the publishers bounds the unanswered ones, and the queue's task ends
+    /// the holding at each tick.
+    batches: BTreeMap<u64, (u16, Batch)>,
+    next: u64,
+}
+
+#[derive(Default)]
+enum Way {
+    #[default]
+    Queue,
+    Holding,
+    Short(BrokerHandle),
+}
+
+/// A batch on the short way.
+struct Direct {
+    number: u64,
+    worker: u16,
+    messages: Vec<PeerMessage>,
+}
+
+impl Inlet {
+    pub(super) fn new(queue: mpsc::Sender<Batch>, refused: Arc<Counter>) -> Self {
+        Self { queue, refused, state: Mutex::default() }
+    }
+
+    /// Takes the batch of one worker's tick.
+    pub(super) fn send(self: &Arc<Self>, worker: u16, mut batch: Batch) {
+        let mut state = self.state.lock();
+        let broker = match &state.way {
+            Way::Queue => return self.enqueue(batch),
+            Way::Holding => None,
+            Way::Short(broker) => Some(broker.clone()),
+        };
+        let number = state.next;
+        let direct = broker.map(|broker| (broker, Direct::of(number, worker, &mut batch)));
+        state.next += 1;
+        state.batches.insert(number, (worker, batch));
+        drop(state);
+        if let Some((broker, direct)) = direct {
+            self.deliver(&broker, direct);
+        }
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        matches!(self.state.lock().way, Way::Short(_))
+    }
+
+    fn enqueue(&self, batch: Batch) {
+        if let Err(refused) = self.queue.try_send(batch) {
+            let batch = refused.into_inner();
+            self.refused.add(batch.messages() as u64);
+            batch.done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        }
+    }
+
+    /// Returns false if the worker is full. The batch and all that are held back then enter the queue.
+    fn deliver(self: &Arc<Self>, broker: &BrokerHandle, direct: Direct) -> bool {
+        let Direct { number, worker, messages } = direct;
+        let (inlet, home) = (self.clone(), broker.clone());
+        let done = Done::new(move |outcomes: Option<Outcomes>| {
+            // Keep the batch for the next primary if this one stops without an answer.
+            if outcomes.is_some() || !home.is_stopping() {
+                let answered = inlet.state.lock().batches.remove(&number);
+                answered.zip(outcomes).into_iter().for_each(|((_, it), all)| it.done.answer(all));
+            }
+        });
+        let Err(unused) = broker.try_receive(worker.into(), messages, done) else { return true };
+        let mut state = self.state.lock();
+        state.batches.entry(number).and_modify(|(_, batch)| batch.was_sent = false);
+        state.take(false).for_each(|batch| self.enqueue(batch));
+        // The callback takes the lock when it is dropped.
+        drop((state, unused));
+        false
+    }
+
+    /// Holds new batches back, so that the queue can become empty.
+    pub(super) fn hold(&self) {
+        self.state.lock().way = Way::Holding;
+    }
+
+    /// Opens the short way, first for the batches that were held back. The queue must be empty.
+    pub(super) fn open(self: &Arc<Self>, broker: &BrokerHandle) {
+        let mut next = 0;
+        loop {
+            let mut state = self.state.lock();
+            let held = state.batches.range_mut(next..).find(|(_, (_, batch))| !batch.was_sent);
+            let Some((number, (worker, batch))) = held else {
+                if matches!(state.way, Way::Holding) {
+                    state.way = Way::Short(broker.clone());
+                }
+                return;
+            };
+            let direct = Direct::of(*number, *worker, batch);
+            next = *number;
+            drop(state);
+            if !self.deliver(broker, direct) {
+                return;
+            }
+        }
+    }
+
+    /// Sends all later batches through the queue. Returns those that must enter it first, in order:
+    /// the unanswered ones if the home `has_left`, those in the queue's `channel`, and the held ones.
+    pub(super) fn close(&self, channel: &mut mpsc::Receiver<Batch>, has_left: bool) -> Vec<Batch> {
+        let mut state = self.state.lock();
+        let held = Vec::from_iter(state.take(false));
+        let mut all = if has_left { state.take(true).collect() } else { Vec::new() };
+        if !held.is_empty() {
+            all.extend(std::iter::from_fn(|| channel.try_recv().ok()).chain(held));
+        }
+        all
+    }
+}
+
+impl State {
+    /// Closes the short way, and removes either the unanswered batches or the held ones.
+    fn take(&mut self, was_sent: bool) -> impl Iterator<Item = Batch> {
+        self.way = Way::Queue;
+        let taken = self.batches.extract_if(.., move |_, (_, batch)| batch.was_sent == was_sent);
+        taken.map(|(_, (_, batch))| batch)
+    }
+}
+
+impl Direct {
+    fn of(number: u64, worker: u16, batch: &mut Batch) -> Self {
+        batch.was_sent = true;
+        let message = |Entry { item, .. }: &Entry| PeerMessage {
+            record: item.message.clone(),
+            rest: item.rest.clone(),
+            is_repeated: false,
+            plain: item.plain,
+            groups: item.groups.clone(),
+            lane: item.lane,
+        };
+        Self { number, worker, messages: batch.entries.iter().map(message).collect() }
+    }
+}

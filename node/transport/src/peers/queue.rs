@@ -1,0 +1,364 @@
+//! The task of the queue towards one home: carries out the commands of its state machine.
+
+mod eviction;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use spanmq_forward::{
+    Command, Event, Frame, Item, Process, Sender, Stats, Version, first_sequence,
+};
+use spanmq_mqtt::ports::Outcome;
+use spanmq_port::WireSession;
+use spanmq_queue::Gather;
+use spanmq_reason_code::ReasonCode;
+use spanmq_state::NodeId;
+use spanmq_supervisor::ticker;
+use tokio::sync::{mpsc, oneshot};
+
+use super::batch::{Batch, Entry, Waiting};
+use super::inlet::Inlet;
+use super::{Common, spool_dir};
+use crate::home_router::{Channel, Location, Served};
+use crate::regroup;
+use crate::spool::{Opened, PeerSpool};
+use crate::spool_work::{SpoolWork, Work, Written};
+
+/// Maximum number of batches that a peer's task takes from its channel at once.
+const BATCHES_AT_ONCE: usize = 64;
+/// Capacity of the channel that reports spooled messages as reassigned to other shared group
+/// members.
+const CHOSEN_WAITING_MAX: usize = 256;
+/// Interval at which a peer queue checks its timers.
+const TICK: Duration = Duration::from_millis(100);
+/// The same, while the queue is empty.
+const IDLE_TICK: Duration = Duration::from_secs(2);
+
+/// The queue towards one peer, with its wire and its spool.
+pub(super) struct PeerQueue {
+    common: Arc<Common>,
+    node: NodeId,
+    location: Location,
+    machine: Sender<Waiting>,
+    /// The next sequence number, kept outside the task so that it survives a restart of the queue.
+    next: Arc<AtomicU64>,
+    stream: u64,
+    session: Option<WireSession>,
+    /// The pending connection attempt to the peer, if any.
+    opening: Option<oneshot::Receiver<WireSession>>,
+    spool: SpoolWork,
+    /// Channel for the sequence numbers of messages that were reassigned to other shared group
+    /// members.
+    chosen: (mpsc::Sender<Vec<u64>>, mpsc::Receiver<Vec<u64>>),
+    /// Receives the result of the background job that selects which messages to evict from the full
+    /// queue. `None` if no such job is running.
+    choosing: Option<oneshot::Receiver<eviction::Choice>>,
+    /// The queue's statistics when they were last added to the node's metrics.
+    counted: Stats,
+}
+
+impl PeerQueue {
+    async fn new(
+        common: Arc<Common>,
+        node: NodeId,
+        next: Arc<AtomicU64>,
+        files: Arc<tokio::sync::Mutex<()>>,
+    ) -> Self {
+        // Wait for the file lock, because a previous run of this task may still have the spool
+        // open.
+        let lock = files.lock_owned().await;
+        let Opened { spool, stream, held } = open_spool(&common, node).await;
+        let spool = SpoolWork::new(spool, lock);
+        // Continue after the last sequence number that a previous run of this task used, because it
+        // may be higher than any in the spool.
+        let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
+        let mut machine = Sender::new(common.limits, first);
+        machine.restore(Instant::now(), held);
+        let (session, opening) = (None, None);
+        let chosen = mpsc::channel(CHOSEN_WAITING_MAX);
+        let (choosing, counted) = (None, Stats::default());
+        Self {
+            location: common.router.location(node),
+            common,
+            node,
+            machine,
+            next,
+            stream,
+            session,
+            opening,
+            spool,
+            chosen,
+            choosing,
+            counted,
+        }
+    }
+
+    /// Runs the queue, starting from the content of its spool. If a previous run panicked, the
+    /// messages that were only in memory have been reported to their publishers as refused.
+    pub(super) async fn run(
+        common: Arc<Common>,
+        node: NodeId,
+        (inlet, batches): (Arc<Inlet>, Arc<tokio::sync::Mutex<mpsc::Receiver<Batch>>>),
+        next: Arc<AtomicU64>,
+        files: Arc<tokio::sync::Mutex<()>>,
+    ) {
+        let mut batches = batches.lock().await;
+        let mut queue = Self::new(common, node, next, files).await;
+        let router = queue.common.router.clone();
+        let (mut registers, mut served) = (router.watch_registers(), router.watch_served());
+        queue.tick().await;
+        let (mut ticks, mut idle_ticks) = (ticker(TICK), ticker(IDLE_TICK));
+        // `local` is the home's primary while it is on this node.
+        let (mut waiting, mut local) = (inlet.close(&mut batches, true), None::<Served>);
+        loop {
+            queue.take(&mut waiting).await;
+            let is_empty = queue.machine.stats().waiting == 0;
+            let here = || router.served().get(&node).filter(|it| !it.fence.is_raised()).cloned();
+            local = local.or_else(here);
+            if let Some(home) = local.as_ref().filter(|_| !inlet.is_short()) {
+                inlet.hold();
+                if is_empty && batches.is_empty() {
+                    inlet.open(&home.broker);
+                }
+            }
+            let is_idle = is_empty && (queue.session.is_some() || queue.opening.is_some());
+            tokio::select! {
+                            // Take no batches while messages are being chosen for eviction, or new ones could
+                            // push out messages that should be kept.
+                            count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
+                                if queue.choosing.is_none() =>
+                            {
+                                if count == 0 {
+                                    return;
+                                }
+                            }
+                            written = queue.spool.done() => queue.spooled(written).await,
+                            ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
+                            session = answer_to(&mut queue.opening) => queue.opened(session).await,
+                            choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
+                            Some(sequences) = queue.chosen.1.recv() => {
+                                let commands = queue.machine.handle(Instant::now(), Event::Chosen(sequences));
+                                queue.perform(commands).await;
+                            }
+                            _ = registers.changed() => queue.tick().await,
+                            _ = served.changed(), if local.is_none() => {}
+            () = has_left(local.as_ref()) => (local, waiting) = (None, inlet.close(&mut batches, true)),
+            _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => {
+            if !inlet.is_short() && queue.choosing.is_none() {
+            waiting = inlet.close(&mut batches, false);
+            }
+            queue.tick().await;
+                            }
+                        }
+        }
+    }
+
+    async fn take(&mut self, batches: &mut Vec<Batch>) {
+        if !batches.is_empty() {
+            batches.drain(..).for_each(|batch| self.append(batch));
+            self.next.store(self.machine.next_sequence(), Ordering::Release);
+            let commands = self.machine.flush(Instant::now());
+            self.perform(commands).await;
+        }
+    }
+
+    fn append(&mut self, batch: Batch) {
+        let now = Instant::now();
+        #[cfg(feature = "testing")]
+        fail::fail_point!("peers::queue");
+        let (messages, Batch { entries, done, was_sent }) = (batch.messages(), batch);
+        let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
+        // The batch is answered once `parts` outcomes have arrived. Count one extra, supplied at
+        // the end of this function, so that a batch of only unacknowledged messages is answered
+        // too.
+        let parts = awaited.map(Item::messages).sum::<usize>() + 1;
+        let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
+        let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
+        let mut indexes = 0..0;
+        for Entry { item, elsewhere, from_link } in entries {
+            indexes = indexes.end..indexes.end + item.messages();
+            let token = item.acknowledged.then(|| waiting(indexes.clone()));
+            if was_sent && !item.acknowledged {
+                // Never send QoS 0 twice: the next primary cannot recognize it as a duplicate.
+                continue;
+            }
+            if item.message.is_empty() {
+                let too_large = Outcome::Refused(ReasonCode::PACKET_TOO_LARGE);
+                token.into_iter().for_each(|token| token.answer(too_large));
+                continue;
+            }
+            let commands =
+                self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
+            // Execute only the commands that report a message's outcome, such as a refusal.
+            // Appending yields no frames to send, and trimming the spool can wait.
+            for command in commands {
+                if let Command::Done(token, outcome) = command {
+                    token.answer(outcome);
+                }
+            }
+        }
+        waiting(messages..messages + 1).answer(Outcome::Held);
+    }
+
+    async fn perform(&mut self, commands: Vec<Command<Waiting>>) {
+        for command in commands {
+            match command {
+                Command::Send(items) => self.send(items).await,
+                Command::Spool(items) => {
+                    self.spool.add(Work::Append { stream: self.stream, items });
+                }
+                Command::Forget(upto) => self.spool.add(Work::Forget(upto)),
+                Command::ChooseAgain(items) => {
+                    let (broker, chosen) = (self.common.broker.clone(), self.chosen.0.clone());
+                    tokio::spawn(regroup::choose_again(self.node, broker, items, chosen));
+                }
+                Command::ChooseEvictions(items) => self.choose(items),
+                Command::Done(token, outcome) => token.answer(outcome),
+            }
+        }
+    }
+
+    async fn spooled(&mut self, written: Vec<Written>) {
+        for Written { upto, is_kept } in written {
+            let event = if is_kept { Event::Spooled(upto) } else { Event::SpoolFailed(upto) };
+            let commands = self.machine.handle(Instant::now(), event);
+            self.perform(commands).await;
+        }
+    }
+
+    async fn send(&mut self, items: Vec<Item>) {
+        let Some(session) = &self.session else { return };
+        let last = items.last().map_or(0, |item| item.sequence);
+        let frame = Frame::Items { stream: self.stream, items }.encode(self.machine.version());
+        // Ignore a send error: the queue notices a closed wire when it reads acknowledgements, and
+        // resends the items on the next wire.
+        let _ = session.tx().send(last, frame.into()).await;
+    }
+
+    async fn acknowledged(&mut self, ack: Option<Bytes>) {
+        let event = match ack.map(|body| Frame::decode(&body)) {
+            Some(Ok((Frame::Answers { stream, outcomes }, _))) if stream == self.stream => {
+                Event::Answers(outcomes)
+            }
+            Some(Ok(_)) => return,
+            Some(Err(error)) => {
+                tracing::warn!(%error, node = self.node, "a peer answered in a way we cannot read");
+                return;
+            }
+            None => {
+                self.session = None;
+                Event::Down
+            }
+        };
+        let commands = self.machine.handle(Instant::now(), event);
+        self.perform(commands).await;
+    }
+
+    /// Connects to the peer in a separate task, so that the queue keeps running meanwhile.
+    fn open(&mut self) {
+        let (router, location) = (self.common.router.clone(), self.location);
+        let (mut sender, opening) = oneshot::channel();
+        self.opening = Some(opening);
+        tokio::spawn(async move {
+            let session = tokio::select! {
+                session = router.dial(location, Channel::Messages) => session,
+                () = sender.closed() => None,
+            };
+            // Ignore a send error, because the queue may have stopped while this task connected.
+            let _ = session.map(|session| sender.send(session));
+        });
+    }
+
+    async fn opened(&mut self, session: Option<WireSession>) {
+        self.opening = None;
+        let Some(session) = session else { return };
+        let peer = session.peer();
+        let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
+        self.machine
+            .set_version(peer.map_or(Version::Bursts, |it| Version::for_protocol(it.protocol)));
+        self.session = Some(session);
+        let now = Instant::now();
+        let mut commands = self.machine.handle(now, Event::Reached(process));
+        commands.extend(self.machine.handle(now, Event::Up));
+        self.perform(commands).await;
+    }
+
+    async fn tick(&mut self) {
+        self.machine.set_replicated(self.is_mirrored());
+        let location = self.common.router.location(self.node);
+        if std::mem::replace(&mut self.location, location) != location {
+            self.opening = None;
+            self.acknowledged(None).await;
+        }
+        if self.session.is_none() && self.opening.is_none() {
+            self.open();
+        }
+        let commands = self.machine.handle(Instant::now(), Event::Tick);
+        self.perform(commands).await;
+        self.count_losses();
+        if self.session.is_none() && self.machine.stats().waiting > 0 && self.is_removed() {
+            let commands = self.machine.abandon();
+            self.perform(commands).await;
+        }
+    }
+
+    /// Whether the home has mirrors and persistent sessions, whose messages must therefore reach
+    /// more than one disk.
+    fn is_mirrored(&self) -> bool {
+        let state = self.common.raft.state();
+        state.cluster().home(self.node).is_some_and(|it| it.has_mirrors())
+            && state.sessions().persistent_in(self.node) > 0
+    }
+
+    /// Whether the peer and its home have been permanently removed from the cluster.
+    fn is_removed(&self) -> bool {
+        let state = self.common.raft.state();
+        let cluster = state.cluster();
+        cluster.members().len() > 0
+            && cluster.member(self.node).is_none()
+            && cluster.home(self.node).is_none()
+    }
+}
+
+/// Returns the spool that was opened at node startup, or reopens it if the queue has restarted.
+async fn open_spool(common: &Common, node: NodeId) -> Opened {
+    if let Some(opened) = common.opened.lock().remove(&node) {
+        return opened;
+    }
+    let (dir, fsync) = (spool_dir(&common.spools, node), common.fsync);
+    let opening = tokio::task::spawn_blocking(move || {
+        PeerSpool::open(dir.clone(), fsync)
+            .unwrap_or_else(|error| PeerSpool::unread(dir, fsync, &error))
+    });
+    match opening.await {
+        Ok(opened) => opened,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // Wait forever: opening the spool was cancelled because the node is shutting down.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Completes when a home has stopped being served by this node.
+async fn has_left(home: Option<&Served>) {
+    match home {
+        Some(home) => home.fence.raised().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn next_ack(session: &mut Option<WireSession>) -> Option<Bytes> {
+    match session {
+        Some(session) => session.ack().await.ok().map(|ack| ack.body),
+        None => std::future::pending().await,
+    }
+}
+
+async fn answer_to<T>(asked: &mut Option<oneshot::Receiver<T>>) -> Option<T> {
+    match asked {
+        Some(asked) => asked.await.ok(),
+        None => std::future::pending().await,
+    }
+}
