@@ -7,6 +7,7 @@ use anyhow::Context;
 
 use crate::broker::{Broker, Recipe};
 use crate::clients::{Clients, FILTER, ms};
+use crate::cluster::growth;
 use crate::pair::{Pair, Setup};
 use crate::process::Monitored;
 use crate::report::{Numbers, Run};
@@ -80,6 +81,8 @@ pub(crate) struct Options {
     /// Runs only those rows of noisy, lwan20k, lwan256k and lwan10m whose names contain this text.
     #[arg(long)]
     pub(crate) row: Option<String>,
+    #[command(flatten)]
+    pub(crate) growth: growth::Options,
 }
 
 impl Options {
@@ -193,12 +196,10 @@ pub(crate) fn run(
             line_bytes::run(workload, setup, version, length).map(one)
         }
         "lwan0" | "lwan1" => wan_throughput::run(workload, setup, version, length).map(one),
-        "xrest" => {
-            let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
+        "xrest" if let Setup::Cluster { binary, .. } = setup => {
             listing::run(binary, length).map(one)
         }
-        "lboot" => {
-            let Setup::Linked { binary, .. } = setup else { return Ok(Vec::new()) };
+        "lboot" if let Setup::Linked { binary, .. } = setup => {
             let step = |count: &usize| {
                 let numbers = boot::run(binary, *count, version)?;
                 Ok(named(format!("lboot {count}"), numbers))
@@ -206,6 +207,9 @@ pub(crate) fn run(
             options.routes.iter().map(step).collect()
         }
         "lcut" | "lwancut" => outage(workload, setup, version, options),
+        _ if growth::WORKLOADS.contains(&workload) => {
+            growing(workload, setup, version, length, options)
+        }
         _ if cluster::WORKLOADS.iter().any(|(name, _)| *name == workload) => {
             let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
             let runs = cluster::run(workload, binary, version, length, &options.routes)?;
@@ -214,6 +218,22 @@ pub(crate) fn run(
         _ => throughput(workload, setup, version, length).map(one),
     }
     .with_context(|| format!("{workload} with {}", setup.name()))
+}
+
+fn growing(
+    workload: &str,
+    setup: &Setup,
+    version: Version,
+    length: Duration,
+    options: &Options,
+) -> anyhow::Result<Vec<Run>> {
+    let Setup::Cluster { binary, is_older } = setup else { return Ok(Vec::new()) };
+    let (is_baseline, options) = (*is_older, &options.growth);
+    let steps = growth::Trial { binary, is_baseline, version, length, options }.run(workload)?;
+    // The setup's own name says "three nodes", which does not hold here.
+    let name = if is_baseline { "baseline" } else { "SpanMQ" };
+    let run = |(workload, numbers)| Run { workload, setup: name.to_owned(), numbers };
+    Ok(steps.into_iter().map(run).collect())
 }
 
 fn outage(

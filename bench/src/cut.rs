@@ -199,7 +199,7 @@ impl Scenario for Outage<'_> {
                 }
                 self.on_arrival(payload)?;
             }
-            Packet::Ack { kind: 4, id } => {
+            Packet::Ack { kind: 4, id, .. } => {
                 let stream = self.streams.get_mut(index).context("PUBACK for a subscriber")?;
                 if let Some(number) = stream.open.remove(&id) {
                     stream.acknowledged.push(number);

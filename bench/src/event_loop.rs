@@ -192,7 +192,12 @@ impl Net {
         Ok(())
     }
 
-    fn tick(&mut self, scenario: &mut dyn Scenario, wait: Duration) -> anyhow::Result<()> {
+    /// Runs one tick, after waiting up to `wait` for input.
+    pub(crate) fn tick(
+        &mut self,
+        scenario: &mut dyn Scenario,
+        wait: Duration,
+    ) -> anyhow::Result<()> {
         self.poll.poll(&mut self.events, Some(wait))?;
         let mut net = Outputs {
             buffers: &mut self.outputs,

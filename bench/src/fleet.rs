@@ -1,5 +1,7 @@
 //! Clusters of SpanMQ nodes on loopback, and their REST API.
 
+mod load;
+
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -12,6 +14,8 @@ use tempfile::TempDir;
 
 use crate::process::{Monitored, Process};
 use crate::wan;
+
+pub(crate) use load::{max, mean};
 
 /// Timeout for a node start, a join or a link setup, generous enough for a busy machine.
 pub(crate) const SETTLE: Duration = Duration::from_secs(60);
@@ -39,6 +43,7 @@ struct Addresses {
 struct Node {
     process: Process,
     addresses: Addresses,
+    is_killed: bool,
 }
 
 /// A running cluster. Dropping it kills its processes and removes its folder.
@@ -89,23 +94,23 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Waits until every home is fully replicated and is served by its own node.
+    /// Waits until every home is fully replicated, and every node serves its first home.
     pub(crate) fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
             // Treat a response without `homes` as success, because version 0.1.0 answers with an
             // error and has no session copies to wait for.
             let mut homes = all["homes"].as_array().into_iter().flatten();
-            anyhow::ensure!(
-                homes.all(|home| home["state"] == "ok" && home["server"] == home["home"]),
-                "{all}"
-            );
+            // Further homes may be on any node. Versions with one home per node report no `name`.
+            let is_first = |home: &Value| home["name"].is_null() || home["name"] == home["home"];
+            let is_in_place = |home: &Value| !is_first(home) || home["server"] == home["home"];
+            anyhow::ensure!(homes.all(|home| home["state"] == "ok" && is_in_place(home)), "{all}");
             Ok(())
         })
     }
 
-    /// Drains a node until its home has moved away, then ends the drain and waits for the home to
-    /// return.
+    /// Drains a node until its homes have moved away, then ends the drain and waits for its first
+    /// home to return.
     pub(crate) fn drain_and_return(&self, node: usize) -> anyhow::Result<()> {
         let path = format!("/nodes/n{}@{}/drain", node + 1, self.host);
         agent()
@@ -145,6 +150,7 @@ impl Fleet {
     /// Sends SIGKILL to one node.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node].process.kill();
+        self.nodes[node].is_killed = true;
     }
 
     /// Resident memory of one node, in bytes.
@@ -261,7 +267,7 @@ impl Fleet {
         loop {
             let text = fs::read(&file).unwrap_or_default();
             if let Ok(addresses) = serde_json::from_slice(&text) {
-                return Ok(Node { process, addresses });
+                return Ok(Node { process, addresses, is_killed: false });
             }
             process.ensure_running()?;
             anyhow::ensure!(start.elapsed() < SETTLE, "not ready after {SETTLE:?}");
@@ -388,6 +394,14 @@ impl Monitored for Fleet {
     fn memory(&self) -> anyhow::Result<u64> {
         self.nodes.iter().map(|node| node.process.memory()).sum()
     }
+}
+
+/// The configuration that keeps homes on their nodes. It is empty for a binary without a balancer,
+/// which would reject the key.
+pub(crate) fn without_balancing(binary: &str) -> anyhow::Result<&'static str> {
+    let schema = std::process::Command::new(binary).args(["config", "schema"]).output()?.stdout;
+    let has_key = String::from_utf8_lossy(&schema).contains("\"balance\":");
+    Ok(if has_key { "session.balance = false" } else { "" })
 }
 
 /// The index of the Raft leader, according to the node whose REST API is at `api`.

@@ -163,7 +163,7 @@ impl CompareArgs {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// Workload names from `bench list`, or `all` for every workload that does not need root.
+    /// Workload names from `bench list`, or `all` for all but xmillion and those that need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]
@@ -190,7 +190,7 @@ struct RunArgs {
 
 impl RunArgs {
     fn wants(&self, name: &str) -> bool {
-        let all = |w: &String| w == "all" && !name.starts_with("lwan");
+        let all = |w: &String| w == "all" && !name.starts_with("lwan") && name != "xmillion";
         self.workloads.iter().any(|w| w == name || all(w))
     }
 

@@ -189,11 +189,11 @@ impl Scenario for Messages {
                 }
                 self.on_delivery(net, payload)?;
             }
-            Packet::Ack { kind: 5, id } => wire::ack(net.out(index), 6, id),
-            Packet::Ack { kind: 6, id } => wire::ack(net.out(index), 7, id),
+            Packet::Ack { kind: 5, id, .. } => wire::ack(net.out(index), 6, id),
+            Packet::Ack { kind: 6, id, .. } => wire::ack(net.out(index), 7, id),
             // Time each PUBACK against the oldest unacknowledged publish. Skip the packet IDs of
             // the probe messages, which were sent before the measurement.
-            Packet::Ack { kind: 4, id } if id > PROBES_MAX => {
+            Packet::Ack { kind: 4, id, .. } if id > PROBES_MAX => {
                 if let Some(sent) = self.unanswered[index].pop_front() {
                     self.answered.saturating_record(sent.elapsed().as_micros() as u64);
                 }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use clap::Parser as _;
 
 use crate::broker::Recipe;
+use crate::cluster::growth;
 use crate::proxy::Cut;
 use crate::wire::Version;
 use crate::{across, compare, workload};
@@ -22,8 +24,16 @@ const LENGTH: Duration = Duration::from_secs(1);
 pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let recipes = [Recipe::spanmq(binary)];
     let (routes, cut) = (vec![100_000], Cut::Silent);
-    let options =
-        across::Options { older: None, three: false, routes, cut, cut_seconds: 0, row: None };
+    let growth = growth::Options::parse_from(["defaults"]);
+    let options = across::Options {
+        older: None,
+        three: false,
+        routes,
+        cut,
+        cut_seconds: 0,
+        row: None,
+        growth,
+    };
     for version in [Version::V311, Version::V5] {
         let (_, failures) = compare::run(&compare::select(&[])?, &recipes, 1, version, LENGTH);
         ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));

@@ -144,6 +144,7 @@ pub(crate) enum Packet<'a> {
     Ack {
         kind: u8,
         id: u16,
+        refused: bool,
     },
     Other(u8),
 }
@@ -167,7 +168,9 @@ pub(crate) fn packet(input: &[u8], version: Version) -> Option<(Packet<'_>, usiz
             }
             Packet::Publish { qos, id: packet_id, payload: body.get(at..).unwrap_or_default() }
         }
-        kind @ 4..=7 => Packet::Ack { kind, id: id(0) },
+        kind @ 4..=7 => {
+            Packet::Ack { kind, id: id(0), refused: body.get(2).is_some_and(|code| *code >= 0x80) }
+        }
         9 => Packet::Suback { refused: body.last().is_none_or(|code| *code >= 0x80) },
         kind => Packet::Other(kind),
     };

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::rabbitmq::Rabbits;
-use super::{kill, names};
+use super::{kill, names, offline};
 use crate::clients::Clients;
-use crate::event_loop::{Net, Outputs, Scenario};
-use crate::fleet::{Fleet, SETTLE, eventually};
+use crate::event_loop::Net;
+use crate::fleet::{Fleet, SETTLE, eventually, without_balancing};
 use crate::process::Monitored;
 use crate::report::Numbers;
-use crate::scenario::{Shape, Subscribing};
-use crate::wire::{self, Packet, Version};
+use crate::scenario::Shape;
+use crate::wire::Version;
 use crate::workload::shape;
 
 const SESSIONS: usize = 100_000;
@@ -94,69 +94,14 @@ pub(super) fn large_drained(binary: &str, version: Version) -> anyhow::Result<Nu
 }
 
 /// Starts three nodes and gives the leader [`SESSIONS`] offline sessions with queued messages.
-/// Returns the cluster and the leader's index.
+/// Balancing is off, so that they stay there. Returns the cluster and the leader's index.
 fn large(binary: &str, version: Version) -> anyhow::Result<(Fleet, usize)> {
-    let fleet = Fleet::start(binary, "bench", 3)?;
+    let config = without_balancing(binary)?;
+    let fleet = Fleet::start_with(binary, "bench", 3, Ipv4Addr::LOCALHOST.into(), config)?;
     let (leader, sessions) = (fleet.leader(0)?, names("absent", SESSIONS));
     let home = [fleet.mqtt()[leader]];
-    for some in sessions.chunks(2_000) {
-        let mut net = Net::new()?;
-        net.connect(&home, version, some, 90, true)?;
-        net.run(
-            &mut Subscribing::new(
-                version,
-                0,
-                some.iter().map(|name| vec![name.clone()]).collect(),
-                1,
-            ),
-            SETTLE,
-        )?;
-    }
-    let mut net = Net::new()?;
-    net.connect(&home, version, &names("p", 20), 90, false)?;
-    net.run(&mut Filling { version, topics: &sessions, open: vec![0; 20], sent: 0 }, SETTLE * 5)?;
+    offline::create(&home, version, &sessions)?;
+    offline::fill(&home, version, &sessions, (QUEUED, 1_000))?;
     fleet.wait_for_copies()?;
     Ok((fleet, leader))
-}
-
-/// Publishes [`QUEUED`] messages to each topic.
-struct Filling<'a> {
-    version: Version,
-    topics: &'a [String],
-    /// The number of unacknowledged messages of each publisher.
-    open: Vec<usize>,
-    sent: usize,
-}
-
-impl Scenario for Filling<'_> {
-    fn on_packet(
-        &mut self,
-        _: &mut Outputs<'_>,
-        index: usize,
-        packet: Packet<'_>,
-    ) -> anyhow::Result<()> {
-        anyhow::ensure!(matches!(packet, Packet::Ack { kind: 4, .. }), "unexpected {packet:?}");
-        self.open[index] -= 1;
-        Ok(())
-    }
-
-    fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
-        for (publisher, open) in self.open.iter_mut().enumerate().filter(|(_, open)| **open == 0) {
-            while *open < 30 && self.sent < SESSIONS * QUEUED {
-                (*open, self.sent) = (*open + 1, self.sent + 1);
-                wire::publish(
-                    net.out(publisher),
-                    self.version,
-                    &self.topics[self.sent % SESSIONS],
-                    (1, false),
-                    *open as u16,
-                    &[b'x'; 1_000],
-                );
-            }
-        }
-    }
-
-    fn done(&self) -> bool {
-        self.sent == SESSIONS * QUEUED && self.open.iter().all(|open| *open == 0)
-    }
 }

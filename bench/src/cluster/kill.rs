@@ -135,7 +135,7 @@ impl Scenario for KillLoad {
                 }
                 self.on_arrival(index - PAIRS, payload)?;
             }
-            Packet::Ack { kind: 4, id } => {
+            Packet::Ack { kind: 4, id, .. } => {
                 let stream = &mut self.streams[index];
                 // The message number is the packet ID minus 1, as no publisher sends enough to
                 // wrap.

@@ -1,8 +1,11 @@
-//! Workloads for a three-node cluster: operations that go through the Raft log, and node failures.
+//! Workloads for a cluster: operations that go through the Raft log, node failures and growth.
 
 mod connect;
+pub(crate) mod growth;
 mod homes;
 mod kill;
+mod mesh;
+mod offline;
 mod rabbitmq;
 mod relayed;
 mod retained;
@@ -37,6 +40,9 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     ("xcopy", "x1 to persistent sessions with three copies, and with one"),
     ("xmove", "kills a leader that has 100,000 sessions with 1 GB of queued messages"),
     ("xplan", "drains a leader that has 100,000 sessions with 1 GB of queued messages"),
+    ("xgrow", "3,000 persistent clients, 3,000 msg/s QoS 1: three nodes, three join, one dies"),
+    ("xscale", "CPU when idle, per connect and per message of xgrow; see --nodes and --measure"),
+    ("xmillion", "a million offline sessions on six nodes, one dies, one joins; see --sessions"),
 ];
 
 /// `count` numbered client IDs.

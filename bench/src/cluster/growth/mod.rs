@@ -1,0 +1,102 @@
+//! The workloads `xgrow`, `xscale` and `xmillion`, which measure how the load spreads over the nodes
+//! and how its cost changes with their number.
+
+mod grow;
+mod million;
+mod sizes;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use clap::builder::RangedU64ValueParser;
+
+use crate::fleet::Fleet;
+use crate::report::Numbers;
+use crate::wire::Version;
+
+pub(crate) const WORKLOADS: [&str; 3] = ["xgrow", "xscale", "xmillion"];
+/// The node that is killed. The first node must stay, because it answers the REST requests.
+const VICTIM: usize = 1;
+/// Column names for the sessions of each node.
+const NODES: [&str; 13] =
+    ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13"];
+
+/// Command-line options of `xgrow`, `xscale` and `xmillion`.
+#[derive(Debug, Clone, clap::Parser)]
+#[group(id = "growth")]
+pub(crate) struct Options {
+    /// A line of configuration for xgrow, xscale and xmillion; the baseline does not get it.
+    #[arg(long, value_name = "LINE")]
+    config: Vec<String>,
+    /// The cluster sizes of xscale.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3, 6, 12], value_parser = count(1..=64))]
+    nodes: Vec<usize>,
+    /// Runs only these measures of xscale.
+    #[arg(long, value_delimiter = ',', value_enum)]
+    measure: Vec<sizes::Measure>,
+    /// The number of clients in xgrow and xscale, and of their messages a second.
+    #[arg(long, default_value_t = 3_000, value_parser = count(1..=15_000))]
+    clients: usize,
+    /// The number of connects in xscale, of which 2,000 are pending at a time.
+    #[arg(long, default_value_t = 10_000, value_parser = count(1..=15_000))]
+    connects: usize,
+    /// The number of nodes that xgrow starts with.
+    #[arg(long, default_value_t = 3, value_parser = count(2..=12))]
+    first_nodes: usize,
+    /// The number of nodes that xgrow grows to, and that xmillion starts with.
+    #[arg(long, default_value_t = 6, value_parser = count(3..=12))]
+    all_nodes: usize,
+    /// The number of sessions in xmillion.
+    #[arg(long, default_value_t = 1_000_000, value_parser = count(2..=100_000_000))]
+    sessions: usize,
+    /// An uneven load counts as settled after this many seconds without a change.
+    #[arg(long, default_value_t = 30)]
+    quiet_seconds: u64,
+}
+
+fn count(range: std::ops::RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(range)
+}
+
+/// The binary under test and the settings of its run.
+pub(crate) struct Trial<'a> {
+    pub(crate) binary: &'a str,
+    pub(crate) is_baseline: bool,
+    pub(crate) version: Version,
+    pub(crate) length: Duration,
+    pub(crate) options: &'a Options,
+}
+
+impl Trial<'_> {
+    /// Runs one of [`WORKLOADS`], and returns the figures of each of its steps.
+    pub(crate) fn run(&self, workload: &str) -> anyhow::Result<Vec<(String, Numbers)>> {
+        match workload {
+            "xgrow" => grow::run(self),
+            "xscale" => sizes::run(self),
+            _ => million::run(self),
+        }
+    }
+
+    fn start(&self, nodes: usize, config: &str) -> anyhow::Result<Fleet> {
+        let extra = if self.is_baseline { &[][..] } else { &self.options.config };
+        let config = format!("{config}\n{}\n", extra.join("\n"));
+        Fleet::start_with(self.binary, "bench", nodes, Ipv4Addr::LOCALHOST.into(), &config)
+    }
+
+    fn quiet(&self) -> Duration {
+        Duration::from_secs(self.options.quiet_seconds)
+    }
+}
+
+/// One column for each node, from the figures of the running nodes.
+fn per_node(fleet: &Fleet, figures: &[f64]) -> Numbers {
+    NODES.into_iter().zip(fleet.with_gaps(figures)).collect()
+}
+
+/// Names the figures of a step, and logs them so that a later failure does not discard them.
+fn step(name: impl Into<String>, numbers: Numbers) -> (String, Numbers) {
+    let name = name.into();
+    let cells = numbers.iter().map(|(name, it)| format!("{name} {}", crate::report::cell(*it)));
+    eprintln!("  {name}: {}", cells.collect::<Vec<_>>().join(", "));
+    (name, numbers)
+}
