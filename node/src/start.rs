@@ -126,6 +126,24 @@ async fn expelled(raft: &RaftNode) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Stores what the configuration adds to the cluster. That is retried while there is no quorum, so
+/// it ends early if the membership fails.
+async fn store_configuration(
+    raft: &RaftNode,
+    port: &Arc<ApiPort>,
+    config: &Config,
+) -> anyhow::Result<()> {
+    let storing = async {
+        seed(raft, config).await?;
+        put_limits(raft, config).await;
+        first_administrator(port, config).await
+    };
+    tokio::select! {
+    stored = storing => stored,
+    Err(error) = expelled(raft) => Err(error),
+    }
+}
+
 /// The parts of a running node.
 struct Node {
     config: Config,
@@ -192,9 +210,7 @@ impl Node {
             disk: Disk::watch(&config.node.data_dir, &raft, &broker, &supervisor),
         });
         serve_questions(&raft, port.clone());
-        seed(&raft, &config).await?;
-        put_limits(&raft, &config).await;
-        first_administrator(&port, &config).await?;
+        store_configuration(&raft, &port, &config).await?;
         let crls = revocation::watch(&broker, &config.crl_cache, &supervisor);
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
