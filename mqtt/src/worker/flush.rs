@@ -133,7 +133,14 @@ impl Worker {
             let reply = replies.as_ref().ok().and_then(|replies| replies.get(index));
             match waiter {
                 CommandWaiter::Nobody => {}
-                CommandWaiter::Client(charge) => self.refund(*charge),
+                CommandWaiter::Subscriptions(charge, key) => {
+                    self.refund(*charge);
+                    if replies.as_ref().is_err_and(|it| {
+                        !matches!(it, ProposeError::TooLarge | ProposeError::Stopping)
+                    }) {
+                        self.store_subscriptions_later(*key);
+                    }
+                }
                 CommandWaiter::Retained { ticket, charge } => {
                     self.refund(*charge);
                     self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);

@@ -29,6 +29,8 @@ const TICK_BYTES_MAX: usize = 256 * 1024;
 /// The messages, Raft commands and other output that a worker collects during one tick.
 pub(crate) struct Outbox {
     worker: u16,
+    /// The sessions whose subscriptions the directory may lack, because a proposal has failed.
+    pub(super) unstored: hashbrown::HashSet<SlotKey>,
     /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
     read: (u64, usize),
     deliveries: Vec<Vec<Delivery>>,
@@ -70,9 +72,9 @@ type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
-    /// Nobody waits for the reply. Its arrival only releases the command's share of the client's
-    /// limit on pending Raft commands.
-    Client(Option<Charge>),
+    /// The command changes a session's subscriptions. The reply releases its share of the client's
+    /// limit on pending Raft commands. If it has failed, the subscriptions are stored again.
+    Subscriptions(Option<Charge>, SlotKey),
     /// The command stores a retained message. Its reply completes one of the destinations that the
     /// publisher's ticket waits for.
     Retained {
@@ -90,6 +92,7 @@ impl Outbox {
     pub(crate) fn new(worker: u16, workers: usize) -> Self {
         Self {
             worker,
+            unstored: hashbrown::HashSet::new(),
             read: (0, 0),
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
             answers: (0..workers).map(|_| Vec::new()).collect(),

@@ -1,6 +1,7 @@
 //! Registers live connections again after the session directory has marked them as ended.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_session::{SessionExpiry, Will};
@@ -9,7 +10,7 @@ use spanmq_state::command::SubscriptionChange;
 
 use super::Worker;
 use super::close_reason::Close;
-use super::mail::SlotKey;
+use super::mail::{Mail, SlotKey};
 use crate::ports::{Client, stored_form};
 
 /// The details of a connection that the session directory records.
@@ -19,7 +20,39 @@ pub(crate) struct Presence {
     pub(crate) will: Option<Will>,
 }
 
+/// Delay before subscriptions whose proposal has failed are proposed again.
+const STORE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
 impl Worker {
+    fn store_all_subscriptions(&mut self, key: SlotKey) {
+        let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) else {
+            return;
+        };
+        let wants =
+            slot.session.subscriptions().map(|(filter, options)| stored_form(filter, *options));
+        self.store_subscriptions(key, wants.map(SubscriptionChange::Put).collect());
+    }
+
+    /// Proposes a session's subscriptions again after a pause. Links announce only those that are in
+    /// the directory.
+    pub(super) fn store_subscriptions_later(&mut self, key: SlotKey) {
+        let is_scheduled = !self.outbox.unstored.is_empty();
+        self.outbox.unstored.insert(key);
+        if is_scheduled {
+            return;
+        }
+        let mailbox = self.mailbox().clone();
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep(STORE_AGAIN_AFTER).await;
+            mailbox.send(Mail::Task(Box::new(|worker| {
+                worker.begin();
+                for key in std::mem::take(&mut worker.outbox.unstored) {
+                    worker.store_all_subscriptions(key);
+                }
+            })));
+        });
+    }
+
     fn connected_as(&self, client_id: &str, epoch: Epoch) -> Option<SlotKey> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         let slot = self.slots.get(place.key)?;
@@ -51,13 +84,9 @@ impl Worker {
         let Some(key) = self.connected_as(client_id, epoch) else { return };
         let Some(slot) = self.slots.get_mut(key) else { return };
         slot.session.renew(new, &mut self.scratch.ops);
-        let persistent = slot.session.is_persistent();
-        let wants = slot.session.subscriptions();
-        let wants = wants.map(|(filter, options)| stored_form(filter, *options));
-        let wants = wants.map(SubscriptionChange::Put).collect();
         self.journal(key);
-        if persistent && !known {
-            self.store_subscriptions(key, wants);
+        if !known {
+            self.store_all_subscriptions(key);
         }
         if epoch != crate::ports::UNCLAIMED {
             // Announce the client as connected again, because the cluster has wrongly reported it

@@ -277,7 +277,8 @@ impl Worker {
             let charge = self.charge(key, changes.iter().map(bytes).sum());
             let command =
                 SessionCommand::Subscriptions { client_id: client_id.clone(), epoch, changes };
-            self.outbox.command(Command::Session(command), CommandWaiter::Client(charge));
+            self.outbox
+                .command(Command::Session(command), CommandWaiter::Subscriptions(charge, key));
         }
     }
 

@@ -6,6 +6,7 @@ use spanmq_mqtt::config::{Durability, StoreConfig};
 use spanmq_test_client::Version::V5;
 use spanmq_test_client::{Client, framed, unsubscribe};
 
+use crate::support::node::Step;
 use crate::support::{OneNode, TestBroker, client, eventually};
 
 fn start(node: &std::sync::Arc<OneNode>, dir: &Path, durability: Durability) -> TestBroker {
@@ -280,4 +281,19 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
     assert_eq!(client.read_publish().unwrap().payload, [7; 1_000], "the journal is intact");
+}
+
+#[test]
+fn subscription_reaches_the_directory_although_its_first_proposal_fails() {
+    let (node, dir) = (OneNode::new(), tempfile::tempdir().unwrap());
+    let broker = start(&node, dir.path(), Durability::Local);
+    // With an existing route, the subscription is the only thing to propose.
+    let (mut first, _) = resume(&broker, "first");
+    first.try_subscribe("t", 1).unwrap();
+    eventually("the first subscription is stored", || node.subscriptions_of("first") == 1);
+    let (mut second, _) = resume(&broker, "second");
+    drop(node.stall(Step::Propose, || {
+        second.try_subscribe("t", 1).unwrap();
+    }));
+    eventually("the second subscription is stored", || node.subscriptions_of("second") == 1);
 }

@@ -162,6 +162,10 @@ impl OneNode {
         self.apply(vec![Command::Session(claim)]).unwrap();
     }
 
+    pub fn subscriptions_of(&self, client_id: &str) -> usize {
+        self.inner.lock().0.sessions().get(client_id).map_or(0, |it| it.subscriptions().len())
+    }
+
     pub fn keeps_will(&self, client_id: &str) -> bool {
         !self.wills_of(client_id, u64::MAX).is_empty()
     }
