@@ -82,7 +82,8 @@ fn read(
         let (_, status, buffer) = linking.status(&name)?;
         let counts =
             [&status.matched, &status.inbound.received].map(|one| one.load(Ordering::Relaxed));
-        if counts == [0, 0] && buffer.messages == 0 {
+        // The owner of an MQTT link also sends the messages that other nodes have matched.
+        if counts == [0, 0] && buffer.messages == 0 && status.line_metrics().sent == 0 {
             return None;
         }
         let all = question::links::metrics(node, &linking, &name)?;
