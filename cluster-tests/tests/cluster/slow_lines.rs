@@ -80,16 +80,25 @@ fn a_session_without_copies_moves_over_a_slow_line_with_its_queue() -> Result<()
     rover.subscribe("t", 1)?;
     rover.disconnect()?;
     let large = vec![7; 600_000];
-    assert_eq!(Client::simple(far.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
-    line.set(Fault::bandwidth(50_000));
+    let until_served = |by_far: bool| {
+        eventually(SETTLE, || {
+            let all = near.rest().get("/cluster/homes")?.expect(200)?;
+            let home = &all["homes"][2];
+            let is_on_far = home["server"] == *far.options.name;
+            ensure!(is_on_far == by_far && home["state"] != "unavailable", "{all}");
+            Ok(())
+        })
+    };
     let drain = format!("/nodes/{}/drain", far.options.name);
     far.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
-    eventually(SETTLE, || {
-        let homes = near.rest().get("/cluster/homes")?.expect(200)?;
-        anyhow::ensure!(homes["nodes"][2]["sessions"] == 0, "{homes}");
-        Ok(())
-    })?;
-    let (mut rover, present) = eventually(SETTLE, || Client::connect(near.mqtt_port(), &connect))?;
+    until_served(false)?;
+    // Only connections to the far node cross the line, so the way back is the slow one. It carries a
+    // new message, which the far node's former copy lacks.
+    assert_eq!(Client::simple(near.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
+    line.set(Fault::bandwidth(50_000));
+    cluster_tests::harness::on_node(far, &["cluster", "drain", "--cancel"], 0)?;
+    until_served(true)?;
+    let (mut rover, present) = eventually(SETTLE, || Client::connect(far.mqtt_port(), &connect))?;
     assert!(present);
     assert!(rover.payload()? == large);
     Ok(())
