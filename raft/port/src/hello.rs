@@ -23,7 +23,7 @@ pub enum Purpose {
     Raft,
     /// Ordered one-way messages. The value is the channel number.
     Wire(u16),
-    /// Requests between members: status, metrics, session hand-over and forwarded requests.
+    /// Requests between members: status, metrics, old queues and forwarded requests.
     Query,
     /// A node that is not a member yet asks to become one.
     Join,
