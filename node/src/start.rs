@@ -139,8 +139,8 @@ async fn store_configuration(
         first_administrator(port, config).await
     };
     tokio::select! {
-    stored = storing => stored,
-    Err(error) = expelled(raft) => Err(error),
+        stored = storing => stored,
+        Err(error) = expelled(raft) => Err(error),
     }
 }
 

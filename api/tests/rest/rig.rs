@@ -353,7 +353,7 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
     };
     let port = Arc::new(BrokerPort(replicated.clone()));
     let ports = Ports {
-        identity: Identity { node: id, name: name(id), incarnation: 1 },
+        identity: Identity { node: id, name: name(id), epoch: 1 },
         propose: port.clone(),
         routes: port.clone(),
         peers: port.clone(),

@@ -19,7 +19,7 @@ pub(super) fn subscribed(
     keep: bool,
 ) -> anyhow::Result<Net> {
     let mut net = Net::new()?;
-    net.connect(servers, version, clients, 90, keep)?;
+    net.connect(servers, version, clients, 90 * servers.len(), keep)?;
     let filters = clients.iter().map(|name| vec![name.clone()]).collect();
     net.run(&mut Subscribing::new(version, 0, filters, 1), SETTLE)?;
     Ok(net)

@@ -260,3 +260,52 @@ fn clients_in_different_homes_of_one_node_share_routes_groups_and_client_ids() -
     let _next = Client::connect(node.mqtt_port(), &Connect::new("clean").persistent())?;
     clean.expect_close(WAIT_TIMEOUT).map(drop)
 }
+
+#[test]
+fn round_robin_per_group_keeps_strict_turns_across_the_homes_of_a_node() -> anyhow::Result<()> {
+    let options = small_homes("mqtt.shared_subscription_strategy = round_robin_per_group");
+    let cluster = Cluster::start_with("turns", 1, &options)?;
+    let port = cluster.nodes[0].mqtt_port();
+    let connect = |name: &String| Ok(Client::connect(port, &Connect::new(name).persistent())?.0);
+    let mut members = names(7).iter().map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+    members.iter_mut().try_for_each(|it| it.subscribe("$share/g/jobs", 1))?;
+    // The publishers are in different homes, and publish in an irregular order.
+    let publishers = ["p1", "p2", "p3", "p4", "p5"].map(String::from);
+    let mut publishers = publishers.iter().map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+    publishers.push(Client::simple(port, "clean")?);
+    for number in 0..70 {
+        let publisher = &mut publishers[usize::from(number).pow(2) % 11 % 6];
+        assert_eq!(publisher.publish("jobs", &[number], 1)?, 0);
+    }
+    for member in &mut members {
+        let jobs = (0..10).map(|_| member.payload()).collect::<anyhow::Result<Vec<_>>>()?.concat();
+        assert!(jobs.windows(2).all(|it| it[1] == it[0] + 7), "{jobs:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn home_ends_with_its_last_client_and_leaves_no_spool_behind() -> anyhow::Result<()> {
+    let options = small_homes("session { balance = false, copies = 1 }");
+    let mut cluster = Cluster::start_with("ends", 3, &options)?;
+    // The third session is alone in a further home.
+    with_queues(&cluster.nodes[0], &names(3))?;
+    cluster.nodes[0].kill();
+    publish(&cluster.nodes[1], "s2", 3..4)?;
+    let spools = cluster.nodes[1].data_dir().join("peers");
+    assert_eq!(spools.read_dir()?.count(), 1);
+    cluster.nodes[0].start()?;
+    // Without an expiry the session is no longer persistent, but it lasts as long as its connection.
+    let ending = Connect { resume: true, ..Connect::new("s2") };
+    let (mut last, is_present) =
+        eventually(WAIT_TIMEOUT, || Client::connect(cluster.nodes[1].mqtt_port(), &ending))?;
+    ensure!(is_present);
+    (0..4).try_for_each(|_| last.payload().map(drop))?;
+    assert_eq!(last.receive(Duration::from_secs(8))?, None, "an empty home ends after 5 s");
+    last.expect_idle()?;
+    last.disconnect()?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(spools.read_dir()?.count() == 0, "{}", homes(&cluster.nodes[1])?);
+        Ok(())
+    })
+}

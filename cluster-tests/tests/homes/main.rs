@@ -3,6 +3,7 @@
 mod failures;
 mod growth;
 mod links;
+mod moves;
 mod one_copy;
 mod operations;
 mod standby;

@@ -10,6 +10,10 @@ use cluster_tests::harness::{
 
 use crate::{collect, destroy, is_elsewhere, offline_session, publish, wait_for_home, with};
 
+const PUBREC: u8 = 5;
+const PUBREL: u8 = 6;
+const PUBCOMP: u8 = 7;
+
 fn resume(port: u16, name: &str) -> anyhow::Result<Client> {
     let connect = Connect::new(name).persistent();
     let (client, present) = eventually(WAIT_TIMEOUT, || Client::connect(port, &connect))?;
@@ -79,6 +83,51 @@ fn old_queue_that_is_delivered_again_does_not_duplicate_qos_2() -> anyhow::Resul
     until_delivered(&cluster.nodes[2])?;
     cluster.wait_for_copies()?;
     collect(&cluster.nodes[0], "s", 0..10)
+}
+
+/// A client holds the packet ID of an unreleased QoS 2 message when its session loses its journal. It
+/// would discard a later message with that ID as a duplicate.
+fn held_packet_id_is_not_used_again(
+    mut cluster: Cluster,
+    lose_journal: impl FnOnce(&mut Node) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    offline_session(&cluster.nodes[2], "s")?;
+    let mut client = resume(cluster.nodes[2].mqtt_port(), "s")?;
+    publish(&cluster.nodes[0], "s", 0..1)?;
+    let held = client.read_publish()?.id;
+    lose_journal(&mut cluster.nodes[2])?;
+    let mut client = resume(cluster.nodes[1].mqtt_port(), "s")?;
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
+    for number in 0..300 {
+        assert_eq!(publisher.publish("s", b"new", 2)?, 0);
+        let id = client.read_publish()?.id;
+        assert_ne!(id, held, "message {number}");
+        client.ack(PUBREC, id)?;
+        client.read_ack(PUBREL)?;
+        client.ack(PUBCOMP, id)?;
+    }
+    Ok(())
+}
+
+// P1
+#[test]
+fn adopted_session_avoids_the_packet_ids_that_its_client_may_hold() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with("held", 3, &NodeOptions::without_copies())?;
+    held_packet_id_is_not_used_again(cluster, |node| {
+        node.kill();
+        Ok(())
+    })
+}
+
+// P1
+#[test]
+fn restarted_session_in_memory_avoids_the_packet_ids_that_its_client_may_hold() -> anyhow::Result<()>
+{
+    let cluster = Cluster::start_with("held-memory", 3, &with("durability = memory"))?;
+    held_packet_id_is_not_used_again(cluster, |node| {
+        node.kill();
+        node.start()
+    })
 }
 
 #[test]

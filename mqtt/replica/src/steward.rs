@@ -36,7 +36,7 @@ pub struct Condition {
     pub departure: Departure,
     /// Whether the home takes its node's clean sessions, which a move would disconnect.
     pub is_anchor: bool,
-    /// Whether the journal may hold something besides sessions, such as messages for links.
+    /// Whether the home has something besides persistent sessions: other clients, or messages for links.
     pub is_in_use: bool,
     pub cannot_write: bool,
     /// The nodes to which replication is failing.

@@ -132,15 +132,14 @@ pub struct SessionMeta {
     pub offline_since_ms: Option<u64>,
 }
 
-/// A session packaged for a move to another worker or node.
+/// A session packaged for a move to another worker, or a part of an old queue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionExport {
     /// The client ID of the session.
     pub client_id: Arc<str>,
     /// The session's state, as journal operations.
     pub ops: Vec<JournalOp>,
-    /// The in-memory messages that `ops` refer to. Messages spilled to the old owner's store are
-    /// transferred separately (see [`Self::missing`]).
+    /// The in-memory messages that `ops` refer to. Spilled messages stay in the journal.
     pub messages: Vec<Arc<Message>>,
 }
 
@@ -149,18 +148,5 @@ impl SessionExport {
     #[must_use]
     pub fn by_id(&self) -> HashMap<MessageId, Arc<Message>> {
         self.messages.iter().map(|message| (message.id, Arc::clone(message))).collect()
-    }
-
-    /// The IDs of the messages that `ops` refer to but `messages` lacks. The new owner's store must
-    /// have these messages before the moved session loads them into memory
-    /// ([`crate::Session::refill`]).
-    #[must_use]
-    pub fn missing(&self) -> Vec<MessageId> {
-        let known = self.by_id();
-        let named = self.ops.iter().filter_map(|op| match op {
-            JournalOp::Enqueued(entry) => Some(entry.message),
-            _ => None,
-        });
-        named.filter(|id| !known.contains_key(id)).collect()
     }
 }

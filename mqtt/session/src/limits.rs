@@ -1,5 +1,6 @@
 //! The limits of topics, sessions and queues.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -80,6 +81,23 @@ pub struct Limits {
     /// Maximum bytes in a connection's output buffer. The session pauses sending at a quarter of
     /// this. Default: 1 MiB.
     pub output_bytes_max: u64,
+    /// Selects the block of packet IDs for QoS 2 messages to clients. Not a setting: the broker
+    /// counts it up each time a home gets a primary. See [`Self::qos2_packet_ids`].
+    #[serde(skip)]
+    pub packet_id_block: u64,
+}
+
+impl Limits {
+    /// The packet IDs that QoS 2 messages to a client use.
+    ///
+    /// A session that is rebuilt without its journal does not know which IDs its client still holds,
+    /// and the client would discard a new message with such an ID as a duplicate. Successive
+    /// primaries therefore use different blocks: 255 of them, unless `in_flight_max` is above 128.
+    pub(crate) fn qos2_packet_ids(&self) -> RangeInclusive<u16> {
+        let size = self.in_flight_max.saturating_mul(2).max(256);
+        let block = (self.packet_id_block % u64::from(u16::MAX / size)) as u16;
+        block * size + 1..=(block + 1) * size
+    }
 }
 
 impl Default for Limits {
@@ -107,6 +125,7 @@ impl Default for Limits {
             message_expiry_max_s: Some(WEEK_S),
             will_delay_max_s: WEEK_S,
             output_bytes_max: MIB,
+            packet_id_block: 0,
         }
     }
 }

@@ -152,9 +152,9 @@ impl SharedBalancer {
         Self { strategy, next: seed, next_inside: seed, sticky_node, sticky_worker, turns }
     }
 
-    /// Picks a node, and returns it with the member's index on that node; `None` if the group is
-    /// empty. `nodes` must be sorted by number, and `here` is the publisher's node.
-    pub fn node(&mut self, nodes: &[Share], here: u64, message: &Message) -> Option<(u64, u32)> {
+    /// Picks a node; `None` if the group is empty. `nodes` must be sorted by number, and `here` is
+    /// the publisher's node.
+    pub fn node(&mut self, nodes: &[Share], here: u64, message: &Message) -> Option<u64> {
         let only_here = [here];
         let local = self.strategy == SharedStrategy::Local
             && nodes.iter().any(|(node, members)| *node == here && *members > 0);
@@ -163,24 +163,10 @@ impl SharedBalancer {
         choose(self.strategy, nodes, message, salt, &mut self.next, &mut self.sticky_node)
     }
 
-    /// Picks a worker on this node. `place` is the member index from [`Self::node`] for a local
-    /// publisher, and `None` for messages from other nodes.
-    pub fn worker(
-        &mut self,
-        workers: &[Share],
-        place: Option<u32>,
-        message: &Message,
-    ) -> Option<u64> {
-        let in_turn = matches!(
-            self.strategy,
-            SharedStrategy::RoundRobin | SharedStrategy::RoundRobinPerGroup
-        );
-        if let Some(place) = place.filter(|_| in_turn) {
-            return at(workers.iter().copied(), u64::from(place)).map(|(worker, _)| worker);
-        }
+    /// Picks a worker among those of one home.
+    pub fn worker(&mut self, workers: &[Share], message: &Message) -> Option<u64> {
         let (next, sticky) = (&mut self.next_inside, &mut self.sticky_worker);
-        let workers = workers.iter().copied();
-        choose(self.strategy, workers, message, 2, next, sticky).map(|(worker, _)| worker)
+        choose(self.strategy, workers.iter().copied(), message, 2, next, sticky)
     }
 
     /// Returns the worker that gets the message: normally `chosen`, the result of [`Self::worker`].
@@ -203,7 +189,7 @@ fn choose(
     salt: u64,
     next: &mut u64,
     sticky: &mut Option<u64>,
-) -> Option<(u64, u32)> {
+) -> Option<u64> {
     let total: u64 = shares.clone().map(|(_, members)| u64::from(members)).sum();
     if total == 0 {
         return None;
@@ -219,22 +205,17 @@ fn choose(
     *next = next.wrapping_add(1);
     let held = sticky.filter(|_| strategy == SharedStrategy::Sticky);
     let stays = shares.clone().find(|(of, members)| Some(*of) == held && *members > 0);
-    let chosen = match stays {
-        Some((of, _)) => Some((of, 0)),
-        None => at(shares, place % total),
-    };
-    *sticky = chosen.map(|(of, _)| of);
-    chosen
+    *sticky = stays.map(|(of, _)| of).or_else(|| at(shares, place % total));
+    *sticky
 }
 
-/// Returns the node or worker that has the member at overall index `place`, and the member's index
-/// there.
-fn at(shares: impl Iterator<Item = Share>, place: u64) -> Option<(u64, u32)> {
+/// Returns the node or worker that has the member at overall index `place`.
+fn at(shares: impl Iterator<Item = Share>, place: u64) -> Option<u64> {
     let mut left = place;
     for (of, members) in shares {
         match left.checked_sub(u64::from(members)) {
             Some(rest) => left = rest,
-            None => return Some((of, u32::try_from(left).unwrap_or(0))),
+            None => return Some(of),
         }
     }
     None

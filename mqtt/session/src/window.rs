@@ -4,8 +4,12 @@
 //! disconnect clients that acknowledge out of order.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use crate::inbox::Queued;
+use crate::{Limits, QoS};
+
+const ALL_IDS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// A PUBLISH that awaits its PUBACK or PUBREC.
 #[derive(Debug)]
@@ -101,8 +105,10 @@ impl Window {
     }
 
     /// Adds a message as sent, and returns its newly allocated packet ID [MQTT-2.2.1-4].
-    pub(crate) fn launch(&mut self, queued: Queued) -> u16 {
-        let packet_id = self.take_id();
+    pub(crate) fn launch(&mut self, queued: Queued, limits: &Limits) -> u16 {
+        let block = (queued.entry.qos == QoS::ExactlyOnce).then(|| limits.qos2_packet_ids());
+        // Only the window of a link can be larger than a block.
+        let packet_id = self.take_id(block.filter(|it| self.len() < it.len()).unwrap_or(ALL_IDS));
         self.add(packet_id, queued);
         self.sent = self.unacked.len();
         packet_id
@@ -124,9 +130,12 @@ impl Window {
         self.free_run = 0;
     }
 
-    /// Allocates an unused packet ID. One always exists, as the window has fewer than 65,535 flows.
-    fn take_id(&mut self) -> u16 {
-        while self.free_run == 0 {
+    /// Allocates an unused packet ID from `ids`, which must be more than the open flows.
+    fn take_id(&mut self, ids: RangeInclusive<u16>) -> u16 {
+        while self.free_run == 0 || !ids.contains(&self.next_id) {
+            if !ids.contains(&self.next_id) {
+                self.next_id = *ids.start();
+            }
             self.free_run = self.run_from(self.next_id);
             if self.free_run == 0 {
                 self.next_id = successor(self.next_id);

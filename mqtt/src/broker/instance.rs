@@ -80,8 +80,8 @@ impl Starting {
         let mailboxes: Vec<Mailbox<Mail>> =
             threads.workers.iter().map(|_| Mailbox::new()).collect();
         let store = journal.clone().map(StoreHandle::new);
-        let shared =
-            Shared::new(config.clone(), limits(config), ports, mailboxes, store, node.clone());
+        let limits = limits(config, ports.identity.epoch);
+        let shared = Shared::new(config.clone(), limits, ports, mailboxes, store, node.clone());
         let shared = Arc::new(shared);
         let ((steps, taken), (ending, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
         let (workers, instance) = (Workers::start(threads, &shared), shared.clone());
@@ -94,7 +94,8 @@ impl Starting {
 
     /// Passes the journal's changes since the last call to the workers.
     pub(crate) fn catch_up(&self) -> Result<(), StartError> {
-        let updates = self.journal.0.updates(&self.shared.limits, &*self.shared.ports.propose)?;
+        let Shared { config, limits, ports, .. } = &*self.shared;
+        let updates = self.journal.0.updates(&config.store, limits, &*ports.propose)?;
         self.step(Step::Recover(updates))
     }
 
@@ -181,8 +182,8 @@ impl Instance {
 }
 
 /// The session limits to apply. With `durability = memory`, queues do not spill to disk.
-fn limits(config: &BrokerConfig) -> Arc<Limits> {
-    let mut limits = config.limits.clone();
+fn limits(config: &BrokerConfig, epoch: u64) -> Arc<Limits> {
+    let mut limits = Limits { packet_id_block: epoch.saturating_sub(1), ..config.limits.clone() };
     if config.store.durability == Durability::Memory {
         limits.spill_messages_max = 0;
     }

@@ -63,6 +63,12 @@ impl BrokerHandle {
         self.shared().clients.place(client_id).is_some()
     }
 
+    /// Whether this broker instance has any session, persistent or not.
+    #[must_use]
+    pub fn has_sessions(&self) -> bool {
+        !self.shared().clients.is_empty()
+    }
+
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();

@@ -191,14 +191,14 @@ pub(crate) async fn admit(
     let is_cancellable = opened.via.is_none() || connect.will.is_none();
     let admitting = admit_inner(worker, shared, opened, connect, known);
     tokio::select! {
-            biased;
-            admitted = timeout(ADMIT_TIMEOUT, admitting) => {
-                admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
-            }
-            // Refuse at once on shutdown. Waiting would delay both the shutdown and the client's
-            // reconnect to another node. In a home, `enter` first withdraws the will.
-    () = shared.stopped(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
+        biased;
+        admitted = timeout(ADMIT_TIMEOUT, admitting) => {
+            admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
         }
+        // Refuse at once on shutdown. Waiting would delay both the shutdown and the client's
+        // reconnect to another node. In a home, `enter` first withdraws the will.
+        () = shared.stopped(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
+    }
 }
 
 fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
@@ -280,12 +280,12 @@ async fn enter(
         Ok::<_, Refusal>(obtained)
     };
     let (fetched, claimed, claim) = tokio::select! {
-    biased;
-    () = shared.stopped() => {
-    withdraw(shared, client_id, epoch, terms.expiry).await;
-    return Err(ReasonCode::SERVER_MOVED.into());
-    }
-    obtained = obtaining => obtained?,
+        biased;
+        () = shared.stopped() => {
+            withdraw(shared, client_id, epoch, terms.expiry).await;
+            return Err(ReasonCode::SERVER_MOVED.into());
+        }
+        obtained = obtaining => obtained?,
     };
     let keep_alive_s = granted_keep_alive(connect, opened);
     let connack = connack(connect, &terms, shared, opened, assigned.clone(), keep_alive_s)

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{MessageId, SessionExport};
 use spanmq_state::Epoch;
-use tokio::sync::oneshot;
 
 use crate::ports::Client;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::directory::Claimed;
-use crate::worker::mail::{Mail, SlotKey};
+use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
-use crate::worker::{WorkerCell, ask};
+use crate::worker::{Worker, WorkerCell, ask};
 
 /// Where the session for a CONNECT was found.
 pub(crate) enum Fetched {
@@ -90,12 +89,14 @@ async fn fetch(
         let arrival = move_here(worker, shared, client, claimed.epoch, place.worker).await;
         return arrival.map_or(Fetched::Nothing, Fetched::Moved);
     }
-    let (reply, session) = oneshot::channel();
-    let mailbox = &shared.workers[usize::from(place.worker)];
-    mailbox.send(Mail::GiveUp { client_id: client_id.clone(), keep, reply });
-    // Wait until the old worker has ended the session, and drop its reply, because the session is
-    // not resumed.
-    let _ = session.await;
+    let client_id = client_id.clone();
+    let end = move |worker: &mut Worker| {
+        worker.give_up(&client_id, false);
+        // Remove the session's routes now, so that what the client publishes on its new connection
+        // is not routed to that worker.
+        worker.send_routes();
+    };
+    ask(&shared.workers[usize::from(place.worker)], end).await;
     Fetched::Nothing
 }
 

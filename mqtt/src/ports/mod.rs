@@ -264,7 +264,7 @@ pub trait Peers: Send + Sync + 'static {
         Placement::Here
     }
 
-    /// Opens a pipe that relays a client to a node. That node passes the greeting bytes to
+    /// Opens a pipe that relays a client to a home. Its primary passes the greeting bytes to
     /// `BrokerHandle::accept_relayed`.
     fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
@@ -455,11 +455,18 @@ pub struct Identity {
     pub node: NodeId,
     /// Node name, for `$SYS` and REST.
     pub name: Arc<str>,
-    /// Identifies this run of the node; increases with each start.
-    pub incarnation: Incarnation,
+    /// The home's epoch, which starts at 1 and increases each time the home gets a primary.
+    pub epoch: u64,
 }
 
 impl Identity {
+    /// The number under which the home announces its routes. Released versions use the node's
+    /// restart count for a home without copies, which is always lower.
+    #[must_use]
+    pub const fn incarnation(&self) -> Incarnation {
+        (1 << 32) + self.epoch
+    }
+
     pub(crate) fn has_home(&self) -> bool {
         self.node != NO_HOME
     }

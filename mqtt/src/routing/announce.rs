@@ -223,7 +223,7 @@ impl Announcer {
     }
 
     fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {
-        let Identity { node, incarnation, .. } = self.identity;
+        let (node, incarnation) = (self.identity.node, self.identity.incarnation());
         let batch = RouteCommand::RouteBatch { node, incarnation, changes };
         self.propose.propose(vec![Command::Route(batch)])
     }
@@ -257,7 +257,7 @@ impl Announcer {
         let part = |(part, routes): (usize, _)| {
             Command::Route(RouteCommand::ReplaceNode {
                 node: self.identity.node,
-                incarnation: self.identity.incarnation,
+                incarnation: self.identity.incarnation(),
                 part: u32::try_from(part).unwrap_or(u32::MAX),
                 last: part + 1 == count,
                 routes,

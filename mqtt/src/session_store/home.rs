@@ -96,12 +96,15 @@ impl HomeJournal {
     /// The sessions that have changed since the last call; the first call returns all sessions.
     pub(crate) fn updates(
         &self,
+        config: &crate::config::StoreConfig,
         limits: &Arc<Limits>,
         directory: &dyn Directory,
     ) -> Result<Updates, StoreError> {
         let Some(log) = self.reader.get() else { return Ok(Vec::new()) };
         let mut recovery = self.recovery.lock();
         recovery.read(log, &self.index, usize::MAX)?;
+        // Fail now, while the home can still stay with its primary.
+        super::check_size(config, recovery.index.bodies.bytes())?;
         Ok(Rebuild::new(log, limits, directory).run(&mut recovery))
     }
 

@@ -224,9 +224,7 @@ pub(crate) fn open(
     let (mut log, mut found) = home.read_all()?;
     found.index.settle_remembered();
     let bytes = found.index.bodies.bytes();
-    if let Some(max) = config.taken_out_max.filter(|max| in_memory && bytes > *max) {
-        return Err(StoreError::TooLargeForMemory { bytes, max });
-    }
+    check_size(config, bytes)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
     let is_written = has_mirrors || !in_memory;
     if !is_written && log.first() < log.next() {
@@ -250,6 +248,14 @@ pub(crate) fn open(
     let thread = thread.map_err(StoreError::Thread)?;
     let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
     Ok(Opened { sessions, thread: Some(thread), is_written, spent: Some(Box::new(found.sessions)) })
+}
+
+/// Fails if messages of this total size would have to be kept in memory, and do not fit.
+fn check_size(config: &StoreConfig, bytes: u64) -> Result<(), StoreError> {
+    match config.taken_out_max.filter(|_| config.durability == Durability::Memory) {
+        Some(max) if bytes > max => Err(StoreError::TooLargeForMemory { bytes, max }),
+        _ => Ok(()),
+    }
 }
 
 /// The main loop of the store thread.

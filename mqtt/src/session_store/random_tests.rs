@@ -159,9 +159,10 @@ impl World {
                 self.restart();
             }
             Act::ReadAhead => assert!(self.mirror().read_ahead().unwrap()),
-            Act::CatchUp => {
-                apply(self.mirror().updates(&limits(), &EmptyDirectory).unwrap(), &mut self.standby)
-            }
+            Act::CatchUp => apply(
+                self.mirror().updates(&Default::default(), &limits(), &EmptyDirectory).unwrap(),
+                &mut self.standby,
+            ),
             Act::EndStandby => {
                 self.mirror().forget_updates();
                 self.standby.clear();

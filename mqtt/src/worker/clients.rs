@@ -54,6 +54,10 @@ impl Clients {
         self.shard(client_id).lock().places.get(client_id).copied()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.shards.iter().all(|shard| shard.lock().places.is_empty())
+    }
+
     pub(crate) fn put(&self, client_id: Arc<str>, place: Place) {
         let mut shard = self.shard(&client_id).lock();
         if is_link_id(&client_id) {

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use spanmq_session::codec::BurstRest;
-use spanmq_session::{FlowId, Message, SessionExport};
+use spanmq_session::{FlowId, Message};
 use spanmq_topic::SharedFilter;
-use tokio::sync::oneshot;
 
 use super::{Worker, WorkerCell};
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage, Verdict};
@@ -108,13 +107,6 @@ pub(crate) enum Mail {
         outcome: RouteOutcome,
     },
     Stored(Stored),
-    /// Removes a session because a connection on another worker takes it over. With `keep`, the
-    /// reply carries the session's state; otherwise the session ends.
-    GiveUp {
-        client_id: Arc<str>,
-        keep: bool,
-        reply: oneshot::Sender<Option<Box<SessionExport>>>,
-    },
     Task(Task),
 }
 

@@ -267,15 +267,6 @@ impl Worker {
             }
             Mail::Routes { batch, outcome } => self.on_routes(batch, outcome),
             Mail::Stored(stored) => self.on_stored(stored),
-            Mail::GiveUp { client_id, keep, reply } => {
-                let session = self.give_up(&client_id, keep);
-                // Remove the session's routes before replying, so that what the client publishes on
-                // its new connection is not routed to this worker.
-                self.send_routes();
-                // Ignore a send error: the new connection has ended, and the session is then
-                // dropped.
-                let _ = reply.send(session);
-            }
             Mail::Task(task) => task(self),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! If a QoS 2 PUBLISH is routed and then refused (a link or peer could not hold it), a client that
 //! is not notified sends it again, and it keeps its ID ([`Message::repeated`]). Likewise, a message
-//! forwarded by a session's former node may also have arrived directly. The session may have
+//! from an old queue may also have arrived directly. The session may have
 //! completed the first delivery long before, so the worker keeps this history.
 //!
 //! [`Message::repeated`]: spanmq_session::Message::repeated

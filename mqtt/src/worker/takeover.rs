@@ -154,18 +154,6 @@ impl Worker {
             self.refuse_buffered(buffer);
             return None;
         };
-        Some(self.install(session, &client, &messages, buffer, seen))
-    }
-
-    /// Installs a moved session, without a connection, and delivers its buffered messages.
-    fn install(
-        &mut self,
-        session: Session,
-        client: &Arc<Client>,
-        messages: &[Arc<Message>],
-        buffer: SlotKey,
-        seen: HashSet<MessageId>,
-    ) -> SlotKey {
         let mut slot = Slot::new(session, client.clone());
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
@@ -174,10 +162,10 @@ impl Worker {
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
         }
-        self.store.journal_whole(&mut self.slots, key, messages);
+        self.store.journal_whole(&mut self.slots, key, &messages);
         let buffer = self.take_buffer(buffer);
         self.deliver_buffered(buffer, key, seen);
-        key
+        Some(key)
     }
 
     /// Refuses with `BUSY` the messages that were buffered for a session whose move to this worker

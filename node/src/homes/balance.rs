@@ -78,6 +78,9 @@ impl Homes {
         let (mut rounds, mut balancer) = (ticker(ROUND), None);
         loop {
             rounds.tick().await;
+            if self.broker.is_draining() && self.raft.is_leader() {
+                self.pass_leadership_on().await;
+            }
             // A node's first home stays with it, so there is nothing to move without other homes.
             let can_move = || {
                 let members = self.members();
@@ -90,6 +93,16 @@ impl Homes {
                 .await;
             } else {
                 balancer = None;
+            }
+        }
+    }
+
+    /// A draining node can become the leader, for example if the leader is drained with it.
+    async fn pass_leadership_on(self: &Arc<Self>) {
+        for (node, status) in self.balance_statuses().await {
+            let is_willing = status.is_some_and(|it| it.is_willing) && self.raft.is_leader();
+            if is_willing && self.raft.transfer_leader(Some(node)).await.is_ok() {
+                return;
             }
         }
     }

@@ -23,9 +23,6 @@ use crate::wiring::broker::RaftPort;
 use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
 
-/// A home announces its routes with an incarnation number of its epoch plus this offset. Released
-/// versions use the node's restart count for a home without copies, which is always lower.
-const EPOCH_INCARNATIONS: u64 = 1 << 32;
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
 
@@ -84,7 +81,7 @@ impl Launcher {
         epoch: u64,
         journal: Arc<HomeJournal>,
     ) -> Prepared {
-        let (ports, planned) = self.plan(home, EPOCH_INCARNATIONS + epoch);
+        let (ports, planned) = self.plan(home, epoch);
         Prepared { standby: all.prepare(ports, journal.clone()), planned, epoch, journal }
     }
 
@@ -104,12 +101,10 @@ impl Launcher {
             prepared.unwrap_or_else(|| self.prepare(all, home.id, home.epoch, journal));
         // A node that gets its first home back has restarted, which ends the wait for its clients.
         let former = former.filter(|_| home.id != self.raft.id());
-        let (id, has_mirrors, sessions) =
-            (home.id, home.has_mirrors(), self.raft.state().sessions().clone());
+        let (id, has_mirrors, raft) = (home.id, home.has_mirrors(), self.raft.clone());
         let broker = blocking(move || {
-            let attached = former.into_iter().flat_map(|_| sessions.attached_to(id));
+            let attached = former.iter().flat_map(|_| raft.scan_sessions(|it| it.attached_to(id)));
             inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
-            drop(sessions);
             standby.serve(has_mirrors)
         })
         .await?;
@@ -140,7 +135,7 @@ impl Launcher {
         self.retiring.closed().await;
     }
 
-    fn plan(&self, home: NodeId, incarnation: u64) -> (Ports, Planned) {
+    fn plan(&self, home: NodeId, epoch: u64) -> (Ports, Planned) {
         let planned = Planned { fence: Fence::default(), inherited: Arc::default() };
         let raft =
             Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
@@ -155,7 +150,7 @@ impl Launcher {
             inherited,
         };
         let ports = Ports {
-            identity: Identity { node: home, name: self.name.clone(), incarnation },
+            identity: Identity { node: home, name: self.name.clone(), epoch },
             propose: raft.clone(),
             routes: raft.clone(),
             peers: Arc::new(peers),

@@ -202,7 +202,8 @@ impl Serving {
                 false => Departure::Staying,
             },
             is_anchor: homes.launcher.placer.anchor() == Some(home.id),
-            is_in_use: served.is_none_or(|it| !it.broker.link_buffers().is_empty()),
+            is_in_use: served
+                .is_none_or(|it| it.broker.has_sessions() || !it.broker.link_buffers().is_empty()),
             cannot_write: served.is_some_and(cannot_write),
             failing: failing.map(|it| it.node).collect(),
         };

@@ -36,7 +36,7 @@ pub(crate) struct DirectoryFollower {
     pub(crate) home: NodeId,
     pub(crate) broker: BrokerHandle,
     pub(crate) journal: Arc<HomeJournal>,
-    /// Present if the journal is that of a released version.
+    /// Present for this node's first home, whose journal may be that of a released version.
     pub(crate) upgrading: Option<legacy::Marker>,
     pub(crate) fence: Fence,
     pub(crate) runtime: Handle,

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, SessionCommand, WillAction};
-use spanmq_state::{Command, Epoch, Incarnation, NodeId, Sessions};
+use spanmq_state::{Command, Epoch, Incarnation, NodeId};
 use spanmq_supervisor::ticker;
+use tokio::task::coop::consume_budget;
+use tokio::task::{JoinSet, spawn_blocking};
 
 /// Interval between checks for a lapse of this node's lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -77,33 +79,30 @@ pub(crate) async fn follow(
 async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: bool) {
     let here: HashMap<Arc<str>, Epoch> = broker.connected().await.into_iter().collect();
     let alone = raft.is_alone();
-    let is_forgotten = |sessions: &Sessions, client_id: &str, epoch: Epoch| {
+    let is_forgotten = |client_id: &str, epoch: Epoch| {
         if epoch == UNCLAIMED && alone {
             return false;
         }
-        sessions.get(client_id).is_none_or(|session| {
+        raft.state().sessions().get(client_id).is_none_or(|session| {
             let mine = session.owner == Holder { node: me, epoch };
             mine && session.claim.is_none() && session.detached_at_ms.is_some()
         })
     };
-    // Take a cheap clone of the directory only after listing the connected clients, so that it
-    // includes the claims of all of them.
-    let sessions = raft.state().sessions().clone();
-    let forgotten = here.iter().filter(|(id, epoch)| is_forgotten(&sessions, id, **epoch));
-    let forgotten: Vec<_> = forgotten.map(|(id, epoch)| (id.clone(), *epoch)).collect();
-    for some in forgotten.chunks(AT_ONCE) {
-        let confirm = |(client_id, epoch): &(Arc<str>, Epoch)| {
+    let mut confirming = JoinSet::new();
+    for (client_id, epoch) in &here {
+        consume_budget().await;
+        if confirming.len() >= AT_ONCE {
+            confirming.join_next().await;
+        }
+        if is_forgotten(client_id, *epoch) {
             let (broker, client_id, epoch) = (broker.clone(), client_id.clone(), *epoch);
-            async move { broker.confirm_presence(client_id, epoch).await }
-        };
-        // Check against the current directory that each client is still missing, because it may
-        // have reconnected to another node while earlier chunks were registered.
-        let state = raft.state().sessions().clone();
-        let some = some.iter().filter(|(id, epoch)| is_forgotten(&state, id, *epoch));
-        some.map(confirm).collect::<tokio::task::JoinSet<()>>().join_all().await;
+            confirming.spawn(async move { broker.confirm_presence(client_id, epoch).await });
+        }
     }
-    let mut ended = Vec::new();
-    for (client_id, epoch, expiry_s) in sessions.attached_to(me) {
+    confirming.join_all().await;
+    let (state, mut ended) = (raft.clone(), Vec::new());
+    let attached = spawn_blocking(move || state.scan_sessions(|part| part.attached_to(me)));
+    for (client_id, epoch, expiry_s) in attached.await.unwrap_or_default() {
         let is_here = here.get(&client_id) == Some(&epoch);
         if !is_here && !broker.is_connected(&client_id, epoch).await {
             let (at_ms, will) = (expiry_clock_ms(), WillAction::Publish);

@@ -46,7 +46,7 @@ fn refusal(error: &spanmq_raft::ProposeError) -> ProposeError {
 
 impl Directory for RaftPort {
     fn sessions_here(&self) -> Vec<Arc<str>> {
-        self.raft.state().sessions().persistent_of(self.home)
+        self.raft.scan_sessions(|part| part.persistent_of(self.home))
     }
 
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {

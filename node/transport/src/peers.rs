@@ -135,6 +135,9 @@ impl PeerPort {
 
     fn queue(&self, node: NodeId) -> Arc<Inlet> {
         let mut queues = self.queues.lock();
+        if queues.get(&node).is_none_or(|inlet| inlet.has_ended()) {
+            queues.retain(|_, inlet| !inlet.has_ended());
+        }
         let queue = queues.entry(node).or_insert_with(|| {
             let (sender, batches) = mpsc::channel(BATCHES_WAITING_MAX);
             let (common, next) = (self.common.clone(), Arc::<AtomicU64>::default());

@@ -15,9 +15,6 @@ use tokio::sync::watch;
 
 use super::home_router::{Channel, HomeRouter, RelayedPipe};
 
-/// How long a relay wire waits before it tries again, if its target node is not currently a cluster
-/// member.
-const MEMBER_PAUSE: Duration = Duration::from_secs(1);
 /// Delay before reconnecting after a wire closes, because a starting node does not accept wires
 /// yet.
 const WIRE_PAUSE: Duration = Duration::from_millis(50);
@@ -36,6 +33,10 @@ impl Relays {
 
     fn wire(&self, home: NodeId) -> watch::Receiver<Option<Pipes>> {
         let mut wires = self.wires.lock();
+        let has_ended = |wire: &watch::Receiver<_>| wire.has_changed().is_err();
+        if wires.get(&home).is_none_or(has_ended) {
+            wires.retain(|_, wire| !has_ended(wire));
+        }
         let wire = wires.entry(home).or_insert_with(|| {
             let (wire, taken) = watch::channel(None);
             let router = self.router.clone();
@@ -48,7 +49,7 @@ impl Relays {
     }
 
     /// Opens a byte stream to `home` for one relayed client, waiting until a wire to its primary is
-    /// available. Returns `None` if the home moves meanwhile.
+    /// available. Returns `None` if the home moves or ends meanwhile.
     pub(super) fn open_pipe(
         &self,
         home: NodeId,
@@ -76,7 +77,8 @@ impl Relays {
     }
 }
 
-/// Keeps a relay wire open to a home's current primary, unless that is this node.
+/// Keeps a relay wire open to a home's current primary, unless that is this node. Ends if the
+/// primary is not a member, which is also the case once the home has ended.
 async fn stay_connected(router: Arc<HomeRouter>, home: NodeId, wire: watch::Sender<Option<Pipes>>) {
     loop {
         let location = router.location(home);
@@ -84,17 +86,17 @@ async fn stay_connected(router: Arc<HomeRouter>, home: NodeId, wire: watch::Send
             if router.is_here(location) {
                 return std::future::pending().await;
             }
-            let Some(session) = router.dial(location, Channel::Clients).await else {
-                return tokio::time::sleep(MEMBER_PAUSE).await;
-            };
-            let (pipes, run) = Pipes::over(session);
+            let (pipes, run) = Pipes::over(router.dial(location, Channel::Clients).await?);
             wire.send_replace(Some(pipes));
             run.await;
             wire.send_replace(None);
             tokio::time::sleep(WIRE_PAUSE).await;
+            Some(())
         };
         tokio::select! {
-            () = relaying => {}
+            relayed = relaying => if relayed.is_none() {
+                return;
+            },
             () = router.moved(home, location) => drop(wire.send_replace(None)),
         }
     }

@@ -23,36 +23,17 @@ pub struct Changes {
 /// A state change that a node may have to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A client ID was claimed. The previous owner closes its connection (reason 0x8E) and, unless
-    /// `installed` is set, keeps the session state frozen for the claimant to fetch.
+    /// A client ID was claimed. If `installed` is set, the previous owner closes its connection
+    /// (reason 0x8E).
     SessionClaimed {
         client_id: Arc<str>,
         /// The claiming node and its epoch.
         claim: Holder,
         /// The owner before this claim, if the session existed.
         previous: Option<Holder>,
-        /// Whether the claimant is already the owner, so that no hand-over is needed.
+        /// Whether the claimant is already the owner, which only a hand-over of a released version
+        /// delays.
         installed: bool,
-        /// Whether the existing session is resumed. If not, the previous owner deletes its state.
-        session_present: bool,
-    },
-    /// The node that claimed the session has become its owner. After a complete hand-over the
-    /// previous owner deletes its copy. If the previous owner was unreachable, it must send its
-    /// queued messages to the new owner later.
-    SessionInstalled {
-        client_id: Arc<str>,
-        /// The new owner.
-        owner: Holder,
-        /// The previous owner.
-        previous: Holder,
-        /// Whether `previous` handed over the full session state.
-        complete: bool,
-    },
-    /// A claim was abandoned, and the existing owner keeps the session.
-    SessionReturned {
-        client_id: Arc<str>,
-        /// The owner, which stays the same.
-        owner: Holder,
     },
     /// The session has ended. Any node that has state for it deletes that state.
     SessionEnded {

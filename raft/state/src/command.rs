@@ -43,9 +43,6 @@ pub const NUMBERED_LEVEL: u32 = 2;
 /// log entry.
 pub const JOINT_LEVEL: u32 = 3;
 
-/// The feature level at which a node can serve clients that another node relays to it.
-pub const RELAY_LEVEL: u32 = 4;
-
 /// The feature level that replicates session journals to other nodes.
 pub const HOMES_LEVEL: u32 = 5;
 

@@ -60,8 +60,8 @@ pub use retained::{MovablePayload, Payload, Retained, RetainedMessage, Stamp, St
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
 pub use routes::replace::NodeRun;
-pub use sessions::Sessions;
 pub use sessions::session::{NEVER_EXPIRES, PendingClaim, PendingWill, Session};
+pub use sessions::{DirectoryPart, Sessions};
 pub use snapshot::{
     SNAPSHOT_CHUNK_MAX, SNAPSHOT_VERSION, Snapshot, SnapshotDecoder, SnapshotError,
 };

@@ -16,8 +16,9 @@ use crate::wire::{Packet, Version};
 
 const PAYLOAD_BYTES: usize = 64;
 const SAMPLE: usize = 2_000;
+const BATCH: usize = 10_000;
 /// The number of sessions between two progress lines.
-const BATCH: usize = 50_000;
+const PROGRESS_EVERY: usize = 10 * BATCH;
 const SETTLE_LIMIT: Duration = Duration::from_secs(600);
 
 type Steps = Vec<(String, Numbers)>;
@@ -51,13 +52,23 @@ pub(super) fn run(trial: &Trial<'_>) -> anyhow::Result<Steps> {
 
 fn create(trial: &Trial<'_>, fleet: &Fleet, sessions: &[String]) -> anyhow::Result<Numbers> {
     let (servers, start) = (fleet.mqtt(), Instant::now());
-    let in_batches = |what: &str, action: &dyn Fn(&[String]) -> anyhow::Result<()>| {
+    let mut repeated = 0;
+    let mut in_batches = |what: &str, action: &dyn Fn(&[String]) -> anyhow::Result<()>| {
         let mut done = 0;
         for batch in sessions.chunks(BATCH) {
-            action(batch)?;
+            // Repeat a batch that a node has refused, as real clients would.
+            eventually(SETTLE_LIMIT, || {
+                action(batch).inspect_err(|error| {
+                    eprintln!("  repeating a batch of {what}: {error:#}");
+                    repeated += 1;
+                    std::thread::sleep(Duration::from_secs(1));
+                })
+            })?;
             done += batch.len();
-            let (seconds, memory) = (start.elapsed().as_secs(), max(&fleet.memory_per_node()?));
-            eprintln!("  {seconds} s: {done} {what}, up to {memory:.0} MB of memory per node");
+            if done % PROGRESS_EVERY == 0 {
+                let (seconds, memory) = (start.elapsed().as_secs(), max(&fleet.memory_per_node()?));
+                eprintln!("  {seconds} s: {done} {what}, up to {memory:.0} MB of memory per node");
+            }
         }
         anyhow::Ok(start.elapsed().as_secs_f64())
     };
@@ -65,7 +76,12 @@ fn create(trial: &Trial<'_>, fleet: &Fleet, sessions: &[String]) -> anyhow::Resu
     fleet.wait_for_routes(sessions.len(), SETTLE)?;
     let fill = |it: &[String]| offline::fill(&servers, trial.version, it, (1, PAYLOAD_BYTES));
     let all = in_batches("messages", &fill)?;
-    Ok(vec![("in all s", all), ("sessions s", subscribed), ("messages s", all - subscribed)])
+    Ok(vec![
+        ("in all s", all),
+        ("sessions s", subscribed),
+        ("messages s", all - subscribed),
+        ("repeated batches", repeated.into()),
+    ])
 }
 
 fn settle(trial: &Trial<'_>, fleet: &Fleet, event: Instant) -> anyhow::Result<Numbers> {

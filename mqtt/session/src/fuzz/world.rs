@@ -43,6 +43,7 @@ pub(super) const LIMITS: Limits = Limits {
     message_expiry_max_s: Some(3_600),
     will_delay_max_s: 100,
     output_bytes_max: 1_000,
+    packet_id_block: 1,
 };
 
 pub(super) struct World {

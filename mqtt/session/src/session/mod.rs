@@ -31,7 +31,7 @@ pub struct Session {
     client_id: Arc<str>,
     limits: Arc<Limits>,
     meta: SessionMeta,
-    /// Whether the session's state was exported to another node or worker, which now owns it. If
+    /// Whether the session's state was exported to another worker, which now owns it. If
     /// so, this copy accepts no messages.
     moved: bool,
     subscriptions: Subscriptions,
@@ -90,7 +90,7 @@ impl Session {
         self.connection.is_some()
     }
 
-    /// Whether the session's state was exported to another node or worker. If so, this copy should
+    /// Whether the session's state was exported to another worker. If so, this copy should
     /// be dropped.
     #[must_use]
     #[cfg(test)]

@@ -236,7 +236,7 @@ impl Session {
     /// Moves a message into the in-flight window and returns its packet ID.
     fn launch(&mut self, queued: Queued, ops: &mut Vec<JournalOp>) -> u16 {
         let seq = queued.entry.seq;
-        let packet_id = self.window.launch(queued);
+        let packet_id = self.window.launch(queued, &self.limits);
         self.log(ops, || JournalOp::InFlight { seq, packet_id });
         packet_id
     }

@@ -89,12 +89,6 @@ impl Session {
         self.next_seq = self.next_seq.max(seq);
     }
 
-    /// The sequence number that the next inbox entry will get.
-    #[must_use]
-    pub const fn next_seq(&self) -> u64 {
-        self.next_seq
-    }
-
     /// Returns the shortest journal that rebuilds this session. It replaces all earlier operations.
     #[must_use]
     pub fn snapshot(&self) -> Vec<JournalOp> {
@@ -264,7 +258,7 @@ impl Replay {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     /// Another takeover happened in the meantime, so the given epoch is stale.
-    #[error("the session was handed over with epoch {given}, but has {current} already")]
+    #[error("the session was imported with epoch {given}, but has {current} already")]
     Fenced {
         /// The epoch that the session had when its previous owner exported it.
         current: u64,
@@ -272,7 +266,7 @@ pub enum ImportError {
         given: u64,
     },
     /// The operations received from the session's previous owner are not a valid journal.
-    #[error("the session's hand-over is not a valid journal")]
+    #[error("the exported session is not a valid journal")]
     Damaged(#[from] ReplayError),
 }
 

@@ -160,7 +160,7 @@ const NODES: [(u64, u32); 3] = [(1, 1), (2, 3), (5, 2)];
 
 fn nodes_of(strategy: SharedStrategy, here: u64, from: impl Fn(u8) -> Message) -> Vec<u64> {
     let mut balancer = SharedBalancer::new(strategy, 0);
-    (0..60).map(|i| balancer.node(&NODES, here, &from(i)).unwrap().0).collect()
+    (0..60).map(|i| balancer.node(&NODES, here, &from(i)).unwrap()).collect()
 }
 
 fn count(picked: &[u64], node: u64) -> usize {
@@ -172,11 +172,9 @@ fn round_robin_across_nodes_picks_each_member_once_per_round() {
     let mut balancer = SharedBalancer::new(SharedStrategy::RoundRobin, 0);
     let round: Vec<_> =
         (0..7).map(|_| balancer.node(&NODES, 1, &message(1, QOS0)).unwrap()).collect();
-    assert_eq!(round, [(1, 0), (2, 0), (2, 1), (2, 2), (5, 0), (5, 1), (1, 0)]);
-    let places: Vec<_> = (0..3)
-        .map(|place| balancer.worker(&[(0, 1), (3, 2)], Some(place), &message(1, QOS0)))
-        .collect();
-    assert_eq!(places, [Some(0), Some(3), Some(3)]);
+    assert_eq!(round, [1, 2, 2, 2, 5, 5, 1]);
+    let workers = [(); 3].map(|()| balancer.worker(&[(0, 1), (3, 2)], &message(1, QOS0)));
+    assert_eq!(workers, [Some(0), Some(3), Some(3)]);
     assert_eq!(balancer.node(&[], 1, &message(1, QOS0)), None);
     assert_eq!(balancer.node(&[(1, 0)], 1, &message(1, QOS0)), None);
 }
@@ -210,7 +208,7 @@ fn random_and_hash_strategies_pick_nodes_in_proportion_to_their_members() {
 #[test]
 fn sticky_strategy_picks_the_same_node_while_that_node_has_group_members() {
     let mut balancer = SharedBalancer::new(SharedStrategy::Sticky, 3);
-    let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap().0;
+    let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap();
     let first = pick(&NODES);
     assert_eq!([pick(&NODES), pick(&NODES)], [first; 2]);
     let others: Vec<_> = NODES.iter().copied().filter(|(node, _)| *node != first).collect();

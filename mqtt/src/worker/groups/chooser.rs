@@ -142,7 +142,7 @@ impl Chooser {
         // All homes of this node take turns together, unless only this one has members.
         let turns = if nodes.len() > 1 { &mut self.among_homes } else { &mut self.balancers };
         let mut balancer = turns.of(filter).lock();
-        let (node, place) = balancer.node(nodes, me, message)?;
+        let node = balancer.node(nodes, me, message)?;
         if node != me {
             return Some(Chosen::Node(node));
         }
@@ -150,7 +150,7 @@ impl Chooser {
             drop(balancer);
             balancer = self.balancers.of(filter).lock();
         }
-        let chosen = balancer.worker(workers, Some(place), message)?;
+        let chosen = balancer.worker(workers, message)?;
         let chosen = balancer.nearer(chosen, u64::from(self.worker), workers, now);
         u16::try_from(chosen).ok().map(Chosen::Worker)
     }
@@ -165,7 +165,7 @@ impl Chooser {
     ) -> Option<u16> {
         view.members(filter, &mut self.workers);
         let mut balancer = self.balancers.of(filter).lock();
-        let chosen = balancer.worker(&self.workers, None, message)?;
+        let chosen = balancer.worker(&self.workers, message)?;
         u16::try_from(balancer.nearer(chosen, u64::from(self.worker), &self.workers, now)).ok()
     }
 
@@ -179,6 +179,6 @@ impl Chooser {
     ) -> Option<u16> {
         view.members(filter, &mut self.workers);
         self.workers.retain(|(worker, _)| passed >> worker & 1 == 0);
-        u16::try_from(self.balancers.of(filter).lock().worker(&self.workers, None, message)?).ok()
+        u16::try_from(self.balancers.of(filter).lock().worker(&self.workers, message)?).ok()
     }
 }

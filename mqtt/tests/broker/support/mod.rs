@@ -156,7 +156,7 @@ impl TestBroker {
         change(&mut config);
         let (outside, rules) = (Arc::new(Outside::default()), Arc::new(Rules::default()));
         let ports = Ports {
-            identity: Identity { node: 1, name: "n1".into(), incarnation: incarnation() },
+            identity: Identity { node: 1, name: "n1".into(), epoch: next_epoch() },
             propose: Arc::new(ProposeHere(node.clone())),
             routes: Arc::new(RoutesHere(node.clone())),
             peers: Arc::new(OutsidePort(outside.clone(), node.clone())),
@@ -190,7 +190,7 @@ impl Drop for TestBroker {
     }
 }
 
-fn incarnation() -> u64 {
+fn next_epoch() -> u64 {
     static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
     NEXT.fetch_add(1, std::sync::atomic::Ordering::SeqCst)
 }

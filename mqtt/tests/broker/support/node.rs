@@ -181,7 +181,9 @@ pub(super) struct ProposeHere(pub(super) Arc<OneNode>);
 
 impl Directory for ProposeHere {
     fn sessions_here(&self) -> Vec<Arc<str>> {
-        self.0.inner.lock().0.sessions().persistent_of(1)
+        let inner = self.0.inner.lock();
+        let parts = (0..).map_while(|number| inner.0.sessions().part(number));
+        parts.flat_map(|part| part.persistent_of(1)).collect()
     }
 
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {

@@ -72,6 +72,11 @@ impl Inlet {
         }
     }
 
+    /// Whether the queue's task has ended with its home.
+    pub(super) fn has_ended(&self) -> bool {
+        self.queue.is_closed()
+    }
+
     pub(super) fn is_short(&self) -> bool {
         matches!(self.state.lock().way, Way::Short(_))
     }

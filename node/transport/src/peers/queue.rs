@@ -36,6 +36,8 @@ const CHOSEN_WAITING_MAX: usize = 256;
 const TICK: Duration = Duration::from_millis(100);
 /// The same, while the queue is empty.
 const IDLE_TICK: Duration = Duration::from_secs(2);
+/// How long a queue outlives its home, for the messages that were routed before the home ended.
+const END_AFTER: Duration = Duration::from_secs(3);
 
 /// The queue towards one peer, with its wire and its spool.
 pub(super) struct PeerQueue {
@@ -58,6 +60,8 @@ pub(super) struct PeerQueue {
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
     /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
+    /// When the queue noticed that its home has ended.
+    removed_at: Option<Instant>,
 }
 
 impl PeerQueue {
@@ -93,11 +97,13 @@ impl PeerQueue {
             chosen,
             choosing,
             counted,
+            removed_at: None,
         }
     }
 
-    /// Runs the queue, starting from the content of its spool. If a previous run panicked, the
-    /// messages that were only in memory have been reported to their publishers as refused.
+    /// Runs the queue until its home has ended, starting from the content of its spool. If a previous
+    /// run panicked, the messages that were only in memory have been reported to their publishers as
+    /// refused.
     pub(super) async fn run(
         common: Arc<Common>,
         node: NodeId,
@@ -106,7 +112,7 @@ impl PeerQueue {
         files: Arc<tokio::sync::Mutex<()>>,
     ) {
         let mut batches = batches.lock().await;
-        let mut queue = Self::new(common, node, next, files).await;
+        let mut queue = Self::new(common, node, next, files.clone()).await;
         let router = queue.common.router.clone();
         let (mut registers, mut served) = (router.watch_registers(), router.watch_served());
         queue.tick().await;
@@ -124,36 +130,52 @@ impl PeerQueue {
                     inlet.open(&home.broker);
                 }
             }
-            let is_idle = is_empty && (queue.session.is_some() || queue.opening.is_some());
-            tokio::select! {
-                            // Take no batches while messages are being chosen for eviction, or new ones could
-                            // push out messages that should be kept.
-                            count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
-                                if queue.choosing.is_none() =>
-                            {
-                                if count == 0 {
-                                    return;
-                                }
-                            }
-                            written = queue.spool.done() => queue.spooled(written).await,
-                            ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
-                            session = answer_to(&mut queue.opening) => queue.opened(session).await,
-                            choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
-                            Some(sequences) = queue.chosen.1.recv() => {
-                                let commands = queue.machine.handle(Instant::now(), Event::Chosen(sequences));
-                                queue.perform(commands).await;
-                            }
-                            _ = registers.changed() => queue.tick().await,
-                            _ = served.changed(), if local.is_none() => {}
-            () = has_left(local.as_ref()) => (local, waiting) = (None, inlet.close(&mut batches, true)),
-            _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => {
-            if !inlet.is_short() && queue.choosing.is_none() {
-            waiting = inlet.close(&mut batches, false);
+            let is_removed = queue.removed_at.is_some();
+            if is_empty && queue.removed_at.is_some_and(|at| at.elapsed() >= END_AFTER) {
+                return queue.end(&files).await;
             }
-            queue.tick().await;
-                            }
-                        }
+            let is_idle =
+                is_empty && (queue.session.is_some() || queue.opening.is_some() || is_removed);
+            tokio::select! {
+                // Take no batches while messages are being chosen for eviction, or new ones could
+                // push out messages that should be kept.
+                count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
+                    if queue.choosing.is_none() =>
+                {
+                    if count == 0 {
+                        return;
+                    }
+                }
+                written = queue.spool.done() => queue.spooled(written).await,
+                ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
+                session = answer_to(&mut queue.opening) => queue.opened(session).await,
+                choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
+                Some(sequences) = queue.chosen.1.recv() => {
+                    let commands = queue.machine.handle(Instant::now(), Event::Chosen(sequences));
+                    queue.perform(commands).await;
+                }
+                _ = registers.changed() => queue.tick().await,
+                _ = served.changed(), if local.is_none() => {}
+                () = has_left(local.as_ref()) => {
+                    (local, waiting) = (None, inlet.close(&mut batches, true));
+                }
+                _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => {
+                    if !inlet.is_short() && queue.choosing.is_none() {
+                        waiting = inlet.close(&mut batches, false);
+                    }
+                    queue.tick().await;
+                }
+            }
         }
+    }
+
+    /// Deletes the spool of a home that has ended.
+    async fn end(self, files: &tokio::sync::Mutex<()>) {
+        let dir = spool_dir(&self.common.spools, self.node);
+        drop(self);
+        let _closed = files.lock().await;
+        // Ignore an error: most queues have no folder, and a later run tries again.
+        let _ = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(dir)).await;
     }
 
     async fn take(&mut self, batches: &mut Vec<Batch>) {
@@ -299,7 +321,9 @@ impl PeerQueue {
         let commands = self.machine.handle(Instant::now(), Event::Tick);
         self.perform(commands).await;
         self.count_losses();
-        if self.session.is_none() && self.machine.stats().waiting > 0 && self.is_removed() {
+        let is_removed = self.session.is_none() && self.is_removed();
+        self.removed_at = is_removed.then(|| self.removed_at.unwrap_or_else(Instant::now));
+        if is_removed && self.machine.stats().waiting > 0 {
             let commands = self.machine.abandon();
             self.perform(commands).await;
         }
@@ -313,13 +337,14 @@ impl PeerQueue {
             && state.sessions().persistent_in(self.node) > 0
     }
 
-    /// Whether the peer and its home have been permanently removed from the cluster.
+    /// Whether the home has ended for good. Only a node with a lease can tell, because a lagging
+    /// state may not know the home yet.
     fn is_removed(&self) -> bool {
-        let state = self.common.raft.state();
-        let cluster = state.cluster();
-        cluster.members().len() > 0
-            && cluster.member(self.node).is_none()
-            && cluster.home(self.node).is_none()
+        let raft = &self.common.raft;
+        raft.lease_held() && {
+            let state = raft.state();
+            state.cluster().member(self.node).is_none() && state.cluster().home(self.node).is_none()
+        }
     }
 }
 

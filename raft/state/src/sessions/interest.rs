@@ -1,5 +1,5 @@
-//! Per-node queries of the session directory: a node's connections, and the routes that its
-//! sessions need while the node is down.
+//! Queries of the session directory by home: its sessions, its connections, and the routes that its
+//! sessions need while it has no primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,40 +9,54 @@ use spanmq_topic::{Subscription, TopicFilter};
 use crate::routes::command::RouteChange;
 use crate::sessions::Sessions;
 use crate::sessions::session::Session;
+use crate::sessions::shard::SessionShard;
 use crate::types::{Epoch, NodeId};
 
-impl Sessions {
-    /// The client IDs of a home's persistent sessions. Scans only the shards that contain any.
+/// A 64th of the directory. Scan the parts one by one, each under its own lock: a lock for the whole
+/// scan would stall `apply`, and a clone would make `apply` copy every shard.
+#[derive(Clone, Copy)]
+pub struct DirectoryPart<'a>(pub(super) &'a SessionShard);
+
+impl DirectoryPart<'_> {
+    /// The client IDs of a home's persistent sessions.
     #[must_use]
-    pub fn persistent_of(&self, home: NodeId) -> Vec<Arc<str>> {
-        let shards = self.shards.iter().filter(|shard| shard.persistent.contains_key(&home));
-        let sessions = shards.flat_map(|shard| &shard.sessions);
-        let here = sessions.filter(|(_, session)| session.persistent && session.owner.node == home);
+    pub fn persistent_of(self, home: NodeId) -> Vec<Arc<str>> {
+        if !self.0.persistent.contains_key(&home) {
+            return Vec::new();
+        }
+        let here = self.0.sessions.iter().filter(|(_, it)| it.persistent && it.owner.node == home);
         here.map(|(client_id, _)| client_id.clone()).collect()
     }
 
-    /// The connected sessions of `node` without a pending takeover, as (client ID, epoch, session
-    /// expiry). Scans the whole directory.
+    /// The connected sessions of a home without a pending takeover, as (client ID, epoch, session
+    /// expiry).
     #[must_use]
-    pub fn attached_to(&self, node: NodeId) -> Vec<(Arc<str>, Epoch, u32)> {
-        let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
-        let attached = sessions.filter(|(_, session)| {
-            let is_open = session.detached_at_ms.is_none() && session.claim.is_none();
-            session.owner.node == node && is_open
+    pub fn attached_to(self, home: NodeId) -> Vec<(Arc<str>, Epoch, u32)> {
+        let attached = self.0.sessions.iter().filter(|(_, it)| {
+            it.owner.node == home && it.detached_at_ms.is_none() && it.claim.is_none()
         });
-        let row = |(client_id, session): (&Arc<str>, &Session)| {
-            (client_id.clone(), session.owner.epoch, session.expiry_s)
-        };
-        attached.map(row).collect()
+        attached.map(|(id, it)| (id.clone(), it.owner.epoch, it.expiry_s)).collect()
+    }
+}
+
+impl Sessions {
+    /// The part of the directory with this number, or `None` after the last one.
+    #[must_use]
+    pub fn part(&self, number: usize) -> Option<DirectoryPart<'_>> {
+        self.shards.iter().nth(number).map(DirectoryPart)
+    }
+
+    /// The sessions of a home, in no particular order. Scans the whole directory.
+    pub fn of_home(&self, home: NodeId) -> impl Iterator<Item = (&Arc<str>, &Session)> {
+        let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
+        sessions.filter(move |(_, session)| session.owner.node == home)
     }
 
     /// The sessions of `home` for which `node` still has to deliver an old queue, each with the
     /// epoch to put into `OrphanDrained`. A session is listed once for each such queue.
     #[must_use]
     pub fn owed_by(&self, node: NodeId, home: NodeId) -> Vec<(Arc<str>, Epoch)> {
-        let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
-        let sessions = sessions.filter(|(_, session)| session.owner.node == home);
-        let owed = sessions.flat_map(|(client_id, session)| {
+        let owed = self.of_home(home).flat_map(|(client_id, session)| {
             let orphans = session.orphans.iter().filter(move |orphan| orphan.node == node);
             orphans.map(|orphan| (client_id.clone(), orphan.epoch))
         });
@@ -66,9 +80,8 @@ impl Sessions {
     pub fn routes_of(&self, node: NodeId) -> Vec<RouteChange> {
         let mut plain: BTreeSet<TopicFilter> = BTreeSet::new();
         let mut groups: BTreeMap<(Arc<str>, Arc<str>), u32> = BTreeMap::new();
-        let sessions = self.shards.iter().flat_map(|shard| shard.sessions.values());
-        let mine = sessions.filter(|session| session.owner.node == node && session.persistent);
-        for subscription in mine.flat_map(|session| &session.subscriptions) {
+        let persistent = self.of_home(node).filter(|(_, session)| session.persistent);
+        for subscription in persistent.flat_map(|(_, session)| &session.subscriptions) {
             match Subscription::parse(&subscription.filter) {
                 Ok(Subscription::Plain(filter)) => _ = plain.insert(filter),
                 Ok(Subscription::Shared(shared)) => {

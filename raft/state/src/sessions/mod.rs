@@ -21,6 +21,7 @@ use crate::digest::EntryHash;
 use crate::shards::{Shards, page};
 use crate::types::{Epoch, Holder, Millis, NodeId};
 use command::{DEFERRED_WILL_S, SessionCommand, SessionReply, SubscriptionChange, WillAction};
+pub use interest::DirectoryPart;
 use session::{PendingWill, Session};
 use shard::SessionShard;
 
@@ -55,27 +56,6 @@ impl Sessions {
     #[must_use]
     pub fn page(&self, after: Option<&str>, limit: usize) -> Vec<(&Arc<str>, &Session)> {
         page(&self.shards, |shard| shard.sessions.iter(), after, limit)
-    }
-
-    /// Up to `limit` sessions owned by `node`, starting after `after`. The leader uses this when a
-    /// node has died. Scans the directory until it has found enough.
-    #[must_use]
-    pub fn of_node(
-        &self,
-        node: NodeId,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Vec<(&Arc<str>, &Session)> {
-        let mut found = Vec::new();
-        let mut after = after;
-        while found.len() < limit {
-            let part = self.page(after, 4096);
-            let Some((last, _)) = part.last() else { break };
-            after = Some(last);
-            found.extend(part.into_iter().filter(|(_, s)| s.owner.node == node));
-        }
-        found.truncate(limit);
-        found
     }
 
     /// Up to `limit` expired sessions, each with the epoch to put into [`SessionCommand::Expire`].
@@ -121,11 +101,9 @@ impl Sessions {
         match command {
             SessionCommand::Claim { .. } => self.claim(command, changes),
             SessionCommand::Installed { client_id, epoch, handover } => {
-                self.installed(client_id, *epoch, *handover, changes)
+                self.installed(client_id, *epoch, *handover)
             }
-            SessionCommand::Abandon { client_id, epoch } => {
-                self.abandon(client_id, *epoch, changes)
-            }
+            SessionCommand::Abandon { client_id, epoch } => self.abandon(client_id, *epoch),
             SessionCommand::Subscriptions { client_id, epoch, changes: subscriptions } => {
                 self.subscriptions(client_id, *epoch, subscriptions, changes)
             }
@@ -229,7 +207,8 @@ impl Sessions {
     /// Records for each persistent session of `home` that `node` may still have a queue for it.
     pub(crate) fn leave_queues(&mut self, home: NodeId, node: NodeId) {
         // Sort the sessions, because every member must give them the same epochs.
-        let mut sessions = self.persistent_of(home);
+        let persistent = self.of_home(home).filter(|(_, session)| session.persistent);
+        let mut sessions = Vec::from_iter(persistent.map(|(client_id, _)| client_id.clone()));
         sessions.sort_unstable();
         for client_id in sessions {
             let shard = self.shards.of_mut(&client_id);

@@ -66,7 +66,6 @@ impl Sessions {
             claim: holder,
             previous,
             installed,
-            session_present,
         });
         SessionReply::Claimed { epoch, previous, session_present, installed, subscriptions }
     }
@@ -77,7 +76,6 @@ impl Sessions {
         client_id: &Arc<str>,
         epoch: Epoch,
         handover: Handover,
-        changes: &mut Changes,
     ) -> SessionReply {
         let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
         let previous = session.owner;
@@ -92,31 +90,17 @@ impl Sessions {
         if handover == Handover::WithoutOwner {
             self.shards.of_mut(client_id).update(client_id, |session| session.add_orphan(previous));
         }
-        let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
-        changes.events.push(Event::SessionInstalled {
-            client_id: client_id.clone(),
-            owner: session.owner,
-            previous,
-            complete: handover == Handover::Complete,
-        });
         SessionReply::Done
     }
 
-    /// Cancels a pending claim. The owner unfreezes the session when it sees the `SessionReturned`
-    /// event.
-    pub(super) fn abandon(
-        &mut self,
-        client_id: &Arc<str>,
-        epoch: Epoch,
-        changes: &mut Changes,
-    ) -> SessionReply {
+    /// Cancels a pending claim.
+    pub(super) fn abandon(&mut self, client_id: &Arc<str>, epoch: Epoch) -> SessionReply {
         let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
-        let (owner, current) = (session.owner, session.newest_epoch());
+        let current = session.newest_epoch();
         if session.claim.is_none() || current != epoch {
             return SessionReply::Stale { current };
         }
         self.shards.of_mut(client_id).update(client_id, |session| session.claim = None);
-        changes.events.push(Event::SessionReturned { client_id: client_id.clone(), owner });
         SessionReply::Done
     }
 

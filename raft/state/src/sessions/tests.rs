@@ -342,7 +342,7 @@ fn disconnect_with_expiry_0_ends_the_session_unless_a_takeover_is_pending() {
 }
 
 #[test]
-fn paged_listing_returns_all_sessions_of_a_node() {
+fn scans_find_all_sessions_of_a_home() {
     let mut rig = Rig::default();
     for n in 0..500u64 {
         rig.apply(&SessionCommand::Claim {
@@ -356,9 +356,10 @@ fn paged_listing_returns_all_sessions_of_a_node() {
             at_ms: 0,
         });
     }
-    let found = rig.sessions.of_node(1, None, 200);
-    let last = found.last().unwrap().0.clone();
-    assert_eq!(found.len() + rig.sessions.of_node(1, Some(&last), 200).len(), 250);
+    let parts = || (0..).map_while(|number| rig.sessions.part(number));
+    assert_eq!(rig.sessions.of_home(1).count(), 250);
+    assert_eq!(parts().flat_map(|part| part.persistent_of(1)).count(), 250);
+    assert_eq!(parts().flat_map(|part| part.attached_to(1)).count(), 250);
 }
 
 #[test]

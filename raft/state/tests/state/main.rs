@@ -6,4 +6,3 @@ mod common;
 mod golden;
 mod homes;
 mod replicas;
-mod takeover;

@@ -39,7 +39,9 @@ struct Sessions {
 impl Sessions {
     fn of_node(state: &State, node: NodeId) -> Self {
         let mut sessions = Self::default();
-        for (client_id, session) in state.sessions().of_node(node, None, usize::MAX) {
+        let mut all = Vec::from_iter(state.sessions().of_home(node));
+        all.sort_unstable_by_key(|(client_id, _)| *client_id);
+        for (client_id, session) in all {
             let number = sessions.name(client_id.clone());
             for subscription in session.subscriptions() {
                 // Skip shared subscriptions, because each queued message lists its target groups.
