@@ -19,6 +19,7 @@ mod changes;
 mod cluster;
 mod codec;
 pub mod command;
+mod cow_map;
 mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

@@ -2,8 +2,6 @@
 //! write to a shared shard copies only that shard. Deep-cloning a large state under its lock would
 //! stall `apply`.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::Arc;
 
 use crate::digest::EntryHash;
@@ -80,16 +78,10 @@ where
     found
 }
 
-/// The entries of a map sorted by key, for results that must not depend on the hash map's iteration
-/// order.
-pub(crate) fn sorted<K: Ord + Hash + Eq, V>(map: &HashMap<K, V>) -> Vec<(&K, &V)> {
-    let mut all: Vec<_> = map.iter().collect();
-    all.sort_unstable_by(|a, b| a.0.cmp(b.0));
-    all
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
 
     #[derive(Debug, Clone, Default, PartialEq)]

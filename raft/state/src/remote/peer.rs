@@ -5,14 +5,15 @@
 //! *stale* slot, so marking its old routes takes constant time. A sweep then removes the stale slot
 //! from all routes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
 use crate::remote::ids::Ids;
-use crate::shards::{SHARDS, Shards, shard_of, sorted};
+use crate::shards::{SHARDS, Shards, shard_of};
 use crate::slots::{SlotSet, lowest_free};
 use crate::types::{Incarnation, Millis};
 
@@ -33,7 +34,7 @@ pub struct Actor {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RemoteShard {
-    pub(crate) filters: HashMap<Arc<str>, Ids>,
+    pub(crate) filters: CowMap<Ids>,
     digest: u64,
 }
 
@@ -117,7 +118,7 @@ impl RemoteCluster {
         for number in first..SHARDS {
             let Some(shard) = self.shards.at(number) else { break };
             let bound = after.filter(|_| number == first);
-            for (filter, ids) in sorted(&shard.filters) {
+            for (filter, ids) in shard.filters.sorted() {
                 if bound.is_some_and(|(b, _)| **filter < *b) {
                     continue;
                 }
@@ -138,7 +139,7 @@ impl RemoteCluster {
 
     /// Filters with at least one route, in no order.
     pub fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.shards.iter().flat_map(|shard| shard.filters.keys())
+        self.shards.iter().flat_map(|shard| shard.filters.iter().map(|(filter, _)| filter))
     }
 
     fn learnt(&self, filter: &Arc<str>, id: &Arc<str>, slots: &SlotSet) -> LearntRoute {
@@ -222,7 +223,7 @@ impl RemoteCluster {
         adds: impl Iterator<Item = (&'a Arc<str>, &'a Arc<str>)>,
     ) -> u64 {
         let unknown = |(filter, id): &(&Arc<str>, &Arc<str>)| {
-            let ids = self.shards.of(filter).filters.get(*filter);
+            let ids = self.shards.of(filter).filters.get(filter);
             !ids.is_some_and(|ids| ids.contains(filter, id))
         };
         adds.filter(unknown).collect::<std::collections::HashSet<_>>().len() as u64
@@ -241,7 +242,7 @@ impl RemoteCluster {
             let Some(shard) = self.shards.at(number) else { break };
             let holds = |set: &SlotSet| slots.iter().any(|slot| set.contains(*slot));
             let mut keys = Vec::new();
-            for (filter, ids) in &shard.filters {
+            for (filter, ids) in shard.filters.iter() {
                 let held = ids.iter(filter).filter(|(_, set)| holds(set));
                 keys.extend(held.map(|(id, _)| (filter.clone(), id.clone())));
             }
@@ -259,7 +260,7 @@ impl RemoteCluster {
 
     /// Every route with the numbers of the remote actors that announced it, in no particular order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SlotSet)> {
-        let filters = self.shards.iter().flat_map(|shard| &shard.filters);
+        let filters = self.shards.iter().flat_map(|shard| shard.filters.iter());
         filters
             .flat_map(|(filter, ids)| ids.iter(filter).map(move |(id, slots)| (filter, id, slots)))
     }

@@ -12,9 +12,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use spanmq_topic::SteadyMap;
-
 use crate::changes::{Changes, ViewOp};
+use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
 use crate::route_entry::{EntryPool, RouteEntry};
 use crate::shards::{SHARDS, Shards, page, shard_of};
@@ -24,7 +23,7 @@ use replace::{NodeRun, RouteKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RouteShard {
-    pub(crate) entries: SteadyMap<Arc<str>, Arc<RouteEntry>>,
+    pub(crate) entries: CowMap<Arc<RouteEntry>>,
     digest: u64,
 }
 
@@ -196,7 +195,7 @@ impl Routes {
         let shard = self.shards.at_mut(number)?;
         shard.digest = shard.digest.wrapping_add(hash);
         match &entry {
-            Some(entry) => drop(shard.entries.insert(filter.clone(), entry.clone())),
+            Some(entry) => shard.entries.insert(filter.clone(), entry.clone()),
             None => drop(shard.entries.remove(&filter)),
         }
         self.filters = self.filters + u64::from(is_new) - u64::from(entry.is_none());
@@ -277,7 +276,8 @@ impl Routes {
         }
         let mut removed = 0;
         for number in 0..SHARDS {
-            let holds = |shard: &RouteShard| shard.entries.values().any(|e| e.count_of(node) > 0);
+            let holds =
+                |shard: &RouteShard| shard.entries.iter().any(|(_, e)| e.count_of(node) > 0);
             if !self.shards.at(number).is_some_and(holds) {
                 continue;
             }

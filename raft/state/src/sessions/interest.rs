@@ -12,8 +12,8 @@ use crate::sessions::session::Session;
 use crate::sessions::shard::SessionShard;
 use crate::types::{Epoch, NodeId};
 
-/// A 64th of the directory. Scan the parts one by one, each under its own lock: a lock for the whole
-/// scan would stall `apply`, and a clone would make `apply` copy every shard.
+/// A 64th of the directory. Scan the parts one by one, each under its own lock, because a lock for the
+/// whole scan would stall `apply`.
 #[derive(Clone, Copy)]
 pub struct DirectoryPart<'a>(pub(super) &'a SessionShard);
 
@@ -48,7 +48,7 @@ impl Sessions {
 
     /// The sessions of a home, in no particular order. Scans the whole directory.
     pub fn of_home(&self, home: NodeId) -> impl Iterator<Item = (&Arc<str>, &Session)> {
-        let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
+        let sessions = self.shards.iter().flat_map(|shard| shard.sessions.iter());
         sessions.filter(move |(_, session)| session.owner.node == home)
     }
 

@@ -1,8 +1,10 @@
 //! One shard of the session directory: its sessions, pending wills and derived indexes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
 use crate::sessions::command::{Subscription, SubscriptionChange};
 use crate::sessions::session::{PendingWill, Session, subscription_hash, will_hash};
@@ -13,18 +15,41 @@ use crate::types::{Epoch, Millis};
 /// indexes consistent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SessionShard {
-    pub(crate) sessions: HashMap<Arc<str>, Session>,
+    pub(crate) sessions: CowMap<Session>,
     pub(crate) wills: BTreeMap<(Arc<str>, Epoch), PendingWill>,
     /// The last epoch issued to any client ID in this shard. The counter is per shard, so a client
     /// ID never gets the same epoch twice, even after its session has ended.
     pub(crate) last_epoch: Epoch,
-    /// An index of disconnected sessions, ordered by expiry time.
-    deadlines: BTreeSet<(Millis, Arc<str>)>,
+    deadlines: Deadlines,
     /// An index of pending wills, ordered by due time.
     due_wills: BTreeSet<(Millis, Arc<str>, Epoch)>,
     /// The number of persistent sessions per home, derived from `sessions`.
     pub(crate) persistent: BTreeMap<NodeId, u64>,
     digest: u64,
+}
+
+/// An index of disconnected sessions by expiry time. It has several shared parts for the same reason
+/// as a [`CowMap`].
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Deadlines(BTreeMap<Millis, Arc<Expiring>>);
+
+type Expiring = BTreeSet<(Millis, Arc<str>)>;
+
+impl Deadlines {
+    const PARTS: Millis = 61;
+
+    fn insert(&mut self, at: Millis, client_id: &Arc<str>) {
+        Arc::make_mut(self.0.entry(at % Self::PARTS).or_default()).insert((at, client_id.clone()));
+    }
+
+    fn remove(&mut self, at: Millis, client_id: &Arc<str>) {
+        if let Entry::Occupied(mut part) = self.0.entry(at % Self::PARTS) {
+            Arc::make_mut(part.get_mut()).remove(&(at, client_id.clone()));
+            if part.get().is_empty() {
+                part.remove();
+            }
+        }
+    }
 }
 
 fn home_of(session: &Session) -> Option<NodeId> {
@@ -45,7 +70,7 @@ impl SessionShard {
         self.remove(client_id);
         self.digest = self.digest.wrapping_add(session.whole_hash(client_id));
         if let Some(at) = session.deadline_ms() {
-            self.deadlines.insert((at, client_id.clone()));
+            self.deadlines.insert(at, client_id);
         }
         self.recount(None, home_of(&session));
         self.sessions.insert(client_id.clone(), session);
@@ -56,7 +81,7 @@ impl SessionShard {
         self.recount(home_of(&session), None);
         self.digest = self.digest.wrapping_sub(session.whole_hash(client_id));
         if let Some(at) = session.deadline_ms() {
-            self.deadlines.remove(&(at, client_id.clone()));
+            self.deadlines.remove(at, client_id);
         }
         Some(session)
     }
@@ -74,10 +99,10 @@ impl SessionShard {
         self.recount(before, after);
         if deadline != new_deadline {
             if let Some(at) = deadline {
-                self.deadlines.remove(&(at, client_id.clone()));
+                self.deadlines.remove(at, client_id);
             }
             if let Some(at) = new_deadline {
-                self.deadlines.insert((at, client_id.clone()));
+                self.deadlines.insert(at, client_id);
             }
         }
     }
@@ -150,7 +175,10 @@ impl SessionShard {
     }
 
     pub(crate) fn ended_by(&self, now_ms: Millis) -> impl Iterator<Item = &Arc<str>> {
-        self.deadlines.iter().take_while(move |(at, _)| *at <= now_ms).map(|(_, id)| id)
+        let parts = self.deadlines.0.values();
+        parts
+            .flat_map(move |it| it.iter().take_while(move |(at, _)| *at <= now_ms))
+            .map(|(_, id)| id)
     }
 
     pub(crate) fn wills_due_by(&self, now_ms: Millis) -> impl Iterator<Item = (&Arc<str>, Epoch)> {
