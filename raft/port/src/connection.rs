@@ -267,7 +267,7 @@ struct Writer<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
-    /// Writes queued frames in batches, and a ping at every interval. Returns when all senders are
+    /// Writes queued frames in batches, and a ping at every interval unless the peer pings. Returns when all senders are
     /// dropped.
     async fn run(
         &mut self,
@@ -288,6 +288,9 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
                 }
                 Some(stamp) = pongs.recv() => {
                     self.push(&OutFrame::new(FrameKind::Pong, |head| head.put_u64(stamp), Bytes::new()));
+                    // A ping and its pong show both sides that the other is alive, so leave the next
+                    // ping to the peer. That halves the packets of an idle cluster.
+                    ping.reset_after(tuning.ping_every * 3 / 2);
                 }
                 n = first.recv_many(&mut batch, BATCH_FRAMES_MAX) => {
                     if n == 0 {

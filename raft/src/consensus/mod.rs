@@ -129,6 +129,10 @@ impl Consensus {
             && metrics.membership_config.membership().nodes().count() == 1
     }
 
+    pub(crate) fn member_count(&self) -> usize {
+        self.metrics.borrow().membership_config.membership().nodes().count()
+    }
+
     /// The effective Raft membership, including uncommitted changes.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
         let metrics = self.metrics.borrow();

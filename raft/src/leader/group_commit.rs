@@ -3,11 +3,11 @@
 //! openraft syncs the log once per entry and does nothing else meanwhile, so separate entries for
 //! the batches of three members would wait for three syncs. Each entry, however small, also costs
 //! every member a sync and a dozen thread switches, so a second entry starts only if the first is
-//! slow.
+//! slow. For the same reason, a large cluster spaces its entries during a connection storm.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use spanmq_state::{Applied, Batch};
+use spanmq_state::{Applied, Batch, Command, command::SessionCommand};
 use tokio::{task::JoinSet, time::Instant};
 
 use super::Leadership;
@@ -17,6 +17,12 @@ use crate::{codec, options::BatchLimits};
 
 /// Maximum number of entries in flight: while the followers store one, the leader syncs the next.
 const IN_FLIGHT_MAX: usize = 2;
+/// How long each connect in an entry delays the next entry. Above 2,000 connects a second, the
+/// entries therefore grow until the delay reaches its limit.
+const STORM_PAUSE_PER_CONNECT: Duration = Duration::from_micros(500);
+/// The limit of that delay, for each member beyond the third, and in all.
+const STORM_PAUSE_PER_MEMBER: Duration = Duration::from_millis(3);
+const STORM_PAUSE_MAX: Duration = Duration::from_millis(30);
 
 /// One log entry, with the command count and the reply channel of each batch in it.
 struct CommitGroup {
@@ -31,19 +37,20 @@ impl Leadership {
         // Callers whose batches were already dequeued see their reply channel close.
         let mut incoming = self.write_queue.receiver.lock().await;
         let (mut queue, mut in_flight) = (VecDeque::new(), JoinSet::new());
-        let mut started = Instant::now();
+        let (mut started, mut spacing) = (Instant::now(), Duration::ZERO);
         loop {
             while let Ok(batch) = incoming.try_recv() {
                 queue.push_back(batch);
             }
-            let due = pause(in_flight.len(), &self.options.batch).map(|pause| started + pause);
+            let due =
+                pause(in_flight.len(), &self.options.batch).map(|it| started + it.max(spacing));
             let now = Instant::now();
             if due.is_some_and(|due| due <= now)
                 && let Some(CommitGroup { batch, waiting }) = next(&mut queue, &self.options.batch)
             {
                 #[cfg(feature = "testing")]
                 fail::fail_point!("raft::entries");
-                started = now;
+                (started, spacing) = (now, storm_pause(&batch, self.consensus.member_count()));
                 if let Ok(written) = self.consensus.raft().client_write_ff(batch).await {
                     // Time out, because openraft never reports the result of an entry that is
                     // replaced by a new leader's snapshot. The callers have given up by then.
@@ -76,6 +83,15 @@ fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
         1..IN_FLIGHT_MAX => Some(limits.gather),
         _ => None,
     }
+}
+
+/// Minimum delay after submitting `entry`. The leader's cost per entry grows with the number of
+/// members. Only connects count, because they come from independent clients: a delay does not lower
+/// their rate, as it would that of a publisher who waits for acknowledgements.
+fn storm_pause(entry: &Batch, members: usize) -> Duration {
+    let limit = STORM_PAUSE_MAX.min(STORM_PAUSE_PER_MEMBER * members.saturating_sub(3) as u32);
+    let is_connect = |it: &&Command| matches!(it, Command::Session(SessionCommand::Claim { .. }));
+    limit.min(STORM_PAUSE_PER_CONNECT * entry.commands.iter().filter(is_connect).count() as u32)
 }
 
 /// Builds the next log entry from the oldest queued batch and as many following batches as can be
@@ -169,6 +185,27 @@ mod tests {
         let limits = BatchLimits::default();
         let pauses = [0, 1, IN_FLIGHT_MAX].map(|in_flight| pause(in_flight, &limits));
         assert_eq!(pauses, [Some(Duration::ZERO), Some(limits.gather), None]);
+    }
+
+    #[test]
+    fn only_many_connects_in_a_large_cluster_delay_the_next_entry_noticeably() {
+        let connect = Command::Session(SessionCommand::Claim {
+            client_id: "c".into(),
+            node: 1,
+            clean_start: true,
+            principal: "p".into(),
+            expiry_s: 0,
+            persistent: false,
+            will: None,
+            at_ms: 0,
+        });
+        let pause = |connects, members| {
+            storm_pause(&Batch::new(vec![connect.clone(); connects]), members).as_micros()
+        };
+        assert_eq!([3, 6, 12, 64].map(|members| pause(1_000, members)), [0, 9_000, 27_000, 30_000]);
+        assert_eq!(pause(1, 12), 500);
+        let (others, _replies) = queue(&[("a", 1_000, true)]);
+        assert_eq!(storm_pause(&others[0].batch, 12), Duration::ZERO);
     }
 
     #[test]
