@@ -301,7 +301,8 @@ fn home_ends_with_its_last_client_and_leaves_no_spool_behind() -> anyhow::Result
         eventually(WAIT_TIMEOUT, || Client::connect(cluster.nodes[1].mqtt_port(), &ending))?;
     ensure!(is_present);
     (0..4).try_for_each(|_| last.payload().map(drop))?;
-    assert_eq!(last.receive(Duration::from_secs(8))?, None, "an empty home ends after 5 s");
+    // Outlast the 5 s after which an empty home ends.
+    std::thread::sleep(Duration::from_secs(7));
     last.expect_idle()?;
     last.disconnect()?;
     eventually(WAIT_TIMEOUT, || {

@@ -1,5 +1,6 @@
 //! Registers live connections again after the session directory has marked them as ended.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,13 +25,19 @@ pub(crate) struct Presence {
 const STORE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 impl Worker {
+    /// Makes the directory list exactly the subscriptions of a persistent session.
     fn store_all_subscriptions(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) else {
             return;
         };
-        let wants =
-            slot.session.subscriptions().map(|(filter, options)| stored_form(filter, *options));
-        self.store_subscriptions(key, wants.map(SubscriptionChange::Put).collect());
+        let wanted = slot.session.subscriptions().map(|(filter, it)| stored_form(filter, *it));
+        let wanted = Vec::from_iter(wanted);
+        let filters: HashSet<_> = wanted.iter().map(|it| it.filter.clone()).collect();
+        let known = self.shared.ports.propose.session_here(&slot.client.client_id);
+        let stored = known.into_iter().flat_map(|it| it.subscriptions).map(|it| it.filter);
+        let removed = stored.filter(|it| !filters.contains(it)).map(SubscriptionChange::Remove);
+        let changes = removed.chain(wanted.into_iter().map(SubscriptionChange::Put));
+        self.store_subscriptions(key, changes.collect());
     }
 
     /// Proposes a session's subscriptions again after a pause. Links announce only those that are in

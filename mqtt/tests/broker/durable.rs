@@ -284,7 +284,7 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
 }
 
 #[test]
-fn subscription_reaches_the_directory_although_its_first_proposal_fails() {
+fn subscription_changes_reach_the_directory_although_their_first_proposal_fails() {
     let (node, dir) = (OneNode::new(), tempfile::tempdir().unwrap());
     let broker = start(&node, dir.path(), Durability::Local);
     // With an existing route, the subscription is the only thing to propose.
@@ -296,4 +296,6 @@ fn subscription_reaches_the_directory_although_its_first_proposal_fails() {
         second.try_subscribe("t", 1).unwrap();
     }));
     eventually("the second subscription is stored", || node.subscriptions_of("second") == 1);
+    drop(node.stall(Step::Propose, || second.unsubscribe("t").unwrap()));
+    eventually("the second subscription is removed", || node.subscriptions_of("second") == 0);
 }
