@@ -5,12 +5,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use nix::sys::signal::Signal;
 
 use crate::{
-    collect, destroy, fail_point, is_elsewhere, offline_session, publish, under_load, wait_for_home,
+    PUBREC, collect, destroy, fail_point, is_elsewhere, offline_session, publish, under_load,
+    wait_for_home,
 };
 
 #[test]
@@ -95,6 +96,27 @@ fn full_disk_on_a_mirror_or_primary_loses_no_message() -> anyhow::Result<()> {
     fail_point(&cluster.nodes[2], "disk::write", "off")?;
     wait_for_home(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
     ["copied", "served"].iter().try_for_each(|name| collect(&cluster.nodes[2], name, 0..10))
+}
+
+// P2: the mirror knows only what the primary has written.
+#[test]
+fn primary_with_a_full_disk_releases_no_qos_2_message_that_a_mirror_would_repeat()
+-> anyhow::Result<()> {
+    let cluster = Cluster::start("repeats", 3)?;
+    let connect = Connect::new("s").persistent();
+    let (mut client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?;
+    client.subscribe("s", 2)?;
+    publish(&cluster.nodes[0], "s", 0..1)?;
+    let id = client.read_publish()?.id;
+    fail_point(&cluster.nodes[2], "disk::write", "return(full)")?;
+    client.ack(PUBREC, id)?;
+    let last = client.expect_close(WAIT_TIMEOUT)?;
+    ensure!(last.iter().all(|it| !matches!(it, Packet::Ack { .. })), "released: {last:?}");
+    let port = cluster.nodes[0].mqtt_port();
+    let (mut client, _) = eventually(WAIT_TIMEOUT, || Client::connect(port, &connect))?;
+    let again = client.read_publish()?;
+    assert_eq!((again.id, again.dup), (id, true));
+    Ok(())
 }
 
 #[test]

@@ -18,6 +18,10 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventuall
 use cluster_tests::streams::{self, Load};
 use serde_json::{Value, json};
 
+const PUBREC: u8 = 5;
+const PUBREL: u8 = 6;
+const PUBCOMP: u8 = 7;
+
 fn with(config: &str) -> NodeOptions {
     NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
 }

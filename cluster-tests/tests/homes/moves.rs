@@ -7,11 +7,11 @@ use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use serde_json::{Value, json};
 
-use crate::{collect, fail_point, is_elsewhere, offline_session, publish, wait_for_home, with};
+use crate::{
+    PUBCOMP, PUBREC, PUBREL, collect, fail_point, is_elsewhere, offline_session, publish,
+    wait_for_home, with,
+};
 
-const PUBREC: u8 = 5;
-const PUBREL: u8 = 6;
-const PUBCOMP: u8 = 7;
 const MESSAGE_EXPIRY: u8 = 0x02;
 const WILL_DELAY: u8 = 0x18;
 const RETAINED_IF_NEW: u8 = 0x10;

@@ -8,11 +8,10 @@ use cluster_tests::harness::{
     Cluster, Fault, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node,
 };
 
-use crate::{collect, destroy, is_elsewhere, offline_session, publish, wait_for_home, with};
-
-const PUBREC: u8 = 5;
-const PUBREL: u8 = 6;
-const PUBCOMP: u8 = 7;
+use crate::{
+    PUBCOMP, PUBREC, PUBREL, collect, destroy, is_elsewhere, offline_session, publish,
+    wait_for_home, with,
+};
 
 fn resume(port: u16, name: &str) -> anyhow::Result<Client> {
     let connect = Connect::new(name).persistent();

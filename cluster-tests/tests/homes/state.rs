@@ -7,12 +7,12 @@ use anyhow::{Context, ensure};
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 
-use crate::{collect, destroy, is_elsewhere, offline_session, publish, wait_for_home};
+use crate::{
+    PUBCOMP, PUBREC, PUBREL, collect, destroy, is_elsewhere, offline_session, publish,
+    wait_for_home,
+};
 
 const PUBACK: u8 = 4;
-const PUBREC: u8 = 5;
-const PUBREL: u8 = 6;
-const PUBCOMP: u8 = 7;
 const MESSAGE_EXPIRY: u8 = 0x02;
 const SUBSCRIPTION_ID: u8 = 0x0b;
 const SESSION_EXPIRY: u8 = 0x11;

@@ -93,6 +93,12 @@ impl Primary {
         self.mirrors.get(&node).map(|mirror| mirror.acked)
     }
 
+    /// Whether the register lists a mirror as in sync, connected or not.
+    #[must_use]
+    pub fn has_mirrors(&self) -> bool {
+        self.home.has_mirrors()
+    }
+
     /// Whether a mirror is connected and in sync.
     #[must_use]
     pub fn is_in_sync(&self, node: NodeId) -> bool {

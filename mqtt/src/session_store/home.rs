@@ -28,6 +28,9 @@ pub trait Mirrors: Send + Sync {
 
     /// The oldest record that still has to be sent to a mirror.
     fn needed_from(&self) -> u64;
+
+    /// Whether a mirror is in sync, and so could become the primary.
+    fn can_take_over(&self) -> bool;
 }
 
 /// The journal of a home for one run of a broker. Without mirrors, acknowledgements are not

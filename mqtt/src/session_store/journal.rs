@@ -1,9 +1,11 @@
 //! Writing, reading and cleaning the journal's files.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_segment::SegmentLog;
+use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_session::MessageId;
 
 use super::home::HomeJournal;
@@ -14,7 +16,7 @@ use super::record::{self, Read};
 use super::records::Change;
 use super::reduce::{reduce, took};
 use super::round::{IndexUpdate, Round};
-use super::{Loaded, StoreBatch};
+use super::{Loaded, Queue, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
 /// Disk space that the journal may use beyond twice its live data, before it is cleaned.
@@ -27,8 +29,13 @@ const SESSION_BYTES: u64 = 256;
 /// Maximum number of sessions and message bodies that one cleaning pass copies from old files to
 /// the end of the journal, so that new writes are not delayed long.
 const MOVES_PER_ROUND: usize = 256;
+/// How long a failing write waits for a mirror to take over, and the pause between its attempts.
+const TAKEOVER_LIMIT: Duration = Duration::from_secs(8);
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct Journal {
+    /// The queue of the store thread that writes this journal.
+    pub(super) queue: Weak<Queue>,
     log: SegmentLog,
     sync: bool,
     home: Arc<HomeJournal>,
@@ -49,7 +56,18 @@ impl Journal {
     /// Continues a journal whose records have been read into `index`.
     pub(super) fn new(log: SegmentLog, index: Index, sync: bool, home: Arc<HomeJournal>) -> Self {
         let (new_bodies, to_compact) = (Vec::new(), Vec::new());
-        Self { log, sync, home, purging: None, index, failing: false, new_bodies, to_compact }
+        let queue = Weak::new();
+        Self {
+            queue,
+            log,
+            sync,
+            home,
+            purging: None,
+            index,
+            failing: false,
+            new_bodies,
+            to_compact,
+        }
     }
 
     /// The number that the next record will get.
@@ -114,7 +132,7 @@ impl Journal {
             return true;
         }
         let records = payloads.slices();
-        let appended = self.log.append_batch(&records).and_then(|first| {
+        let appended = self.append_records(&records).and_then(|first| {
             // Send to the mirrors before the local sync, so that all copies sync in parallel.
             if let Some(mirrors) = self.home.mirrors() {
                 mirrors.appended(first, records);
@@ -139,6 +157,33 @@ impl Journal {
                     );
                 }
                 false
+            }
+        }
+    }
+
+    /// On a full disk, repeats the write while a mirror could take over. That holds back everything
+    /// that waits for it. After a reported failure the sessions would continue in memory, and the
+    /// mirror would repeat their QoS 2 deliveries.
+    fn append_records(&mut self, records: &[&[u8]]) -> Result<u64, SegmentError> {
+        let mut failed_at = None;
+        loop {
+            let error = match self.log.append_batch(records) {
+                Err(error) if error.is_no_space() && !self.failing => error,
+                result => return result,
+            };
+            #[cfg(feature = "mutants")]
+            if fail::eval("mutant::full-disk-ignored", |_| ()).is_some() {
+                return Err(error);
+            }
+            let may_fail_over = self.index.sessions() > 0
+                && self.home.mirrors().is_some_and(|it| it.can_take_over())
+                && failed_at.get_or_insert_with(Instant::now).elapsed() < TAKEOVER_LIMIT;
+            match self.queue.upgrade() {
+                Some(queue) if may_fail_over && !queue.stopped.load(Ordering::Relaxed) => {
+                    queue.failing.store(true, Ordering::Relaxed);
+                    std::thread::sleep(ATTEMPT_PAUSE);
+                }
+                _ => return Err(error),
             }
         }
     }

@@ -328,6 +328,10 @@ fn reading_the_journal_keeps_a_session_whose_expiry_time_has_passed() {
 struct CaughtUpMirrors;
 
 impl crate::Mirrors for CaughtUpMirrors {
+    fn can_take_over(&self) -> bool {
+        true
+    }
+
     fn appended(&self, _: u64, _: Vec<&[u8]>) {}
 
     fn needed_from(&self) -> u64 {

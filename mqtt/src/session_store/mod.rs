@@ -237,7 +237,9 @@ pub(crate) fn open(
         found.index = Default::default();
         *home.index.links.lock() = Default::default();
     }
-    let journal = Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
+    let mut journal =
+        Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
+    journal.queue = Arc::downgrade(&handle.0);
     let thread = std::thread::Builder::new().name("store".into()).spawn({
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
         move || {
@@ -292,6 +294,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
             load(&journal);
         }
         journal.clean();
+        queue.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             return journal.finish();
         }

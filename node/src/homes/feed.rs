@@ -80,6 +80,10 @@ impl Mirrors for Feeds {
     fn needed_from(&self) -> u64 {
         self.state.lock().feeds.values().map(|feed| feed.sent).min().unwrap_or(u64::MAX)
     }
+
+    fn can_take_over(&self) -> bool {
+        self.state.lock().primary.has_mirrors()
+    }
 }
 
 impl Feeds {
