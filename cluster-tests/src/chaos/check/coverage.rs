@@ -3,8 +3,8 @@
 
 use serde::Serialize;
 
-use crate::chaos::history::{Event, Op, Operation, Outcome, operations, phase};
-use crate::chaos::plan::Plan;
+use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
+use crate::chaos::plan::{Plan, Step};
 
 /// A coverage gap: a planned fault, phase or workload that the run did not exercise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -15,6 +15,27 @@ pub struct Gap {
 /// The phases of a chaos run in which publishes must succeed. Each is paired with the next phase,
 /// whose start marks its end.
 const PHASES: [(&str, &str); 3] = [("load", "faults"), ("faults", "heal"), ("heal", "drain")];
+
+/// The planned faults that had no effect while another fault was active, with their numbers. Such a
+/// fault is repeated under its number plus the number of planned faults.
+pub(crate) fn masked<'a>(history: &[Event], plan: &'a Plan) -> Vec<(usize, &'a Step)> {
+    let all = faults(history);
+    let overlaps = |number: usize| {
+        let own = all.iter().find(|(.., event)| event.key == number.to_string());
+        own.is_some_and(|(begun, ended, _)| {
+            all.iter().filter(|(from, until, _)| from < ended && begun < until).count() > 1
+        })
+    };
+    let is_masked = |(number, step): &(usize, &Step)| {
+        step.fault.can_be_masked() && !had_effect(history, *number) && overlaps(*number)
+    };
+    plan.steps.iter().enumerate().filter(is_masked).collect()
+}
+
+fn had_effect(history: &[Event], number: usize) -> bool {
+    let key = number.to_string();
+    history.iter().any(|e| e.op == Op::Healed && e.key == key && e.flag("effective"))
+}
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
     let mut gaps = Vec::new();
@@ -34,7 +55,9 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
                     step.fault, event.value
                 ))
             }
-            Some(event) if !event.flag("effective") => {
+            Some(event)
+                if !event.flag("effective") && !had_effect(history, plan.steps.len() + number) =>
+            {
                 gap(format!("fault {number} ({}) had no effect: {}", step.fault, event.value))
             }
             Some(_) => {}
@@ -92,7 +115,7 @@ mod tests {
     use super::*;
     use crate::chaos::history::Kind;
     use crate::chaos::history::build::event;
-    use crate::chaos::plan::{Fault, Step, Target};
+    use crate::chaos::plan::{Fault, Target};
     use serde_json::json;
 
     fn plan() -> Plan {
@@ -120,6 +143,18 @@ mod tests {
     #[test]
     fn run_with_all_planned_faults_and_traffic_has_no_coverage_gaps() {
         assert_eq!(check(&run(true), &plan()), []);
+    }
+
+    #[test]
+    fn fault_that_another_has_masked_counts_only_if_its_repetition_has_an_effect() {
+        let (mut plan, mut history) = (plan(), run(false));
+        plan.steps[0].fault = Fault::Reset { target: Target::Leader };
+        assert_eq!(masked(&history, &plan).len(), 0, "it ran alone");
+        history.push(event(11, Kind::Nemesis, "nemesis", Op::Fault, "9", json!({})));
+        assert_eq!((masked(&history, &plan).len(), check(&history, &plan).len()), (1, 1));
+        let ended = json!({"effective": true});
+        history.push(event(19, Kind::Nemesis, "nemesis", Op::Healed, "1", ended));
+        assert_eq!(check(&history, &plan), []);
     }
 
     #[test]

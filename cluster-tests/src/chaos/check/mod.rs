@@ -23,6 +23,7 @@ use super::history::Event;
 use super::plan::Plan;
 pub use super::promise::{Promise, Violation};
 pub use coverage::Gap;
+pub(crate) use coverage::masked;
 pub use sessions::matches;
 
 /// The overall result of a run.

@@ -15,6 +15,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::arena::Arena;
+use super::check::masked;
 use super::damage;
 use super::grid::{Effect, Hop};
 use super::guest::Guest;
@@ -39,7 +40,7 @@ static PROCESSES: Mutex<()> = Mutex::new(());
 ///
 /// Faults can run late. A growth or a shrinkage therefore waits until all earlier faults have
 /// ended, and delays the later ones by as much, so that it overlaps exactly those that the plan
-/// intends.
+/// intends. A fault that an overlapping one has left without effect is repeated alone at the end.
 pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
     let mut steps: Vec<_> = arena.plan.steps.iter().enumerate().collect();
     steps.sort_by_key(|(_, step)| (step.at_ms, !step.fault.resizes()));
@@ -59,6 +60,12 @@ pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
                 });
             }
         });
+    }
+    for (number, step) in masked(&arena.recorder.history(), &arena.plan) {
+        progress(&format!("fault {number} was masked by another, and is repeated: {}", step.fault));
+        arena.fault(true);
+        one(arena, added, arena.plan.steps.len() + number, step);
+        arena.fault(false);
     }
 }
 

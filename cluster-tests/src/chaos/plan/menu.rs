@@ -150,6 +150,26 @@ impl Fault {
     pub fn resizes(&self) -> bool {
         matches!(self, Self::Grow | Self::Shrink { .. })
     }
+
+    /// Whether an overlapping fault can leave this one without effect, by stopping its node or its
+    /// traffic. For the other faults, a missing effect may mean that a node did not recover.
+    #[must_use]
+    pub fn can_be_masked(&self) -> bool {
+        matches!(
+            self,
+            Self::Partition { .. }
+                | Self::Asymmetric { .. }
+                | Self::Unanswered { .. }
+                | Self::HalfOpen { .. }
+                | Self::Reset { .. }
+                | Self::Flapping { .. }
+                | Self::Slow { .. }
+                | Self::Clock { .. }
+                | Self::Disk { .. }
+                | Self::Storm { .. }
+                | Self::Link { what: LinkFault::Silent | LinkFault::Reset }
+        )
+    }
 }
 
 impl fmt::Display for Fault {
