@@ -372,3 +372,19 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
     );
     assert!(journal.load_link_batches(7, 0) == [batch(1)]);
 }
+
+#[test]
+fn standby_with_durability_memory_fails_if_the_messages_would_not_fit() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((mut journal, _), mut client) = (open(dir.path()), Client::new("c"));
+    client.deliver(1);
+    client.write(&mut journal);
+    let load = |durability, taken_out_max| {
+        let config = crate::config::StoreConfig { durability, dir: None, taken_out_max };
+        let mirror = HomeJournal::of(journal.log.reader());
+        mirror.updates(&config, &limits(), &EmptyDirectory).map(|it| it.len()).ok()
+    };
+    use crate::config::Durability::{Local, Memory};
+    assert_eq!(load(Memory, Some(99)), None);
+    assert_eq!([load(Memory, Some(9_999)), load(Local, Some(99))], [Some(1); 2]);
+}
