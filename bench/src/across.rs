@@ -259,8 +259,9 @@ fn throughput(
     let single = if workload.starts_with("xlat") { "lat" } else { "q1" };
     let shape = shape(single).context("lat and q1 have a shape")?;
     let qos = if workload.ends_with('0') { 0 } else { 1 };
-    let has_subtopics = workload.starts_with("xmix");
-    let shape = Shape { qos, has_subtopics, keep: workload == "dur", ..shape };
+    let topics = if workload.starts_with("xmix") { shape.burst } else { 0 };
+    let subtopics = (0..topics).map(|number| number.to_string()).collect();
+    let shape = Shape { qos, subtopics, keep: workload == "dur", ..shape };
     let pair = Pair::start(setup, FILTER, false)?;
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, shape)?;
     clients.run(Duration::from_secs(1))?;

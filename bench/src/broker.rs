@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::event_loop::Net;
 use crate::process::{Monitored, Process};
+use crate::rules::{Format, Rule};
 use crate::{tls, wan};
 
 /// The maximum number of unacknowledged messages from a broker to one client.
@@ -28,6 +29,10 @@ pub(crate) struct Recipe {
     pub(crate) config: Option<String>,
     /// Additional configuration for a TLS listener on `{tls_port}`.
     pub(crate) tls: Option<&'static str>,
+    /// Additional configuration for a WebSocket listener on `{ws_port}`.
+    pub(crate) websocket: Option<&'static str>,
+    /// Additional configuration that loads access rules from `{dir}/acl.conf`, and their format.
+    pub(crate) rules: Option<(&'static str, Format)>,
     /// A command that prints the version in its first line.
     version_command: String,
 }
@@ -42,6 +47,8 @@ impl Recipe {
             command: command.into(),
             config: None,
             tls: None,
+            websocket: None,
+            rules: None,
             version_command,
         }
     }
@@ -58,12 +65,16 @@ impl Recipe {
         let tls = "listen {\nprotocol mqtt\ninet_protocol ip4\ninet4_bind_address {host}\n\
                    port {tls_port}\ntcp_nodelay true\n\
                    fullchain {dir}/cert.pem\nprivkey {dir}/key.pem\n}\n";
+        let websocket = "listen {\nprotocol websockets\ninet_protocol ip4\n\
+                         inet4_bind_address {host}\nport {ws_port}\ntcp_nodelay true\n}\n";
         Self {
             name: "FlashMQ".into(),
             // Point `$HOME` at the temporary folder, because FlashMQ leaves a lock file there.
             command: format!("env HOME={{dir}} {binary} --config-file {{dir}}/broker.conf"),
             config: Some(config),
             tls: Some(tls),
+            websocket: Some(websocket),
+            rules: Some(("mosquitto_acl_file {dir}/acl.conf\n", Format::Mosquitto)),
             version_command: format!("{binary} --version"),
         }
     }
@@ -85,6 +96,8 @@ impl Recipe {
             command: format!("{binary} -c {{dir}}/broker.conf"),
             config: Some(config),
             tls: Some(tls),
+            websocket: Some("listener {ws_port} {host}\nprotocol websockets\nsocket_domain ipv4\n"),
+            rules: Some(("acl_file {dir}/acl.conf\n", Format::Mosquitto)),
             version_command: format!("{binary} -h"),
         }
     }
@@ -131,7 +144,14 @@ impl Recipe {
         );
         let tls = "listeners.ssl.default { bind = \"{host}:{tls_port}\", ssl_options {\n\
                    certfile = \"{dir}/cert.pem\", keyfile = \"{dir}/key.pem\" } }\n";
-        Self { config: Some(config), tls: Some(tls), ..Self::other("spanmq", &command) }
+        let rules = "authorization.sources = [{ type = file, path = \"{dir}/acl.conf\" }]\n";
+        Self {
+            config: Some(config),
+            tls: Some(tls),
+            websocket: Some("listeners.ws.default.bind = \"{host}:{ws_port}\"\n"),
+            rules: Some((rules, Format::Spanmq)),
+            ..Self::other("spanmq", &command)
+        }
     }
 
     /// [`Recipe::spanmq`] with the given `durability` setting.
@@ -143,11 +163,20 @@ impl Recipe {
     }
 }
 
+/// The listener that the clients of a run connect to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listener {
+    Tcp,
+    Tls,
+    WebSocket,
+}
+
 /// A running broker. Dropping it kills the process and removes its folder.
 pub(crate) struct Broker {
     process: Process,
     pub(crate) address: SocketAddr,
     tls: Option<Arc<rustls::ClientConfig>>,
+    listener: Listener,
     _dir: TempDir,
 }
 
@@ -159,38 +188,68 @@ impl Broker {
     /// [`Broker::start`] on the given loopback address, which may be at the far end of the emulated
     /// WAN.
     pub(crate) fn start_at(recipe: &Recipe, host: IpAddr) -> anyhow::Result<Self> {
-        Self::launch(recipe, host, false)
+        Self::launch(recipe, host, Listener::Tcp, &[])
     }
 
     /// Like [`Broker::start`], but with `is_tls` the broker's `address` is a TLS listener.
     pub(crate) fn start_with(recipe: &Recipe, is_tls: bool) -> anyhow::Result<Self> {
-        Self::launch(recipe, Ipv4Addr::LOCALHOST.into(), is_tls)
+        Self::start_for(recipe, if is_tls { Listener::Tls } else { Listener::Tcp }, &[])
     }
 
-    /// A load generator that uses TLS if this broker's listener does.
+    /// Like [`Broker::start`], but the broker's `address` is `listener`, and it enforces `rules` if
+    /// there are any.
+    pub(crate) fn start_for(
+        recipe: &Recipe,
+        listener: Listener,
+        rules: &[Rule],
+    ) -> anyhow::Result<Self> {
+        Self::launch(recipe, Ipv4Addr::LOCALHOST.into(), listener, rules)
+    }
+
+    /// A load generator that uses TLS or WebSocket if this broker's listener does.
     pub(crate) fn net(&self) -> anyhow::Result<Net> {
-        Net::with_tls(self.tls.clone())
+        match self.listener {
+            Listener::WebSocket => Net::with_websocket(),
+            Listener::Tcp | Listener::Tls => Net::with_tls(self.tls.clone()),
+        }
     }
 
-    fn launch(recipe: &Recipe, host: IpAddr, is_tls: bool) -> anyhow::Result<Self> {
+    fn launch(
+        recipe: &Recipe,
+        host: IpAddr,
+        listener: Listener,
+        rules: &[Rule],
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let free = || TcpListener::bind("127.0.0.1:0");
-        let (port, tls_port) = (free()?.local_addr()?.port(), free()?.local_addr()?.port());
-        let tls = is_tls.then(|| tls::issue(dir.path())).transpose()?;
-        let listener = if is_tls { recipe.tls.context("no TLS with --other")? } else { "" };
+        let (port, second_port) = (free()?.local_addr()?.port(), free()?.local_addr()?.port());
+        let tls = (listener == Listener::Tls).then(|| tls::issue(dir.path())).transpose()?;
+        let (mut extra, client_port) = match listener {
+            Listener::Tcp => (String::new(), port),
+            Listener::Tls => (recipe.tls.context("no TLS with --other")?.into(), second_port),
+            Listener::WebSocket => {
+                (recipe.websocket.context("no WebSocket with --other")?.into(), second_port)
+            }
+        };
+        if !rules.is_empty() {
+            let (setting, format) = recipe.rules.context("no access rules with --other")?;
+            fs::write(dir.path().join("acl.conf"), format.file(rules))?;
+            extra += setting;
+        }
         let fill = |text: &str| {
             text.replace("{host}", &host.to_string())
                 .replace("{port}", &port.to_string())
-                .replace("{tls_port}", &tls_port.to_string())
+                .replace("{tls_port}", &second_port.to_string())
+                .replace("{ws_port}", &second_port.to_string())
                 .replace("{dir}", &dir.path().display().to_string())
         };
         if let Some(config) = &recipe.config {
-            fs::write(dir.path().join("broker.conf"), fill(config) + &fill(listener))?;
+            fs::write(dir.path().join("broker.conf"), fill(config) + &fill(&extra))?;
         }
         let command = wan::command_at(host, &fill(&recipe.command));
         let process = Process::start(&command, &dir.path().join("log"))?;
-        let address = SocketAddr::from((host, if is_tls { tls_port } else { port }));
-        let mut broker = Self { process, address, tls, _dir: dir };
+        let address = SocketAddr::from((host, client_port));
+        let mut broker = Self { process, address, tls, listener, _dir: dir };
         broker.wait_until_listening(&recipe.name)?;
         broker.wait_until_idle()?;
         Ok(broker)

@@ -40,7 +40,7 @@ impl Clients {
             false => format!("{prefix}/other/{i}"),
         };
         let topics: Vec<_> = (0..shape.publishers).map(topic).collect();
-        let below = if shape.has_subtopics { "/#" } else { "" };
+        let below = if shape.subtopics.is_empty() { "" } else { "/#" };
         let filters =
             topics[..shape.subscribers].iter().map(|t| vec![format!("{t}{below}")]).collect();
         let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);

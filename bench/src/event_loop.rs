@@ -16,8 +16,8 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use rustls::ClientConfig;
 
 use crate::tls::Stream;
-use crate::wan;
 use crate::wire::{self, Packet, Version};
+use crate::{wan, websocket};
 
 /// The poll token of the timer that paces open-loop workloads. No connection has this index.
 const TICK: Token = Token(usize::MAX);
@@ -87,6 +87,7 @@ pub(crate) struct Net {
     chunk: Vec<u8>,
     ticker: Option<TimerFd>,
     tls: Option<Arc<ClientConfig>>,
+    is_websocket: bool,
 }
 
 impl Net {
@@ -105,7 +106,13 @@ impl Net {
             chunk: vec![0; 64 * 1024],
             ticker: None,
             tls,
+            is_websocket: false,
         })
+    }
+
+    /// A load generator whose clients use WebSocket. They cannot [redial](Outputs::redial).
+    pub(crate) fn with_websocket() -> anyhow::Result<Self> {
+        Ok(Self { is_websocket: true, ..Self::new()? })
     }
 
     /// Wakes the loop at least once per `period`. The poll timeout has only millisecond precision,
@@ -147,8 +154,11 @@ impl Net {
             while next < names.len() && next - scenario.done < window {
                 let address = addresses[next % addresses.len()];
                 let dial = || dial(address, next / addresses.len());
-                let stream = wan::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
+                let mut stream =
+                    wan::in_netns(address.ip(), dial)?.context("TCP connect failed")?;
                 stream.set_nodelay(true)?;
+                let frames =
+                    self.is_websocket.then(|| websocket::upgrade(&mut stream)).transpose()?;
                 stream.set_nonblocking(true)?;
                 // Set linger to zero to avoid TIME_WAIT, because ports left in that state by one
                 // benchmark run would slow down the connects of the next run.
@@ -156,7 +166,10 @@ impl Net {
                 let mut stream = TcpStream::from_std(stream);
                 let token = Token(first + next);
                 self.poll.registry().register(&mut stream, token, Interest::READABLE)?;
-                let stream = Stream::new(stream, self.tls.as_ref(), &names[next])?;
+                let stream = match frames {
+                    Some(frames) => Stream::websocket(stream, frames),
+                    None => Stream::new(stream, self.tls.as_ref(), &names[next])?,
+                };
                 let mut out = Vec::with_capacity(64);
                 wire::connect(&mut out, version, &names[next], keep, None);
                 self.connections.push(Connection {

@@ -21,11 +21,14 @@ mod logins_http;
 mod noisy;
 mod page;
 mod pair;
+mod payload;
 mod process;
 mod proxy;
 mod ranking;
+mod realistic;
 mod report;
 mod retained;
+mod rules;
 mod scale;
 mod scenario;
 mod sinks;
@@ -35,6 +38,7 @@ mod tls;
 mod train;
 mod wan;
 mod wan_throughput;
+mod websocket;
 mod wire;
 mod workload;
 
@@ -163,7 +167,9 @@ impl CompareArgs {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// Workload names from `bench list`, or `all` for all but xmillion and those that need root.
+    /// Workload names from `bench list`, or a group. `realistic` is r0, r0mix, r1, r1hash, r1mix,
+    /// rdevices, rfanin, rbig, rgateway, rkeep and rws. `all` is all others, except xmillion and
+    /// those that need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]
@@ -190,8 +196,12 @@ struct RunArgs {
 
 impl RunArgs {
     fn wants(&self, name: &str) -> bool {
-        let all = |w: &String| w == "all" && !name.starts_with("lwan") && name != "xmillion";
-        self.workloads.iter().any(|w| w == name || all(w))
+        let group = match name {
+            _ if realistic::contains(name) => Some(realistic::GROUP),
+            _ if name.starts_with("lwan") || name == "xmillion" => None,
+            _ => Some("all"),
+        };
+        self.workloads.iter().any(|w| w == name || Some(w.as_str()) == group)
     }
 
     fn version(&self) -> Version {
@@ -204,7 +214,8 @@ impl RunArgs {
 
     fn check(&self) -> anyhow::Result<()> {
         for name in &self.workloads {
-            let known = name == "all" || workloads().any(|(w, _)| w == name);
+            let known =
+                name == "all" || name == realistic::GROUP || workloads().any(|(w, _)| w == name);
             anyhow::ensure!(known, "no workload {name:?}; `bench list` shows them");
         }
         Ok(())
@@ -232,7 +243,7 @@ const SECTIONS: &[(&str, &str)] = &[
 
 /// The names and descriptions of all workloads.
 fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
-    workload::WORKLOADS.iter().chain(across::workloads())
+    workload::WORKLOADS.iter().chain(realistic::WORKLOADS).chain(across::workloads())
 }
 
 fn main() -> anyhow::Result<()> {
@@ -296,11 +307,23 @@ fn tables(
 
 fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<workload::Outcome>> {
     let mut outcomes = Vec::new();
-    for (name, _) in workload::WORKLOADS.iter().filter(|(name, _)| args.wants(name)) {
+    let workloads = workload::WORKLOADS.iter().chain(realistic::WORKLOADS);
+    for (name, _) in workloads.filter(|(name, _)| args.wants(name)) {
+        let plan = realistic::plan(name);
+        let mut able = Vec::new();
+        for recipe in recipes {
+            match plan.as_ref().and_then(|plan| plan.skip_reason(recipe)) {
+                Some(reason) => eprintln!("{name}: skipping {}, because {reason}", recipe.name),
+                None => able.push(recipe),
+            }
+        }
         for round in 1..=args.rounds {
-            for recipe in recipes {
+            for recipe in &able {
                 eprintln!("{name}, round {round} of {}: {}", args.rounds, recipe.name);
-                let outcome = workload::run(name, recipe, false, args.version(), args.length())?;
+                let outcome = match &plan {
+                    Some(plan) => plan.run(name, recipe, args.version(), args.length())?,
+                    None => workload::run(name, recipe, false, args.version(), args.length())?,
+                };
                 if args.json {
                     println!("{}", serde_json::to_string(&outcome)?);
                 }
@@ -329,4 +352,31 @@ fn across_nodes(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<report
         }
     }
     Ok(runs)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn realistic_workloads_belong_to_their_own_group_and_not_to_all() {
+        for (group, is_realistic) in [("realistic", true), ("all", false)] {
+            let Task::Run(args) = Args::parse_from(["bench", "run", group]).task else {
+                unreachable!("the task is `run`");
+            };
+            assert!(args.check().is_ok());
+            assert!(realistic::WORKLOADS.iter().all(|it| args.wants(it.0) == is_realistic));
+            assert_eq!(args.wants("q0"), !is_realistic);
+        }
+    }
+
+    #[test]
+    fn help_names_every_realistic_workload() {
+        let help =
+            Args::command().find_subcommand_mut("run").expect("a task").render_help().to_string();
+        let words: Vec<&str> = help.split(|c: char| !c.is_alphanumeric()).collect();
+        assert!(realistic::WORKLOADS.iter().all(|it| words.contains(&it.0)), "{help}");
+    }
 }

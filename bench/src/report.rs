@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::broker::Recipe;
+use crate::realistic;
 use crate::workload::{Outcome, WORKLOADS};
 
 /// The named measurements of one run. The reports compute ratios from the first one.
@@ -23,17 +24,17 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// One Markdown row per workload and broker. Ratios compare a broker's CPU time with that of the
-/// second broker in `recipes`.
+/// second broker in `recipes`, unless that broker skipped the workload.
 pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
     let mut out = String::from(
         "| workload | broker | operations/s | CPU µs each | ratio | generator µs | memory | bytes each | p50 / p99 / p99.9 ms |\n|---|---|---|---|---|---|---|---|---|\n",
     );
-    for (workload, _) in WORKLOADS {
+    for (workload, _) in WORKLOADS.iter().chain(realistic::WORKLOADS) {
         let of = |broker: &str| -> Vec<&Outcome> {
             outcomes.iter().filter(|o| o.workload == *workload && o.broker == broker).collect()
         };
         let cpu = |runs: &[&Outcome]| median(runs.iter().map(|o| o.cpu_us_each).collect());
-        let base = recipes.get(1).map(|r| cpu(&of(&r.name)));
+        let base = recipes.get(1).map(|r| cpu(&of(&r.name))).filter(|cpu| !cpu.is_nan());
         for recipe in recipes {
             let runs = of(&recipe.name);
             if !runs.is_empty() {

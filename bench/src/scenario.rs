@@ -9,6 +9,7 @@ use anyhow::bail;
 use hdrhistogram::Histogram;
 
 use crate::event_loop::{Outputs, Scenario};
+use crate::payload::{Content, Stamp};
 use crate::wire::{self, Packet, Version};
 
 /// A reserved publisher index that marks the messages of [`Probing`], so that a later scenario can
@@ -24,13 +25,16 @@ pub(crate) struct Shape {
     pub(crate) publishers: usize,
     pub(crate) subscribers: usize,
     pub(crate) qos: u8,
+    pub(crate) content: Content,
+    /// The payload size; see [`Content::payloads`].
     pub(crate) payload_bytes: usize,
     /// Maximum number of messages per publisher that are sent but not yet delivered.
     pub(crate) window: usize,
     /// Messages a publisher writes at once.
     pub(crate) burst: usize,
-    /// Whether each message of a write has its own topic, one level below the publisher's topic.
-    pub(crate) has_subtopics: bool,
+    /// The topics below its own that each publisher cycles through, one per message. If there are
+    /// none, it repeats its own topic.
+    pub(crate) subtopics: Vec<String>,
     /// Deliveries that each message causes.
     pub(crate) copies: usize,
     /// The number of publishers that have no subscriber. They are the ones with the highest
@@ -42,14 +46,42 @@ pub(crate) struct Shape {
     pub(crate) rate: Option<f64>,
 }
 
+impl Shape {
+    /// A closed loop of `count` publishers with one topic and one subscriber each.
+    pub(crate) fn pairs(
+        count: usize,
+        qos: u8,
+        payload_bytes: usize,
+        window: usize,
+        burst: usize,
+    ) -> Self {
+        Self {
+            publishers: count,
+            subscribers: count,
+            qos,
+            content: Content::Filler,
+            payload_bytes,
+            window,
+            burst,
+            subtopics: Vec::new(),
+            copies: 1,
+            unmatched: 0,
+            keep: false,
+            rate: None,
+        }
+    }
+}
+
 /// Publishers and subscribers of one [`Shape`]; connections `0..publishers` publish.
 pub(crate) struct Messages {
     shape: Shape,
     version: Version,
     topics: Vec<String>,
-    /// Each publisher's subtopics; see [`Shape::has_subtopics`].
+    /// Each publisher's subtopics; see [`Shape::subtopics`].
     subtopics: Vec<Vec<String>>,
-    payload: Vec<u8>,
+    /// For each publisher, the number of messages sent. It selects the next subtopic and payload.
+    positions: Vec<usize>,
+    payloads: Vec<Vec<u8>>,
     /// The number of outstanding deliveries for each publisher.
     pending: Vec<usize>,
     next_id: Vec<u16>,
@@ -74,14 +106,15 @@ impl Messages {
         topics: Vec<String>,
         length: Duration,
     ) -> Self {
+        let below = |topic| shape.subtopics.iter().map(|rest| format!("{topic}/{rest}")).collect();
+        let subtopics = topics.iter().map(below).collect();
         let start = Instant::now();
-        let subtopics = if shape.has_subtopics { shape.burst } else { 0 };
-        let below = |topic| (0..subtopics).map(|number| format!("{topic}/{number}")).collect();
         Self {
-            subtopics: topics.iter().map(below).collect(),
+            subtopics,
             pending: vec![0; shape.publishers],
             next_id: vec![PROBES_MAX; shape.publishers],
-            payload: vec![b'x'; shape.payload_bytes.max(16)],
+            positions: vec![0; shape.publishers],
+            payloads: shape.content.payloads(shape.payload_bytes),
             topics,
             version,
             delivered: 0,
@@ -106,6 +139,11 @@ impl Messages {
         self.delivered
     }
 
+    /// The number of deliveries that are still expected.
+    pub(crate) fn missing(&self) -> usize {
+        self.pending.iter().sum()
+    }
+
     /// Deliveries per second within the measured time.
     pub(crate) fn rate(&self) -> f64 {
         self.in_time as f64 / (self.end - self.start).as_secs_f64()
@@ -127,15 +165,21 @@ impl Messages {
 
     fn send(&mut self, net: &mut Outputs<'_>, publisher: usize, count: usize, due: Instant) {
         let micros = due.saturating_duration_since(self.start).as_micros() as u64;
-        self.payload[..8].copy_from_slice(&micros.to_be_bytes());
-        self.payload[8..16].copy_from_slice(&(publisher as u64).to_be_bytes());
-        let out = net.out(publisher);
-        for number in 0..count {
-            let topic = self.subtopics[publisher].get(number).unwrap_or(&self.topics[publisher]);
+        let (content, stamp) = (self.shape.content, Stamp { micros, publisher: publisher as u64 });
+        let (out, first) = (net.out(publisher), self.positions[publisher]);
+        self.positions[publisher] += count;
+        for position in first..first + count {
+            let topic = match self.subtopics[publisher].as_slice() {
+                [] => &self.topics[publisher],
+                subtopics => &subtopics[position % subtopics.len()],
+            };
+            let variant = (publisher + position) % self.payloads.len();
+            let payload = &mut self.payloads[variant];
+            content.write_stamp(payload, stamp);
             let id = &mut self.next_id[publisher];
             *id = id.checked_add(1).unwrap_or(PROBES_MAX + 1);
             let flags = (self.shape.qos, false);
-            wire::publish(out, self.version, topic, flags, *id, &self.payload);
+            wire::publish_with(out, self.version, topic, flags, *id, content.properties(), payload);
         }
         if publisher < self.shape.publishers - self.shape.unmatched {
             self.pending[publisher] += count * self.shape.copies;
@@ -147,17 +191,13 @@ impl Messages {
     }
 
     fn on_delivery(&mut self, net: &mut Outputs<'_>, payload: &[u8]) -> anyhow::Result<()> {
-        let (Some(Ok(micros)), Some(Ok(publisher))) = (
-            payload.get(..8).map(<[u8; 8]>::try_from),
-            payload.get(8..16).map(<[u8; 8]>::try_from),
-        ) else {
+        let Some(Stamp { micros, publisher }) = self.shape.content.read_stamp(payload) else {
             bail!("received a message that no publisher sent");
         };
-        let publisher = u64::from_be_bytes(publisher);
         if publisher == PROBE {
             return Ok(());
         }
-        let due = self.start + Duration::from_micros(u64::from_be_bytes(micros));
+        let due = self.start + Duration::from_micros(micros);
         self.latency.saturating_record(due.elapsed().as_micros() as u64);
         self.delivered += 1;
         let is_open = Instant::now() < self.end;

@@ -14,6 +14,8 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::websocket::Frames;
+
 /// The size of the session ticket cache: eight tickets for each of 20,000 clients.
 const TICKETS: usize = 160_000;
 
@@ -82,10 +84,11 @@ impl ServerCertVerifier for PinnedCertificate {
     }
 }
 
-/// A non-blocking socket, with or without TLS.
+/// A non-blocking socket: plain, with TLS, or with WebSocket framing.
 pub(crate) struct Stream {
     pub(crate) socket: TcpStream,
     tls: Option<Box<ClientConnection>>,
+    frames: Option<Box<Frames>>,
 }
 
 impl Stream {
@@ -94,25 +97,35 @@ impl Stream {
         config: Option<&Arc<ClientConfig>>,
         client: &str,
     ) -> anyhow::Result<Self> {
-        let Some(config) = config else { return Ok(Self { socket, tls: None }) };
+        let Some(config) = config else { return Ok(Self { socket, tls: None, frames: None }) };
         // Use the client ID as the TLS server name (SNI is off). rustls caches session tickets by
         // that name, so each client resumes its own session.
         let name = ServerName::try_from(client.to_owned())?;
-        Ok(Self { socket, tls: Some(Box::new(ClientConnection::new(config.clone(), name)?)) })
+        let tls = Box::new(ClientConnection::new(config.clone(), name)?);
+        Ok(Self { socket, tls: Some(tls), frames: None })
+    }
+
+    /// A socket that has been upgraded to WebSocket.
+    pub(crate) fn websocket(socket: TcpStream, frames: Frames) -> Self {
+        Self { socket, tls: None, frames: Some(Box::new(frames)) }
     }
 
     pub(crate) fn is_resumed(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.handshake_kind() == Some(HandshakeKind::Resumed))
     }
 
-    /// Whether TLS records are waiting to be written to the socket.
+    /// Whether TLS records or frames are waiting to be written to the socket.
     pub(crate) fn wants_write(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
+            || self.frames.as_ref().is_some_and(|frames| frames.wants_write)
     }
 
     /// Flushes pending TLS records, then accepts some of `bytes`. Call it until `wants_write` is
     /// false.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(frames) = &mut self.frames {
+            return frames.write(&mut self.socket, bytes);
+        }
         let Some(tls) = &mut self.tls else { return self.socket.write(bytes) };
         while tls.wants_write() {
             tls.write_tls(&mut self.socket)?;
@@ -121,6 +134,9 @@ impl Stream {
     }
 
     pub(crate) fn read(&mut self, chunk: &mut [u8]) -> io::Result<usize> {
+        if let Some(frames) = &mut self.frames {
+            return frames.read(&mut self.socket, chunk);
+        }
         let Some(tls) = &mut self.tls else { return self.socket.read(chunk) };
         loop {
             match tls.reader().read(chunk) {

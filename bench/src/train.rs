@@ -1,4 +1,5 @@
 //! `bench train`: the training traffic for the profile-guided build of `cargo xtask binary`.
+//! The [realistic workloads](crate::realistic) must stay out of it.
 
 use std::time::Duration;
 
@@ -59,5 +60,14 @@ mod tests {
     fn all_training_workloads_exist() {
         assert!(SINGLE.iter().all(|name| workload::WORKLOADS.iter().any(|it| it.0 == *name)));
         assert!(ACROSS.iter().all(|name| across::workloads().any(|it| it.0 == *name)));
+    }
+
+    #[test]
+    fn no_realistic_workload_is_used_for_training() {
+        let compared =
+            compare::select(&[]).expect("the default rows").into_iter().map(|(name, _)| name);
+        for name in compared.chain(SINGLE).chain(ACROSS) {
+            assert!(!crate::realistic::contains(name), "{name} must not train the profile");
+        }
     }
 }

@@ -34,7 +34,8 @@ pub(crate) fn run(
     let shape = shape(single).context("q0 and q1 have a shape")?;
     let pair = Pair::start(setup, FILTER, false)?;
 
-    let calm = Shape { publishers: 20, subscribers: 20, rate: Some(tenth), burst: 1, ..shape };
+    let calm =
+        Shape { publishers: 20, subscribers: 20, rate: Some(tenth), burst: 1, ..shape.clone() };
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, calm)?;
     clients.run(WARM_UP)?;
     let calm = clients.run(length)?;

@@ -105,8 +105,24 @@ pub(crate) fn publish(
     id: u16,
     payload: &[u8],
 ) {
+    publish_with(out, version, topic, flags, id, &[], payload);
+}
+
+/// [`publish`] with encoded properties, which MQTT 3.1.1 leaves out. They must be shorter than 128
+/// bytes, because this codec writes and reads their length as one byte.
+pub(crate) fn publish_with(
+    out: &mut Vec<u8>,
+    version: Version,
+    topic: &str,
+    flags: (u8, bool),
+    id: u16,
+    properties: &[u8],
+    payload: &[u8],
+) {
+    debug_assert!(properties.len() < 128);
     let (qos, retain) = flags;
-    let extra = usize::from(qos > 0) * 2 + usize::from(version == Version::V5);
+    let extra =
+        usize::from(qos > 0) * 2 + usize::from(version == Version::V5) * (1 + properties.len());
     out.push(0x30 | qos << 1 | u8::from(retain));
     remaining_length(out, 2 + topic.len() + extra + payload.len());
     string(out, topic);
@@ -114,7 +130,8 @@ pub(crate) fn publish(
         out.extend_from_slice(&id.to_be_bytes());
     }
     if version == Version::V5 {
-        out.push(0);
+        out.push(properties.len() as u8);
+        out.extend_from_slice(properties);
     }
     out.extend_from_slice(payload);
 }

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::broker::{Broker, Recipe};
+use crate::event_loop::Net;
 use crate::process::Monitored;
 use crate::scenario::{Messages, Shape, Subscribing};
 use crate::wire::Version;
@@ -42,20 +43,29 @@ pub(crate) struct Outcome {
     pub(crate) latency_us: Option<[u64; 3]>,
 }
 
+/// The topics of a message workload, by the index of the publisher or subscriber.
+#[derive(Clone, Copy)]
+pub(crate) struct Topics {
+    pub(crate) topic: fn(usize) -> String,
+    pub(crate) filter: fn(usize) -> String,
+}
+
+/// The client ID of a connection in a message workload. Publishers come first.
+pub(crate) fn client_id(index: usize) -> String {
+    format!("bench-{index}")
+}
+
+fn topics(workload: &str) -> Topics {
+    let topic = |i| format!("bench/{i}");
+    match workload {
+        "fan" => Topics { topic, filter: |_| "bench/0".to_owned() },
+        "fanin" => Topics { topic, filter: |_| "$share/bench/bench/+".to_owned() },
+        _ => Topics { topic, filter: topic },
+    }
+}
+
 pub(crate) fn shape(workload: &str) -> Option<Shape> {
-    let pairs = |count, qos, payload_bytes, window, burst| Shape {
-        publishers: count,
-        subscribers: count,
-        qos,
-        payload_bytes,
-        window,
-        burst,
-        has_subtopics: false,
-        copies: 1,
-        unmatched: 0,
-        keep: false,
-        rate: None,
-    };
+    let pairs = Shape::pairs;
     Some(match workload {
         "q0" => pairs(50, 0, 64, 100, 20),
         "q1" => pairs(50, 1, 64, 100, 20),
@@ -80,7 +90,9 @@ pub(crate) fn run(
     let broker = Broker::start_with(recipe, is_tls)?;
     let measure = Measure::start(&broker, workload, &recipe.name)?;
     match (workload, shape(workload)) {
-        (_, Some(shape)) => messages(&broker, shape, workload, version, length, measure),
+        (_, Some(shape)) => {
+            messages(&broker, &recipe.name, workload, (shape, topics(workload)), version, length)
+        }
         ("conn", _) => connects(&broker, version, measure),
         ("sub", _) => subscriptions(&broker, version, measure, |c, i| format!("s/{c}/{i}/x")),
         ("wild", _) => subscriptions(&broker, version, measure, |c, i| format!("s/{c}/+/{i}")),
@@ -141,42 +153,50 @@ pub(crate) fn own_cpu() -> anyhow::Result<Duration> {
     Ok(micros(usage.user_time()) + micros(usage.system_time()))
 }
 
-fn messages(
+/// Runs a message workload once against `broker`, which is called `broker_name` in the outcome.
+pub(crate) fn messages(
     broker: &Broker,
-    shape: Shape,
+    broker_name: &str,
     workload: &str,
+    (shape, topics): (Shape, Topics),
     version: Version,
     length: Duration,
-    measure: Measure,
 ) -> anyhow::Result<Outcome> {
     let mut net = broker.net()?;
-    let total = shape.publishers + shape.subscribers;
-    let names: Vec<String> = (0..total).map(|i| format!("bench-{i}")).collect();
-    net.connect(&[broker.address], version, &names, 90, false)?;
-    let filter = |i: usize| match workload {
-        "fan" => "bench/0".to_owned(),
-        "fanin" => "$share/bench/bench/+".to_owned(),
-        _ => format!("bench/{i}"),
-    };
-    let filters = (0..shape.subscribers).map(|i| vec![filter(i)]).collect();
+    let names: Vec<String> = (0..shape.publishers + shape.subscribers).map(client_id).collect();
+    let (publishers, subscribers) = names.split_at(shape.publishers);
+    net.connect(&[broker.address], version, publishers, 90, false)?;
+    net.connect(&[broker.address], version, subscribers, 90, shape.keep)?;
+    let filters = (0..shape.subscribers).map(|i| vec![(topics.filter)(i)]).collect();
     let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
     net.run(&mut subscribing, Duration::from_secs(30))?;
-    let topics: Vec<String> = (0..shape.publishers).map(|i| format!("bench/{i}")).collect();
+    let topics = (0..shape.publishers).map(topics.topic).collect();
     // Publish for a short warm-up first, and measure only the run after it.
     let limit = length + Duration::from_secs(30);
     let warm_up = Duration::from_secs(1).min(length / 5);
     let mut warming = Messages::new(shape.clone(), version, topics, warm_up);
-    net.run(&mut warming, limit)?;
+    deliver(&mut net, &mut warming, limit)?;
     if let Some(rate) = shape.rate {
         net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
     }
-    let measure = measure.again(broker)?;
     let mut scenario = warming.again(length);
-    net.run(&mut scenario, limit)?;
+    let measure = Measure::start(broker, workload, broker_name)?;
+    deliver(&mut net, &mut scenario, limit)?;
     let mut outcome = measure.end(broker, scenario.delivered())?;
     let at = |p| scenario.latency.value_at_quantile(p);
     outcome.latency_us = Some([at(0.5), at(0.99), at(0.999)]);
     Ok(outcome)
+}
+
+/// Runs `messages`, and fails unless all that were sent arrive within `limit`.
+fn deliver(net: &mut Net, messages: &mut Messages, limit: Duration) -> anyhow::Result<()> {
+    net.run(messages, limit).with_context(|| {
+        format!(
+            "{} deliveries arrived and {} are missing",
+            messages.delivered(),
+            messages.missing()
+        )
+    })
 }
 
 fn connects(broker: &Broker, version: Version, measure: Measure) -> anyhow::Result<Outcome> {
