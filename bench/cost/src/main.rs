@@ -233,8 +233,8 @@ fn group_balance(rounds: usize) {
     // only a constant to the measured cost.
     for round in 0..3_000 + rounds as u64 {
         now += Duration::from_micros(50);
-        let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);
-        let chosen = balancer.worker(black_box(&workers), place, &message);
+        black_box(balancer.node(black_box(&nodes), 1, &message));
+        let chosen = balancer.worker(black_box(&workers), &message);
         black_box(chosen.map(|chosen| balancer.nearer(chosen, round % 4, &workers, now)));
     }
 }
