@@ -6,6 +6,7 @@
 mod access;
 mod directory;
 mod done;
+mod identity;
 mod retained;
 
 use std::future::Future;
@@ -20,7 +21,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
-use spanmq_state::{Command, Epoch, Incarnation, NodeId, Reply};
+use spanmq_state::{Command, Epoch, NodeId, Reply};
 use spanmq_topic::{Subscription, TopicName};
 use tokio::io::ReadBuf;
 
@@ -32,6 +33,7 @@ pub use self::access::{
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
+pub use self::identity::{Identity, NO_HOME};
 pub use self::retained::{Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
@@ -442,34 +444,6 @@ pub(crate) fn members_of<'a>(
         group.group == filter.group && *group.filter == *filter.filter.as_str()
     };
     targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
-}
-
-/// The home ID of a broker instance that has no sessions and only accepts connections. No home has
-/// this ID, so every route leads elsewhere.
-pub const NO_HOME: NodeId = 0;
-
-/// The identity of a broker instance in the replicated state.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The ID of the instance's home, or [`NO_HOME`].
-    pub node: NodeId,
-    /// Node name, for `$SYS` and REST.
-    pub name: Arc<str>,
-    /// The home's epoch, which starts at 1 and increases each time the home gets a primary.
-    pub epoch: u64,
-}
-
-impl Identity {
-    /// The number under which the home announces its routes. Released versions use the node's
-    /// restart count for a home without copies, which is always lower.
-    #[must_use]
-    pub const fn incarnation(&self) -> Incarnation {
-        (1 << 32) + self.epoch
-    }
-
-    pub(crate) fn has_home(&self) -> bool {
-        self.node != NO_HOME
-    }
 }
 
 /// All interfaces that the broker depends on.
