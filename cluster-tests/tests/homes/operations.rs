@@ -94,7 +94,8 @@ fn home_of_a_removed_member_lasts_until_its_last_session_ends() -> anyhow::Resul
     Client::simple(cluster.nodes[3].mqtt_port(), "s")?.disconnect()?;
     eventually(WAIT_TIMEOUT, || {
         let homes = cluster.nodes[4].rest().get("/cluster/homes")?.text;
-        ensure!(!homes.contains("(removed)"), "{homes}");
+        // The empty home of n2 may have gone to n1, and then waits for that node.
+        ensure!(!homes.contains("n3@127.0.0.1 (removed)"), "{homes}");
         Ok(())
     })
 }
