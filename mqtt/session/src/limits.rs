@@ -82,7 +82,7 @@ pub struct Limits {
     /// this. Default: 1 MiB.
     pub output_bytes_max: u64,
     /// Selects the block of packet IDs for QoS 2 messages to clients. Not a setting: the broker
-    /// counts it up each time a home gets a primary. See [`Self::qos2_packet_ids`].
+    /// counts it up each time a home gets a primary. See `qos2_packet_ids`.
     #[serde(skip)]
     pub packet_id_block: u64,
 }
