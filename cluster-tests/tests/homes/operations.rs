@@ -89,13 +89,18 @@ fn home_of_a_removed_member_lasts_until_its_last_session_ends() -> anyhow::Resul
         &["cluster", "status", "--wait", "healthy", "--timeout", "120s"],
         0,
     )?;
+    // Let the empty home of n2 end first. If n1 had it, it would wait for that node.
+    eventually(WAIT_TIMEOUT, || {
+        let homes = cluster.nodes[0].rest().get("/cluster/homes")?.text;
+        ensure!(!homes.contains("n2@127.0.0.1"), "{homes}");
+        Ok(())
+    })?;
     destroy(&mut cluster.nodes[0])?;
     collect(&cluster.nodes[3], "s", 0..5)?;
     Client::simple(cluster.nodes[3].mqtt_port(), "s")?.disconnect()?;
     eventually(WAIT_TIMEOUT, || {
         let homes = cluster.nodes[4].rest().get("/cluster/homes")?.text;
-        // The empty home of n2 may have gone to n1, and then waits for that node.
-        ensure!(!homes.contains("n3@127.0.0.1 (removed)"), "{homes}");
+        ensure!(!homes.contains("(removed)"), "{homes}");
         Ok(())
     })
 }

@@ -89,8 +89,7 @@ fn high_priority_message_overtakes_a_backlog_despite_large_proxy_buffers() -> Re
         (0..40).try_for_each(|_| linked.reader.payload().map(drop))?;
         publish(port(&linked.site), "up/alarm", "fire")?;
         let sent = linked.metrics(|_| true)?["classes"][1]["sent"].as_u64().unwrap_or(0);
-        // The counter waits for acknowledgements, so it can be behind what has arrived.
-        let (sent, mut before) = (sent.max(40), 40);
+        let mut before = 40;
         while linked.reader.payload()? != b"fire" {
             before += 1;
         }

@@ -1,7 +1,7 @@
 //! Request/response over a link: a client subscribes to its response topic, and publishes the
 //! request as soon as it has the SUBACK.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use cluster_tests::harness::Fault;
@@ -12,8 +12,6 @@ use crate::*;
 
 const CLIENTS: usize = 40;
 const REQUESTS_EACH: usize = 25;
-/// How long a SUBACK waits for the links. After that, a response may be missed.
-const SUBACK_LIMIT: Duration = Duration::from_secs(1);
 const UNANNOUNCED: &str = "spanmq_subscribes_unannounced_total";
 
 /// Replies on the topic named in each request's payload. An empty request stops it.
@@ -40,8 +38,8 @@ fn timed_out(local: &Cluster) -> Result<f64> {
     local.nodes.iter().map(|node| node.metric(UNANNOUNCED)).sum()
 }
 
-/// Checks that each request over the link gets its response if its SUBACK came in time: 1,000
-/// requests without added latency, and 1,000 with a round trip of 150 ms.
+/// Checks that each request over the link gets its response: 1,000 requests without added latency,
+/// and 1,000 with a round trip of 150 ms.
 fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
     let mut responder = client(remote_port)?;
     responder.subscribe("up/request", 0)?;
@@ -50,12 +48,7 @@ fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> 
         let mut client = requester(local, &name, number)?;
         for request in 0..REQUESTS_EACH {
             let topic = format!("down/{name}/{request}");
-            let asked_at = Instant::now();
             client.subscribe(&topic, 0)?;
-            // Skip the request if a busy machine has delayed the SUBACK up to its limit.
-            if asked_at.elapsed() >= SUBACK_LIMIT {
-                continue;
-            }
             client.send_publish("up/request", topic.as_bytes(), 1, false, &[])?;
             // Skip duplicate replies, which can occur while one subscription replaces another.
             let context = || format!("{topic}, with {:?} SUBACKs timed out", timed_out(local));
@@ -73,8 +66,6 @@ fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> 
             clients.into_iter().try_for_each(|client| client.join().expect("no panic"))
         })?;
     }
-    let late = timed_out(local)?;
-    ensure!(late <= 400.0, "{late} of 2,000 SUBACKs did not wait for the link");
     publish(remote_port, "up/request", "")?;
     responder.join().expect("no panic")
 }

@@ -313,15 +313,12 @@ impl Plan {
             self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
         }
         if !self.without_copies || self.small_homes {
-            self.not_claimed.extend([Promise::P1, Promise::P7].map(|promise| {
-                Exemption {
-                    promise,
-                    contains: "unanswered while a home moved".into(),
-                    reason:
-                        "the next server of a home is sent again what the last one left unanswered"
-                            .into(),
-                }
-            }));
+            self.not_claimed.push(Exemption {
+                promise: Promise::P1,
+                contains: "unanswered while a home moved".into(),
+                reason: "the next server of a home is sent again what the last one left unanswered"
+                    .into(),
+            });
         }
     }
 
