@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use spanmq_membership::{ClusterIdentity, Stage};
 use tokio::sync::OnceCell;
 
-use crate::blocking::block_in_place;
 use crate::types::NodeId;
 
 pub use dir::IdentityError;
@@ -145,18 +144,17 @@ impl Identity {
         })
     }
 
-    /// Changes the identity, durably.
+    /// Changes the identity, durably. It blocks for the sync, which is acceptable because only a
+    /// node that starts, joins or leaves changes its identity.
     fn update(&self, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), IdentityError> {
-        block_in_place(|| {
-            let _turn = self.writing.lock();
-            let mut changed = self.current.lock().clone();
-            change(&mut changed);
-            if changed != *self.current.lock() {
-                self.dir.write(&changed)?;
-                *self.current.lock() = changed;
-            }
-            Ok(())
-        })
+        let _turn = self.writing.lock();
+        let mut changed = self.current.lock().clone();
+        change(&mut changed);
+        if changed != *self.current.lock() {
+            self.dir.write(&changed)?;
+            *self.current.lock() = changed;
+        }
+        Ok(())
     }
 }
 

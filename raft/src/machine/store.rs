@@ -16,7 +16,6 @@ use super::file::{self, SnapshotError};
 use super::payloads::PayloadStore;
 use super::replica::{Inner, Replica};
 use crate::blocking;
-use crate::blocking::block_in_place;
 use crate::fatal::{FatalCause, FatalHook};
 use crate::types::{
     Entry, LogId, Snapshot, SnapshotFile, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
@@ -248,7 +247,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
         let path = self.dir.temporary("receiving");
-        block_in_place(|| file::create_private(&path).and_then(|_| SnapshotFile::open(&path)))
+        file::create_private(&path)
+            .and_then(|_| SnapshotFile::open(&path))
             .map(Box::new)
             .map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())
     }
@@ -289,8 +289,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             (snapshot.meta.last_log_id, snapshot.meta.last_membership.clone());
         self.replica.replace(Inner { state, applied, membership });
         self.current.send_replace(Some(snapshot));
-        block_in_place(|| self.dir.retain_newest())
-            .unwrap_or_else(|error| tracing::warn!(%error, "cannot delete old snapshots"));
+        let dir = self.dir.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || dir.retain_newest()).await {
+            tracing::warn!(%error, "cannot delete old snapshots");
+        }
         Ok(())
     }
 

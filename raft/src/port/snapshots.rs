@@ -3,14 +3,13 @@
 //! The file is sent in parts with their offsets. The receiver verifies the whole file (every
 //! chunk's checksum, and that it decodes) before it passes the snapshot to Raft (C3).
 
-use std::{io::Write, os::unix::fs::FileExt, path::PathBuf, time::Duration};
+use std::{os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_port::{Peer, RequestError};
 use tokio::sync::Mutex;
 
-use crate::blocking::block_in_place;
 use crate::machine::{self, SNAPSHOT_BYTES_MAX, SnapshotDir};
 use crate::types::{NodeId, Raft, Snapshot, SnapshotFile, Vote};
 use crate::{codec, kinds};
@@ -124,9 +123,10 @@ impl SnapshotReceiver {
         if part.offset != receiving.received || end > receiving.total {
             return Err(out_of_place());
         }
-        // Write on this thread instead of using `spawn_blocking`, because half a megabyte goes into
-        // the page cache quickly.
-        let written = block_in_place(|| receiving.file.write_all(&part.data));
+        // Write at the part's offset, so that a part whose request was cancelled can be sent again.
+        let file = receiving.file.try_clone();
+        let write = move || file?.write_all_at(&part.data, part.offset);
+        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;
         Ok(())

@@ -9,7 +9,6 @@ use std::{collections::BTreeMap, fs::File, io, path::Path, path::PathBuf};
 
 use spanmq_membership::LogPosition;
 
-use crate::blocking::block_in_place;
 use crate::identity::DataDir;
 use crate::log::marks;
 use crate::types::NodeId;
@@ -42,7 +41,7 @@ impl Files {
     pub(super) fn save(&mut self, is_restored: bool, stored: BTreeMap<NodeId, LogPosition>) {
         if is_restored != self.is_restored {
             let path = &self.restored_path;
-            match block_in_place(|| set_restored(path, is_restored)) {
+            match set_restored(path, is_restored) {
                 Ok(()) => self.is_restored = is_restored,
                 Err(error) => {
                     tracing::error!(%error, file = %path.display(), "cannot write a file")
@@ -50,7 +49,7 @@ impl Files {
             }
         }
         if stored != self.stored {
-            match block_in_place(|| marks::replace_unsynced(&self.progress_path, &stored)) {
+            match marks::replace_unsynced(&self.progress_path, &stored) {
                 Ok(()) => self.stored = stored,
                 Err(error) => tracing::debug!(%error, "cannot store the other voters' progress"),
             }
