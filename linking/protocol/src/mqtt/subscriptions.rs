@@ -267,7 +267,9 @@ impl Subscriptions {
                 filters.iter().for_each(|filter| _ = self.granted.remove(filter));
                 self.ask(now, Request::Unsubscribe(filters.to_vec()), out);
             }
-        } else if self.recorded != self.possible {
+        } else if self.recorded != self.possible && !self.is_outdated {
+            // If the demand has changed again, the next round stores the set instead. SUBACKs wait
+            // for that round, and would otherwise wait for one more Raft commit.
             self.record(self.possible.clone(), out);
         } else {
             self.denials.all_granted();

@@ -289,6 +289,21 @@ fn filter_awaiting_a_local_suback_is_subscribed_at_the_remote_before_its_route_e
 }
 
 #[test]
+fn filter_that_arrives_during_an_unsubscribe_waits_for_only_one_record() {
+    let mut rig = Rig::new(|_| {});
+    rig.want(["t/old"]);
+    let commands = rig.machine.handle(rig.now, Event::Wanted(rig.now, Some(Vec::new())));
+    let [Command::Unsubscribe { id, .. }] = commands[..] else { panic!("{commands:?}") };
+    rig.subscribed.clear();
+    assert!(!rig.machine.confirm(rig.now, vec![TopicFilter::new("t/new").unwrap()]));
+    let mut commands = rig.step(Event::Answered { id, codes: Vec::new() });
+    commands.extend(rig.wait(0));
+    assert_eq!(commands.iter().filter(|it| matches!(it, Command::Record(_))).count(), 1);
+    assert_eq!(rig.recorded, Filters::from(["t/new".to_owned()]));
+    assert_eq!(rig.subscribed, rig.recorded);
+}
+
+#[test]
 fn higher_priority_messages_from_any_node_are_admitted_and_sent_first() {
     let mut rig = Rig::new(|_| {});
     let mut offer = |node, messages: &[(u8, u8)]| {
