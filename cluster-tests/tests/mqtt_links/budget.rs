@@ -87,6 +87,8 @@ fn high_priority_message_overtakes_a_backlog_despite_large_proxy_buffers() -> Re
         noise(&linked.site.nodes[0], "up/bulk", 900)?;
         linked.line.set(Fault::bandwidth(20_000));
         (0..40).try_for_each(|_| linked.reader.payload().map(drop))?;
+        // The counter is published periodically, so wait until it includes these messages.
+        linked.metrics(|it| it["classes"][1]["sent"].as_u64() >= Some(40))?;
         publish(port(&linked.site), "up/alarm", "fire")?;
         let sent = linked.metrics(|_| true)?["classes"][1]["sent"].as_u64().unwrap_or(0);
         let mut before = 40;

@@ -65,7 +65,18 @@ impl Binary {
     }
 }
 
+/// Tests of a behaviour that the node guarantees only within a fixed time. Other tests could take
+/// that time away, so these run alone.
+const ALONE: [&str; 1] = [
+    // A SUBACK waits for a link for at most one second.
+    "requests::every_request_over_",
+];
+
 impl Test<'_> {
+    pub(super) fn runs_alone(&self) -> bool {
+        ALONE.iter().any(|prefix| self.name.starts_with(prefix))
+    }
+
     pub(super) fn full_name(&self) -> String {
         format!("{}::{}", self.binary.name, self.name)
     }

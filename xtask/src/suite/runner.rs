@@ -40,13 +40,15 @@ impl Drop for Running<'_> {
 }
 
 impl Runner {
-    pub(super) fn run(&self, queue: Vec<&Test<'_>>) -> anyhow::Result<Report> {
+    pub(super) fn run(&self, mut queue: Vec<&Test<'_>>) -> anyhow::Result<Report> {
         println!("running {} tests, {} at a time", queue.len(), self.jobs);
         let mut report = Report::new(queue.len());
-        let mut queue = queue.into_iter().enumerate();
+        queue.sort_by_key(|test| test.runs_alone());
+        let mut queue = queue.into_iter().enumerate().peekable();
         let (mut running, mut shown) = (Vec::new(), Instant::now());
         loop {
-            for (number, test) in queue.by_ref().take(self.jobs - running.len()) {
+            let jobs = |test: &Test<'_>| if test.runs_alone() { 1 } else { self.jobs };
+            while let Some((number, test)) = queue.next_if(|(_, it)| running.len() < jobs(it)) {
                 running.push(self.start(number, test)?);
             }
             let Some(oldest) = running.first() else { return Ok(report) };
@@ -127,6 +129,8 @@ case $2 in
   hangs) exec sleep 600 ;;
   exits_early) exit 0 ;;
   meets) mkdir first 2>/dev/null || touch second; until [ -e second ]; do sleep 0.05; done ;;
+  slow) touch slow; sleep 0.3; rm slow ;;
+  requests::*) sleep 0.1; [ ! -e slow ] || exit 1 ;;
   lacks_a_tool) echo "NOT TESTED: a tool is missing" >&2 ;;
 esac
 echo "test result: ok. 1 passed; 0 failed"
@@ -156,6 +160,13 @@ echo "test result: ok. 1 passed; 0 failed"
         let summary = report.summary(5);
         assert!(summary.contains("\nNOT TESTED: a tool is missing\n"), "{summary}");
         assert!(summary.ends_with("FAILED b::fails\n3 passed, 1 failed, 5 skipped"), "{summary}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_test_that_must_run_alone_waits_for_the_others() -> anyhow::Result<()> {
+        let (report, _) = run(&["requests::every_request_over_a_link", "slow"], Duration::MAX)?;
+        assert!(report.summary(0).ends_with("2 passed, 0 failed, 0 skipped"));
         Ok(())
     }
 
