@@ -154,6 +154,15 @@ impl Recipe {
         }
     }
 
+    /// [`Recipe::spanmq_with`] for the binary of the packages, to show beside the plain build.
+    pub(crate) fn packaged(binary: &str, window: u16) -> Self {
+        Self { name: PACKAGED.into(), ..Self::spanmq_with(binary, window) }
+    }
+
+    pub(crate) fn is_packaged(&self) -> bool {
+        self.name == PACKAGED
+    }
+
     /// [`Recipe::spanmq`] with the given `durability` setting.
     pub(crate) fn durable(binary: &str, durability: &str) -> Self {
         let mut recipe = Self::spanmq(binary);
@@ -162,6 +171,8 @@ impl Recipe {
         recipe
     }
 }
+
+const PACKAGED: &str = "packaged spanmq";
 
 /// The listener that the clients of a run connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use crate::broker::{Broker, Recipe};
 use crate::ranking::Best::{self, High, Low};
 use crate::report::Numbers;
 use crate::wire::Version;
-use crate::{handshakes, ranking, retained, workload};
+use crate::{handshakes, ranking, realistic, retained, workload};
 
 /// The table rows: workload, name of the measured value, whether low or high is better, and label.
 const ROWS: &[(&str, &str, Best, &str)] = &[
@@ -32,8 +32,19 @@ const ROWS: &[(&str, &str, Best, &str)] = &[
     ("hs", "resumed cpu", Low, "resumption, µs"),
 ];
 
-/// The workloads selected by `names`, each with a flag that says whether it runs over TLS.
+/// The rows of one workload, as in [`ROWS`].
+fn rows(workload: &str) -> Vec<(&'static str, Best, &'static str)> {
+    let listed = ROWS.iter().filter(|row| row.0 == workload).map(|row| (row.1, row.2, row.3));
+    let realistic = realistic::WORKLOADS.iter().filter(|it| it.0 == workload);
+    listed.chain(realistic.map(|it| ("cpu", Low, it.1))).collect()
+}
+
+/// The workloads selected by `names`, each with a flag that says whether it runs over TLS. The
+/// realistic workloads run only if they are named.
 pub(crate) fn select(names: &[String]) -> anyhow::Result<Vec<(&'static str, bool)>> {
+    if names.iter().any(|name| name == realistic::GROUP || realistic::contains(name)) {
+        return Ok(realistic::select(names)?.map(|workload| (workload, false)).collect());
+    }
     let mut known: Vec<&str> = ROWS.iter().map(|row| row.0).collect();
     known.dedup();
     let transports = ["plain", "tls"];
@@ -63,13 +74,14 @@ pub(crate) fn run(
 ) -> (String, Vec<String>) {
     let title = |recipe: &Recipe| recipe.title().replace("spanmq", "SpanMQ");
     let mut table = ranking::header(&recipes.iter().map(title).collect::<Vec<_>>());
-    let mut failures = Vec::new();
+    let (mut failures, builds) =
+        (Vec::new(), 1 + usize::from(recipes.iter().any(Recipe::is_packaged)));
     for &(workload, is_tls) in chosen {
         let name = format!("{}{workload}", if is_tls { "TLS " } else { "" });
         let mut runs = vec![Vec::new(); recipes.len()];
         for round in 1..=rounds {
             let brokers = recipes.iter().zip(&mut runs);
-            for (recipe, runs) in brokers.filter(|(recipe, _)| !is_tls || recipe.tls.is_some()) {
+            for (recipe, runs) in brokers.filter(|(recipe, _)| can_run(recipe, workload, is_tls)) {
                 eprintln!("{name}, round {round} of {rounds}: {}", recipe.name);
                 let numbers = once(workload, recipe, is_tls, version, length);
                 runs.push(numbers.unwrap_or_else(|error| {
@@ -78,14 +90,18 @@ pub(crate) fn run(
                 }));
             }
         }
-        for (_, figure, best, label) in ROWS.iter().filter(|row| row.0 == workload) {
-            let pick =
-                |run: &Numbers| run.iter().find(|n| n.0 == *figure).map_or(f64::NAN, |n| n.1);
+        for (figure, best, label) in rows(workload) {
+            let pick = |run: &Numbers| run.iter().find(|n| n.0 == figure).map_or(f64::NAN, |n| n.1);
             let values = runs.iter().map(|runs| runs.iter().map(pick).collect()).collect();
-            table += &ranking::row(&format!("{name}: {label}"), *best, values);
+            table += &ranking::row(&format!("{name}: {label}"), best, builds, values);
         }
     }
     (table, failures)
+}
+
+fn can_run(recipe: &Recipe, workload: &str, is_tls: bool) -> bool {
+    (!is_tls || recipe.tls.is_some())
+        && realistic::plan(workload).is_none_or(|plan| plan.skip_reason(recipe).is_none())
 }
 
 fn once(
@@ -103,7 +119,10 @@ fn once(
         "load" => return store(retained::LOADER),
         "load1k" => return store(retained::LOADER_1K),
         "hs" => return handshakes::run(&Broker::start_with(recipe, is_tls)?, version),
-        _ => workload::run(workload, recipe, is_tls, version, length)?,
+        _ => match realistic::plan(workload) {
+            Some(plan) => plan.run(workload, recipe, version, length)?,
+            None => workload::run(workload, recipe, is_tls, version, length)?,
+        },
     };
     let mut numbers = vec![("cpu", outcome.cpu_us_each), ("rate", outcome.per_second)];
     numbers.extend(outcome.latency_us.map(|[_, p99, _]| ("p99", p99 as f64 / 1e3)));
@@ -125,5 +144,8 @@ mod tests {
         assert_eq!(of("lat plain"), Some(vec![("lat", false)]));
         assert_eq!(of("hs plain"), None);
         assert_eq!(of("q9"), None);
+        assert_eq!(of("realistic").map(|all| all.len()), Some(realistic::WORKLOADS.len()));
+        assert_eq!(of("rws r0"), Some(vec![("r0", false), ("rws", false)]));
+        assert_eq!(of("r0 q0"), None);
     }
 }

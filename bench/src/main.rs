@@ -90,6 +90,10 @@ struct Brokers {
     /// The spanmq binary; build it with `cargo build --release`.
     #[arg(long, default_value = "target/release/spanmq")]
     spanmq: String,
+    /// Adds the binary of `cargo xtask binary` beside the plain build. Only for single-broker
+    /// workloads.
+    #[arg(long, value_name = "PATH")]
+    packaged: Option<String>,
     /// Another broker as `name=command`; `{port}` and `{dir}` are replaced. Only for single-broker
     /// workloads.
     #[arg(long)]
@@ -115,6 +119,7 @@ impl Brokers {
         );
         let window = if self.flashmq.is_some() { WIDEST_WINDOW } else { WINDOW };
         let mut recipes = vec![Recipe::spanmq_with(&self.spanmq, window)];
+        recipes.extend(self.packaged.as_deref().map(|binary| Recipe::packaged(binary, window)));
         recipes.extend(self.flashmq.as_deref().map(Recipe::flashmq));
         if !self.no_mosquitto {
             recipes.push(Recipe::mosquitto_with(&self.mosquitto, window));
@@ -131,6 +136,7 @@ impl Brokers {
 struct CompareArgs {
     /// Runs only these workloads, which docs/benchmarks.md describes: q0, q1, pp, fan, fanin, lat,
     /// big, conn, sub, ret, ret1k, load, load1k, hs. `plain` or `tls` selects one transport.
+    /// `realistic`, or names from that group, runs those workloads instead.
     rows: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,
@@ -160,7 +166,9 @@ impl CompareArgs {
             compare::run(&chosen, &recipes, self.rounds, version(&self.mqtt), length);
         println!("{table}\n{conditions}");
         anyhow::ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));
-        let write = |path| page::write(path, &conditions, &[("compare".to_owned(), table)]);
+        let is_realistic = chosen.iter().any(|(workload, _)| realistic::contains(workload));
+        let section = if is_realistic { realistic::GROUP } else { "compare" };
+        let write = |path| page::write(path, &conditions, &[(section.to_owned(), table)]);
         self.report.as_deref().map_or(Ok(()), write)
     }
 }
@@ -234,6 +242,7 @@ const SECTIONS: &[(&str, &str)] = &[
          and a ratio above 1 means that SpanMQ is worse. TLS is 1.3 with ECDSA P-256, X25519 and \
          AES-128-GCM; a broker that did not resume every session has no figure for that",
     ),
+    (realistic::GROUP, "One node each; the broker's CPU time per delivered message, in µs"),
     (
         "scale",
         "Idle connections without subscriptions or pings, spread over six nodes. Memory and CPU are \

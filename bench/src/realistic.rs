@@ -78,6 +78,18 @@ pub(crate) fn contains(workload: &str) -> bool {
     WORKLOADS.iter().any(|(name, _)| *name == workload)
 }
 
+/// The workloads that `names` selects, singly or as [`GROUP`].
+///
+/// # Errors
+/// A name is not that of a realistic workload.
+pub(crate) fn select(names: &[String]) -> anyhow::Result<impl Iterator<Item = &'static str>> {
+    if let Some(other) = names.iter().find(|name| *name != GROUP && !contains(name)) {
+        anyhow::bail!("{other:?} is not a realistic workload; run it separately");
+    }
+    let is_named = |workload: &&str| names.iter().any(|name| name == workload || name == GROUP);
+    Ok(WORKLOADS.iter().map(|it| it.0).filter(is_named))
+}
+
 /// The plan of one of [`WORKLOADS`], or `None` for any other name.
 pub(crate) fn plan(workload: &str) -> Option<Plan> {
     let tcp = |shape, topics| Plan { shape, topics, listener: Listener::Tcp, rules: Vec::new() };

@@ -24,7 +24,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// One Markdown row per workload and broker. Ratios compare a broker's CPU time with that of the
-/// second broker in `recipes`, unless that broker skipped the workload.
+/// first other broker in `recipes`, unless that broker skipped the workload.
 pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
     let mut out = String::from(
         "| workload | broker | operations/s | CPU µs each | ratio | generator µs | memory | bytes each | p50 / p99 / p99.9 ms |\n|---|---|---|---|---|---|---|---|---|\n",
@@ -34,7 +34,8 @@ pub(crate) fn table(outcomes: &[Outcome], recipes: &[Recipe]) -> String {
             outcomes.iter().filter(|o| o.workload == *workload && o.broker == broker).collect()
         };
         let cpu = |runs: &[&Outcome]| median(runs.iter().map(|o| o.cpu_us_each).collect());
-        let base = recipes.get(1).map(|r| cpu(&of(&r.name))).filter(|cpu| !cpu.is_nan());
+        let other = recipes.iter().skip(1).find(|recipe| !recipe.is_packaged());
+        let base = other.map(|r| cpu(&of(&r.name))).filter(|cpu| !cpu.is_nan());
         for recipe in recipes {
             let runs = of(&recipe.name);
             if !runs.is_empty() {
