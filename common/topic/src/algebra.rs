@@ -10,15 +10,16 @@ pub fn matches(name: &str, filter: &str) -> bool {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    rest_matches(name, filter)
+    rest_matches(name.as_bytes(), filter.as_bytes())
 }
 
 /// Matches the remaining levels of a name and a filter (T-2), without the rule for a leading `$`.
 ///
 /// Compares bytes, and looks at levels only where the two differ, so a tail of many levels costs
 /// little more than a string comparison.
-pub(crate) fn rest_matches(name: &str, filter: &str) -> bool {
-    let (mut name, mut filter, mut word_start) = (name.as_bytes(), filter.as_bytes(), true);
+#[inline]
+pub(crate) fn rest_matches(mut name: &[u8], mut filter: &[u8]) -> bool {
+    let mut word_start = true;
     loop {
         match (name, filter) {
             (_, [b'#']) if word_start => return true,
@@ -38,12 +39,22 @@ pub(crate) fn rest_matches(name: &str, filter: &str) -> bool {
 }
 
 /// Splits a topic into its first level and the text after the slash, if there is one.
+#[inline]
 pub(crate) fn split_word(text: &str) -> (&str, Option<&str>) {
     // A plain byte loop is faster than `str::find`, because levels are short.
     match text.bytes().position(|byte| byte == b'/') {
         Some(slash) => {
             text.split_at_checked(slash).map_or((text, None), |(word, rest)| (word, rest.get(1..)))
         }
+        None => (text, None),
+    }
+}
+
+/// [`split_word`] for bytes, which need no checks for character boundaries.
+#[inline]
+pub(crate) fn split_level(text: &[u8]) -> (&[u8], Option<&[u8]>) {
+    match text.iter().position(|byte| *byte == b'/') {
+        Some(slash) => (&text[..slash], Some(&text[slash + 1..])),
         None => (text, None),
     }
 }

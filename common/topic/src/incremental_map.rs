@@ -29,6 +29,7 @@ const PART_OF: [u8; 256] = {
 
 /// Selects the sub-table by bits 48–55: hashbrown uses the low bits for the bucket, and the top
 /// seven as a tag.
+#[inline]
 fn part_of(hash: u64) -> usize {
     usize::from(PART_OF[usize::from((hash >> 48) as u8)])
 }
@@ -62,22 +63,23 @@ fn text<K: Borrow<str>>(key: &K) -> &str {
 #[derive(Clone)]
 pub struct SteadyMap<K, V> {
     parts: Parts<(K, V)>,
+    len: usize,
     hasher: DefaultHashBuilder,
 }
 
 impl<K, V> Default for SteadyMap<K, V> {
     fn default() -> Self {
-        Self { parts: Parts::default(), hasher: DefaultHashBuilder::default() }
+        Self { parts: Parts::default(), len: 0, hasher: DefaultHashBuilder::default() }
     }
 }
 
 impl<K: Borrow<str>, V> SteadyMap<K, V> {
     pub fn len(&self) -> usize {
-        self.parts.0.iter().map(HashTable::len).sum()
+        self.len
     }
 
     pub fn is_empty(&self) -> bool {
-        self.parts.0.iter().all(HashTable::is_empty)
+        self.len == 0
     }
 
     pub fn get(&self, key: &str) -> Option<&V> {
@@ -117,19 +119,23 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         &mut entry.into_mut().1
     }
 
+    /// The entry of a key. A vacant one is counted already, so the caller must fill it.
     fn entry(&mut self, key: &str) -> Entry<'_, (K, V)> {
         let hash = self.hasher.hash_one(key);
         let hasher = &self.hasher;
-        self.parts.of_mut(hash).entry(
+        let entry = self.parts.of_mut(hash).entry(
             hash,
             |(known, _)| text(known) == key,
             |(known, _)| hasher.hash_one(text(known)),
-        )
+        );
+        self.len += usize::from(matches!(entry, Entry::Vacant(_)));
+        entry
     }
 
     pub fn remove(&mut self, key: &str) -> Option<V> {
         let hash = self.hasher.hash_one(key);
         let found = self.parts.of_mut(hash).find_entry(hash, |(known, _)| text(known) == key);
+        self.len -= usize::from(found.is_ok());
         found.ok().map(|entry| entry.remove().0.1)
     }
 
@@ -149,6 +155,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
     /// Removes the entries for which `keep` returns false.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.parts.0.iter_mut().for_each(|part| part.retain(|(key, value)| keep(key, value)));
+        self.len = self.parts.0.iter().map(HashTable::len).sum();
     }
 }
 
@@ -187,6 +194,7 @@ mod tests {
                     }
                     _ => prop_assert_eq!(steady.insert(key.clone(), number / 2), plain.insert(key, number / 2)),
                 }
+                prop_assert_eq!(steady.len(), plain.len());
             }
             steady.retain(|_, value| *value % 2 == 0);
             plain.retain(|_, value| *value % 2 == 0);

@@ -1,6 +1,6 @@
 //! Interned topic levels: a trie stores each distinct word once, with a reference count and an ID.
 
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hasher};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
@@ -28,30 +28,38 @@ struct Slot {
 }
 
 impl Levels {
-    fn hash(&self, word: &str) -> u32 {
-        fold(self.hasher.hash_one(word))
+    #[inline]
+    fn hash(&self, word: &[u8]) -> u32 {
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(word);
+        fold(hasher.finish())
     }
 
-    fn find_hashed(&self, hash: u32, word: &str) -> Option<LevelId> {
+    #[inline]
+    fn find_hashed(&self, hash: u32, word: &[u8]) -> Option<LevelId> {
         let is_it = |id: &LevelId| {
             let slot = &self.slots[*id as usize];
-            slot.hash == hash && slot.word.is(word)
+            slot.hash == hash && slot.word.is_level(word)
         };
         self.index.find(spread(hash), is_it).copied()
     }
 
     /// The ID of `word`, if it is interned.
-    pub(crate) fn find(&self, word: &str) -> Option<LevelId> {
-        if self.index.is_empty() {
-            return None;
-        }
-        self.find_hashed(self.hash(word), word)
+    #[inline]
+    pub(crate) fn find(&self, word: impl AsRef<[u8]>) -> Option<LevelId> {
+        self.find_hashed(self.hash(word.as_ref()), word.as_ref())
+    }
+
+    /// Whether `id` is the ID of `word`.
+    #[inline]
+    pub(crate) fn is(&self, id: LevelId, word: &[u8]) -> bool {
+        self.slots.get(id as usize).is_some_and(|slot| slot.word.is_level(word))
     }
 
     /// Interns `word`, or increments its reference count, and returns its ID.
     pub(crate) fn acquire(&mut self, word: &str) -> LevelId {
-        let hash = self.hash(word);
-        if let Some(id) = self.find_hashed(hash, word) {
+        let hash = self.hash(word.as_bytes());
+        if let Some(id) = self.find_hashed(hash, word.as_bytes()) {
             self.slots[id as usize].refs += 1;
             return id;
         }
@@ -108,10 +116,12 @@ struct Edge {
 }
 
 impl Edges {
+    #[inline]
     fn hash(hasher: &DefaultHashBuilder, parent: u32, level: LevelId) -> u64 {
         hasher.hash_one(u64::from(parent) << 32 | u64::from(level))
     }
 
+    #[inline]
     pub(crate) fn get(&self, parent: u32, level: LevelId) -> Option<u32> {
         let hash = Self::hash(&self.hasher, parent, level);
         self.table

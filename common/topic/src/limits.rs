@@ -31,11 +31,14 @@ pub enum OverLimit {
 ///
 /// # Errors
 /// [`OverLimit`] for the first limit exceeded.
+#[inline]
 pub fn check_limits(text: &str, limits: &TopicLimits) -> Result<(), OverLimit> {
     if text.len() > limits.bytes_max {
         return Err(OverLimit::Bytes { bytes: text.len(), bytes_max: limits.bytes_max });
     }
-    if text.bytes().filter(|byte| *byte == b'/').count() >= limits.levels_max {
+    // Most topics have fewer bytes than the limit has levels, so their slashes need no counting.
+    let slashes = || text.bytes().filter(|byte| *byte == b'/').count();
+    if text.len() >= limits.levels_max && slashes() >= limits.levels_max {
         return Err(OverLimit::Levels { levels_max: limits.levels_max });
     }
     Ok(())

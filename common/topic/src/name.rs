@@ -1,6 +1,7 @@
 //! Topic names, as used in PUBLISH. A name never contains a wildcard.
 
 use crate::limits::TEXT_BYTES_MAX;
+use crate::scan::any_byte;
 use crate::text::shared_text;
 
 /// Why a text is not a valid topic name.
@@ -18,6 +19,7 @@ pub enum BadTopic {
 ///
 /// # Errors
 /// [`BadTopic`] when the text is empty, above 65,535 bytes, or holds `+`, `#` or U+0000.
+#[inline]
 pub fn check_name(text: &str) -> Result<(), BadTopic> {
     if text.is_empty() {
         return Err(BadTopic::Empty);
@@ -25,7 +27,7 @@ pub fn check_name(text: &str) -> Result<(), BadTopic> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(BadTopic::TooLong);
     }
-    if text.bytes().any(|byte| matches!(byte, b'+' | b'#' | 0)) {
+    if any_byte(text.as_bytes(), |byte| (byte == b'+') | (byte == b'#') | (byte == 0)) {
         return Err(BadTopic::InvalidChar);
     }
     Ok(())

@@ -116,7 +116,9 @@ impl<V> FilterTable<V> {
 
     /// As [`for_each_match`](Self::for_each_match), with the filter that matched.
     pub fn for_each_match_with_filter(&self, name: &str, mut found: impl FnMut(&TopicFilter, &V)) {
-        if let Some((filter, value)) = self.exact.get_key_value(name) {
+        if !self.exact.is_empty()
+            && let Some((filter, value)) = self.exact.get_key_value(name)
+        {
             found(filter, value);
         }
         self.wild.for_each_match(name, found);

@@ -26,6 +26,17 @@ impl Word {
         self.bytes() == text.as_bytes()
     }
 
+    /// [`Self::is`] for the match of a publish, where a loop beats a call to `memcmp`.
+    #[inline]
+    pub(crate) fn is_level(&self, level: &[u8]) -> bool {
+        match self {
+            Self::Short { len, bytes } => {
+                usize::from(*len) == level.len() && bytes.iter().zip(level).all(|(a, b)| a == b)
+            }
+            Self::Long(bytes) => **bytes == *level,
+        }
+    }
+
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {

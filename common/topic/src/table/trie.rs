@@ -10,15 +10,12 @@
 
 mod deep;
 mod node;
+mod walk;
 
-use std::hint::black_box;
-
-use smallvec::SmallVec;
-
-use crate::algebra::{rest_matches, split_word};
+use crate::algebra::split_word;
 use crate::filter::TopicFilter;
 use crate::levels::{Edges, LevelId, Levels};
-use deep::{DeepFilter, DeepName, Keys};
+use deep::{DeepFilter, Keys};
 use node::Node;
 
 const ROOT: u32 = 0;
@@ -43,6 +40,7 @@ enum Place {
     Leaf { node: u32, level: LevelId },
 }
 
+#[inline]
 fn is_leaf(child: u32) -> bool {
     child != NONE && child & LEAF != 0
 }
@@ -63,17 +61,6 @@ fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
             items.push(item);
             number(items.len() - 1)
         }
-    }
-}
-
-/// Number of items that are prefetched together.
-const AHEAD: usize = 32;
-
-/// Prefetches `items` by reading from each, so that their cache misses overlap instead of occurring
-/// one by one in the branchy code that follows. It has no other effect.
-fn prefetch<T>(items: &[T], read: impl Fn(&T) -> u32) {
-    if items.len() > 2 {
-        black_box(items.iter().map(read).fold(0, |all, one| all ^ one));
     }
 }
 
@@ -178,115 +165,6 @@ impl<V> WildTrie<V> {
         Some(value)
     }
 
-    /// See [`FilterTable::for_each_match`](super::FilterTable::for_each_match).
-    pub(super) fn for_each_match(&self, name: &str, mut found: impl FnMut(&TopicFilter, &V)) {
-        if self.len() == 0 {
-            return;
-        }
-        // A leading wildcard does not match a topic that starts with `$` (T-2).
-        let mut wildcards_match = !name.starts_with('$');
-        let mut rest = Some(name);
-        // Breadth-first: the nodes of one level are independent, so the CPU loads many in parallel.
-        // This matters when adversarial filters keep 100,000 paths open.
-        let mut open: SmallVec<[u32; 64]> = SmallVec::from_slice(&[ROOT]);
-        let mut next = SmallVec::new();
-        let mut deep_name = None;
-        while !open.is_empty() {
-            if wildcards_match {
-                self.emit(open.iter().map(|at| self.node(*at).hash), &mut found);
-            }
-            let Some(name_rest) = rest else {
-                self.emit(open.iter().map(|at| self.node(*at).here), &mut found);
-                return;
-            };
-            let leaves = self.step(&open, name_rest, wildcards_match, &mut next);
-            for leaves in leaves.chunks(AHEAD) {
-                self.emit_matching(name, name_rest, leaves, &mut deep_name, &mut found);
-            }
-            std::mem::swap(&mut open, &mut next);
-            next.clear();
-            (rest, wildcards_match) = (split_word(name_rest).1, true);
-        }
-    }
-
-    fn emit(&self, entries: impl Iterator<Item = u32>, found: &mut impl FnMut(&TopicFilter, &V)) {
-        for entry in entries.filter(|entry| *entry != NONE) {
-            let (filter, value) = self.entry(entry);
-            found(filter, value);
-        }
-    }
-
-    /// Calls `found` for each leaf whose remaining filter text matches the rest of the topic name.
-    fn emit_matching(
-        &self,
-        name: &str,
-        name_rest: &str,
-        leaves: &[(u32, u32)],
-        deep_name: &mut Option<Box<DeepName>>,
-        found: &mut impl FnMut(&TopicFilter, &V),
-    ) {
-        prefetch(leaves, |(leaf, text_at)| match self.deep_filter(*leaf) {
-            Some(deep) => deep.touch(),
-            None => {
-                let text = self.entry(*leaf).0.as_bytes();
-                text.get(*text_at as usize).copied().map_or(0, u32::from)
-            }
-        });
-        // Many filters may match, so collect them first and prefetch their entries together.
-        let mut hits = SmallVec::<[u32; AHEAD]>::new();
-        for (leaf, text_at) in leaves {
-            let (entry, matches) = match self.deep_filter(*leaf) {
-                Some(deep) => {
-                    let name = deep_name.get_or_insert_with(|| DeepName::new(name, &self.keys));
-                    (deep.entry, name.matches(deep))
-                }
-                None => {
-                    let tail = self.entry(*leaf).0.get(*text_at as usize..);
-                    (*leaf, tail.is_some_and(|tail| rest_matches(name_rest, tail)))
-                }
-            };
-            if matches {
-                hits.push(entry);
-            }
-        }
-        prefetch(&hits, |entry| u32::from(self.entries[*entry as usize].is_some()));
-        self.emit(hits.into_iter(), found);
-    }
-
-    /// Follows the first word of `rest` from all `open` nodes. Child nodes are added to `next`;
-    /// leaves are returned with the offset of their remaining filter text.
-    fn step(
-        &self,
-        open: &[u32],
-        rest: &str,
-        wildcards_match: bool,
-        next: &mut SmallVec<[u32; 64]>,
-    ) -> SmallVec<[(u32, u32); 32]> {
-        let level = self.levels.find(split_word(rest).0).unwrap_or(UNKNOWN);
-        let mut leaves = SmallVec::new();
-        for open in open.chunks(AHEAD) {
-            prefetch(open, |at| self.node(*at).plus);
-            // Write each child to both the node list and the leaf list, and advance only the count
-            // of the list that it belongs to. This avoids a branch that adversarial filters would
-            // make unpredictable.
-            let (mut nodes, mut node_count) = ([0; 2 * AHEAD], 0);
-            let (mut tails, mut tail_count) = ([(0, 0); 2 * AHEAD], 0);
-            for at in open {
-                let node = self.node(*at);
-                let plus = if wildcards_match { node.plus } else { NONE };
-                for child in [plus, self.child(*at, level)] {
-                    nodes[node_count] = child;
-                    node_count += usize::from(child & LEAF == 0);
-                    tails[tail_count] = (child ^ LEAF, node.text_at);
-                    tail_count += usize::from(is_leaf(child));
-                }
-            }
-            next.extend_from_slice(&nodes[..node_count]);
-            leaves.extend_from_slice(&tails[..tail_count]);
-        }
-        leaves
-    }
-
     fn node(&self, at: u32) -> &Node {
         &self.nodes[at as usize]
     }
@@ -322,6 +200,7 @@ impl<V> WildTrie<V> {
         &mut self.entries[entry as usize].as_mut().expect("the trie refers to live entries").1
     }
 
+    #[inline]
     fn child(&self, at: u32, level: LevelId) -> u32 {
         let node = self.node(at);
         match level {

@@ -70,3 +70,26 @@ fn a_thousand_overlapping_wildcard_filters_all_match() {
     assert_eq!(found(&trie, "b/b/b/b/b/b/b/b/b/b"), [0]);
     assert!(found(&trie, "a/a/a/a/a/a/a/a/a").is_empty());
 }
+
+/// Three filters are enough for every shape of a match: a leaf, a single path, and a fork.
+#[test]
+fn trie_agrees_with_text_matching_for_all_sets_of_three_short_filters() {
+    let join = |first: &[&str], second: &[&str]| -> Vec<String> {
+        let pairs = first.iter().flat_map(|a| second.iter().map(move |b| format!("{a}{b}")));
+        pairs.collect()
+    };
+    let filters = join(&["a", "ab", "$a", "+"], &["/#", "/+", "/a/#", "//+", "/+/a", "/+/#"]);
+    let names = join(&["a", "ab", "$a", "b"], &["", "/", "/a", "//", "/a/a", "/b/a/b"]);
+    let count = filters.len();
+    for set in (0..count.pow(3)).map(|it| [it / count / count, it / count % count, it % count]) {
+        if set[0] >= set[1] || set[1] >= set[2] {
+            continue;
+        }
+        let mut trie = WildTrie::default();
+        set.iter().for_each(|at| _ = trie.insert(filter(&filters[*at]), *at));
+        for name in &names {
+            let wanted = set.into_iter().filter(|at| crate::matches(name, &filters[*at]));
+            assert_eq!(found(&trie, name), Vec::from_iter(wanted), "{name} in {set:?}");
+        }
+    }
+}
