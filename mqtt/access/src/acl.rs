@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use spanmq_topic::{Subscription, matches};
 
-use crate::client::{Action, ClientInfo};
+use crate::client::{Action, ClientInfo, Subject};
 pub use error::{AclError, Place};
 pub use json::BadClientAcl;
 use rule::Rule;
@@ -35,19 +35,19 @@ pub enum Permission {
     Deny,
 }
 
-/// The result of an access check, and its cause.
+/// The result of an access check, and its cause. `F` is the name of a rule's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
+pub struct Decision<F = Arc<str>> {
     pub permission: Permission,
-    pub cause: Cause,
+    pub cause: Cause<F>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum Cause {
+pub enum Cause<F = Arc<str>> {
     /// The rule that starts at this file and line matched.
     #[display("the rule at {file}:{line}")]
-    Rule { file: Arc<str>, line: u32 },
+    Rule { file: F, line: u32 },
     #[display("a superuser may do everything")]
     Superuser,
     /// The topic is under `$SYS/` or `$LINK/`, and no rule allows it explicitly.
@@ -61,7 +61,20 @@ pub enum Cause {
     Malformed,
 }
 
-impl Decision {
+impl Decision<&str> {
+    fn into_owned(self) -> Decision {
+        let cause = match self.cause {
+            Cause::Rule { file, line } => Cause::Rule { file: file.into(), line },
+            Cause::Superuser => Cause::Superuser,
+            Cause::Reserved => Cause::Reserved,
+            Cause::NoMatch => Cause::NoMatch,
+            Cause::Malformed => Cause::Malformed,
+        };
+        Decision { permission: self.permission, cause }
+    }
+}
+
+impl<F> Decision<F> {
     pub fn is_allowed(&self) -> bool {
         self.permission == Permission::Allow
     }
@@ -131,6 +144,16 @@ impl Acl {
     /// Checks one publish or subscribe request. A shared subscription `$share/G/F` is checked by
     /// its inner filter `F` (A5).
     pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
+        self.check_subject(&client.subject(), action, topic).into_owned()
+    }
+
+    /// Like [`Self::check`], but borrows the client and the cause.
+    pub fn check_subject(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+    ) -> Decision<&str> {
         match action {
             Action::Publish { .. } => match spanmq_topic::check_name(topic) {
                 Ok(()) => self.decide(client, action, topic),
@@ -144,7 +167,7 @@ impl Acl {
     }
 
     /// Whether the subscribe rules let a client receive a message with this topic name.
-    pub fn may_receive(&self, client: &ClientInfo, qos: u8, topic: &str) -> bool {
+    pub fn may_receive(&self, client: &Subject<'_>, qos: u8, topic: &str) -> bool {
         self.decide(client, Action::Subscribe { qos }, topic).is_allowed()
     }
 
@@ -153,7 +176,7 @@ impl Acl {
         self.rules.iter().any(Rule::needs_connection)
     }
 
-    fn decide(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
+    fn decide(&self, client: &Subject<'_>, action: Action, topic: &str) -> Decision<&str> {
         if client.is_superuser {
             return Decision { permission: Permission::Allow, cause: Cause::Superuser };
         }
@@ -161,7 +184,7 @@ impl Acl {
         let rule = self.rules.iter().find(|rule| rule.applies(client, action, topic, reserved));
         match rule {
             Some(rule) => {
-                let cause = Cause::Rule { file: rule.file.clone(), line: rule.line };
+                let cause = Cause::Rule { file: &*rule.file, line: rule.line };
                 Decision { permission: rule.permission, cause }
             }
             None if reserved => Decision { permission: Permission::Deny, cause: Cause::Reserved },
@@ -172,7 +195,7 @@ impl Acl {
 
 /// Whether a topic name or filter is under `$SYS/` or `$LINK/`.
 pub fn is_reserved(topic: &str) -> bool {
-    RESERVED.iter().any(|reserved| matches(topic, reserved))
+    topic.starts_with('$') && RESERVED.iter().any(|reserved| matches(topic, reserved))
 }
 
 #[cfg(test)]

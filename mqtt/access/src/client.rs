@@ -20,6 +20,41 @@ pub struct ClientInfo {
     pub is_superuser: bool,
 }
 
+/// A borrowed [`ClientInfo`], so that checking a publish copies nothing.
+#[derive(Debug, Clone, Copy)]
+pub struct Subject<'a> {
+    pub client_id: &'a str,
+    pub username: Option<&'a str>,
+    pub peer_ip: IpAddr,
+    pub cert_common_name: Option<&'a str>,
+    pub client_attrs: Option<&'a BTreeMap<String, String>>,
+    pub listener: &'a str,
+    pub zone: &'a str,
+    pub is_superuser: bool,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) fn attribute(&self, name: &str) -> Option<&'a str> {
+        self.client_attrs?.get(name).map(String::as_str)
+    }
+}
+
+impl ClientInfo {
+    /// Borrows these properties for a check.
+    pub fn subject(&self) -> Subject<'_> {
+        Subject {
+            client_id: &self.client_id,
+            username: self.username.as_deref(),
+            peer_ip: self.peer_ip,
+            cert_common_name: self.cert_common_name.as_deref(),
+            client_attrs: Some(&self.client_attrs),
+            listener: &self.listener,
+            zone: &self.zone,
+            is_superuser: self.is_superuser,
+        }
+    }
+}
+
 /// What a client wants to do with a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::acl::{Acl, BadClientAcl, Decision};
-use crate::client::{Action, ClientInfo};
+use crate::client::{Action, Subject};
 
 /// The name of a hidden client attribute that holds the time at which the client loses its
 /// permissions. The time is stored as an attribute because a new field would break the serialized
@@ -79,8 +79,13 @@ impl Grant {
     }
 
     /// The decision of the client's own ACL, if one of its rules matches.
-    pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<Decision> {
-        Some(self.acl.as_ref()?.check(client, action, topic)).filter(Decision::is_final)
+    pub fn check(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+    ) -> Option<Decision<&str>> {
+        Some(self.acl.as_ref()?.check_subject(client, action, topic)).filter(Decision::is_final)
     }
 }
 

@@ -30,7 +30,7 @@ pub use api_key::{
 };
 pub use bans::{BadBan, Ban, BanKind, BanList, PATTERN_BANS_MAX};
 pub use check_queue::{CheckQueue, EnqueueResult, LoginIdentity, Requester, Ticket};
-pub use client::{Action, ClientInfo};
+pub use client::{Action, ClientInfo, Subject};
 pub use flapping::{Flap, Flapping};
 pub use grant::{Accepted, Grant};
 pub use secret::Secret;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
-use spanmq_access::{Action, ClientInfo, Decision, Permission, Values, is_reserved};
+use spanmq_access::{Action, ClientInfo, Decision, Permission, Subject, Values, is_reserved};
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
 use spanmq_session::{Message, QoS};
 
@@ -18,19 +18,15 @@ use super::services::{Failure, Priority, Service};
 /// How long a connection caches a service failure, so that it does not flood the failing service.
 const FAILURE_TTL: Duration = Duration::from_secs(1);
 
-fn info(client: &Client) -> ClientInfo {
-    ClientInfo {
-        client_id: client.client_id.clone(),
-        username: client.username.clone(),
+fn subject(client: &Client) -> Subject<'_> {
+    Subject {
+        client_id: &client.client_id,
+        username: client.username.as_deref(),
         peer_ip: client.peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
-        cert_common_name: client.cert_cn.clone(),
-        client_attrs: client
-            .grant
-            .as_ref()
-            .map(|grant| grant.client_attrs().clone())
-            .unwrap_or_default(),
-        listener: client.listener.clone(),
-        zone: client.zone.clone(),
+        cert_common_name: client.cert_cn.as_deref(),
+        client_attrs: client.grant.as_ref().map(|grant| grant.client_attrs()),
+        listener: &client.listener,
+        zone: &client.zone,
         is_superuser: client.is_superuser,
     }
 }
@@ -45,22 +41,22 @@ fn convert(action: ports::Action) -> Action {
 impl InForce {
     /// Returns the decision, or as `Err` the next HTTP service to ask. The first `ignored` services
     /// have already answered `ignore`.
-    fn decide(
-        &self,
-        client: &Client,
+    fn decide<'a>(
+        &'a self,
+        client: &'a Client,
         action: Action,
         topic: &str,
         mut ignored: usize,
-    ) -> Result<Decision, &Arc<Service>> {
-        let info = info(client);
+    ) -> Result<Decision<&'a str>, &'a Arc<Service>> {
+        let subject = subject(client);
         if let Some(decision) =
-            client.grant.as_ref().and_then(|grant| grant.check(&info, action, topic))
+            client.grant.as_ref().and_then(|grant| grant.check(&subject, action, topic))
         {
             return Ok(decision);
         }
         for source in &self.until_last_service {
             match source {
-                Source::Rules(acl) => match acl.check(&info, action, topic) {
+                Source::Rules(acl) => match acl.check_subject(&subject, action, topic) {
                     decision if decision.is_final() => return Ok(decision),
                     _ => {}
                 },
@@ -71,7 +67,7 @@ impl InForce {
                 Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
             }
         }
-        Ok(self.acl.check(&info, action, topic))
+        Ok(self.acl.check_subject(&subject, action, topic))
     }
 
     async fn refusal(&self, client: &Client, action: Action, topic: &str) -> Option<Refused> {
@@ -213,7 +209,7 @@ impl Authorize for AccessPort {
             return true;
         }
         let rules = self.access.rules.in_force.load();
-        rules.acl.may_receive(&info(client), qos as u8, rules.seen(&client.principal, topic))
+        rules.acl.may_receive(&subject(client), qos as u8, rules.seen(&client.principal, topic))
             // Look up superuser status by principal for a session restored from disk, which has no
             // other client details until the client reconnects.
             || client.peer.is_none() && self.is_superuser(&client.principal)

@@ -4,12 +4,17 @@ use std::borrow::Cow;
 
 use spanmq_topic::{BadFilter, TopicFilter};
 
-use crate::client::ClientInfo;
+use crate::client::Subject;
+
+/// The initial capacity for a pattern with its values, which is enough for most.
+const FILLED_BYTES: usize = 128;
 
 /// A topic filter of a rule, with placeholders.
 #[derive(Debug, Clone)]
 pub(super) struct TopicPattern {
     pieces: Vec<Piece>,
+    /// The text before the first wildcard or placeholder.
+    prefix: Box<str>,
     /// True for `{eq, …}`: compare for string equality instead of matching wildcards.
     literal: bool,
 }
@@ -42,13 +47,13 @@ impl Placeholder {
         })
     }
 
-    fn value<'a>(&self, client: &'a ClientInfo) -> Option<&'a str> {
+    fn value<'a>(&self, client: &Subject<'a>) -> Option<&'a str> {
         match self {
-            Self::Username => client.username.as_deref(),
-            Self::ClientId => Some(&client.client_id),
-            Self::CertCommonName => client.cert_common_name.as_deref(),
-            Self::Attribute(name) => client.client_attrs.get(name).map(String::as_str),
-            Self::Zone => Some(&client.zone),
+            Self::Username => client.username,
+            Self::ClientId => Some(client.client_id),
+            Self::CertCommonName => client.cert_common_name,
+            Self::Attribute(name) => client.attribute(name),
+            Self::Zone => Some(client.zone),
         }
     }
 }
@@ -72,6 +77,12 @@ pub(super) enum BadPattern {
 }
 
 impl TopicPattern {
+    fn new(pieces: Vec<Piece>, literal: bool) -> Self {
+        let text = if let Some(Piece::Text(text)) = pieces.first() { text.as_str() } else { "" };
+        let prefix = text.split(['+', '#']).next().unwrap_or_default().into();
+        Self { pieces, prefix, literal }
+    }
+
     pub(super) fn needs_connection(&self) -> bool {
         self.pieces.iter().any(|piece| {
             matches!(piece, Piece::Value(Placeholder::CertCommonName | Placeholder::Zone))
@@ -80,7 +91,7 @@ impl TopicPattern {
 
     /// Matches exactly this text; placeholders are not filled in.
     pub(super) fn verbatim(text: &str) -> Self {
-        Self { pieces: vec![Piece::Text(text.to_owned())], literal: true }
+        Self::new(vec![Piece::Text(text.to_owned())], true)
     }
 
     pub(super) fn parse(text: &str, literal: bool) -> Result<Self, BadPattern> {
@@ -100,7 +111,7 @@ impl TopicPattern {
         if !rest.is_empty() {
             pieces.push(Piece::Text(rest.to_owned()));
         }
-        let pattern = Self { pieces, literal };
+        let pattern = Self::new(pieces, literal);
         // Validate the pattern as a topic filter, with a dummy value for each placeholder.
         let sample: String = pattern
             .pieces
@@ -127,10 +138,15 @@ impl TopicPattern {
     /// Whether the pattern matches `topic` after the client's values replace the placeholders.
     pub(super) fn accepts(
         &self,
-        client: &ClientInfo,
+        client: &Subject<'_>,
         topic: &str,
         matched: impl Fn(&str) -> bool,
     ) -> bool {
+        // Most rules are about other topics, and this finds out without filling in the values. It
+        // compares backwards, because the prefixes of similar rules differ near their ends.
+        if !self.prefix.bytes().zip(topic.bytes()).rev().all(|(a, b)| a == b) {
+            return false;
+        }
         match self.fill(client) {
             Some(filter) if self.literal => filter == topic,
             Some(filter) => matched(&filter),
@@ -140,17 +156,18 @@ impl TopicPattern {
 
     /// Substitutes the client's values for the placeholders. Returns `None` if a value is missing,
     /// empty, or contains `/`, `+` or `#`, which could widen the rule (A6).
-    fn fill(&self, client: &ClientInfo) -> Option<Cow<'_, str>> {
+    fn fill(&self, client: &Subject<'_>) -> Option<Cow<'_, str>> {
         if let [Piece::Text(text)] = self.pieces.as_slice() {
             return Some(Cow::Borrowed(text));
         }
-        let mut filter = String::new();
+        let mut filter = String::with_capacity(FILLED_BYTES);
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => filter.push_str(text),
                 Piece::Value(placeholder) => {
                     let value = placeholder.value(client)?;
-                    if value.is_empty() || value.contains(['/', '+', '#']) {
+                    if value.is_empty() || value.bytes().any(|it| matches!(it, b'/' | b'+' | b'#'))
+                    {
                         return None;
                     }
                     filter.push_str(value);

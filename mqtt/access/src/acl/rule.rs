@@ -9,7 +9,7 @@ use spanmq_topic::{is_subset, matches};
 
 use super::Permission;
 use super::pattern::TopicPattern;
-use crate::client::{Action, ClientInfo};
+use crate::client::{Action, Subject};
 
 #[derive(Debug, Clone)]
 pub(super) struct Rule {
@@ -64,18 +64,16 @@ impl ClientMatcher {
         }
     }
 
-    fn is(&self, client: &ClientInfo) -> bool {
+    fn is(&self, client: &Subject<'_>) -> bool {
         match self {
             Self::All => true,
             Self::Nobody => false,
             Self::Anonymous => client.username.is_none(),
-            Self::Username(text) => text.accepts(client.username.as_deref()),
-            Self::ClientId(text) => text.accepts(Some(&client.client_id)),
-            Self::Attribute(name, text) => {
-                text.accepts(client.client_attrs.get(name).map(String::as_str))
-            }
-            Self::Zone(text) => text.accepts(Some(&client.zone)),
-            Self::Listener(text) => text.accepts(Some(&client.listener)),
+            Self::Username(text) => text.accepts(client.username),
+            Self::ClientId(text) => text.accepts(Some(client.client_id)),
+            Self::Attribute(name, text) => text.accepts(client.attribute(name)),
+            Self::Zone(text) => text.accepts(Some(client.zone)),
+            Self::Listener(text) => text.accepts(Some(client.listener)),
             Self::Address(nets) => {
                 // Convert IPv4-mapped addresses to IPv4, because a dual-stack socket shows IPv4
                 // clients as ::ffff:a.b.c.d.
@@ -125,7 +123,7 @@ impl Rule {
     /// Whether the rule matches this client, action and topic.
     pub(super) fn applies(
         &self,
-        client: &ClientInfo,
+        client: &Subject<'_>,
         action: Action,
         topic: &str,
         reserved: bool,
@@ -144,7 +142,7 @@ impl Rule {
 
     fn matches_topic(
         &self,
-        client: &ClientInfo,
+        client: &Subject<'_>,
         action: Action,
         topic: &str,
         reserved: bool,

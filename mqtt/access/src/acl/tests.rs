@@ -447,3 +447,28 @@ fn strings_support_erlang_escapes() {
         "t"
     ));
 }
+
+#[test]
+fn rule_applies_to_its_parent_level_but_not_to_a_longer_or_shorter_level() {
+    for pattern in ["plant/site-1/#", "plant/+/#", "plant/site-1/${clientid}/#"] {
+        let filter = pattern.replace("${clientid}", "dev-1");
+        for topic in [
+            "plant",
+            "plant/site-",
+            "plant/site-1",
+            "plant/site-1/",
+            "plant/site-10/dev-1",
+            "plant/site-1/dev-1",
+            "plant/site-1/dev-10",
+            "plank/site-1/dev-1",
+        ] {
+            let (allow, deny) = (
+                format!(r#"{{allow, all, publish, ["{pattern}"]}}."#),
+                format!(r#"{{deny, all, publish, ["{pattern}"]}}. {{allow, all}}."#),
+            );
+            let applies = matches(topic, &filter);
+            assert_eq!(allows(&allow, &client(), PUBLISH, topic), applies, "{pattern}: {topic}");
+            assert_eq!(allows(&deny, &client(), PUBLISH, topic), !applies, "{pattern}: {topic}");
+        }
+    }
+}

@@ -100,7 +100,9 @@ fn client_acl_leaves_unlisted_topics_undecided_but_denies_them_in_the_legacy_for
     };
     let check = |acl: &Value, qos, topic| {
         let grant = accepted(json!({ "acl": acl })).unwrap().grant;
-        grant.check(&client, Action::Subscribe { qos }, topic).map(|decision| decision.is_allowed())
+        grant
+            .check(&client.subject(), Action::Subscribe { qos }, topic)
+            .map(|decision| decision.is_allowed())
     };
     let rules = json!([{ "permission": "allow", "action": "all", "topic": "eq a/#", "qos": [1] }]);
     assert_eq!(check(&rules, 1, "a/#"), Some(true));
