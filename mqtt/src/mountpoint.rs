@@ -14,7 +14,11 @@ const SEPARATOR: char = '\0';
 /// Splits a principal into the login identity and the mountpoint, which is empty if there is none.
 #[must_use]
 pub fn split(principal: &str) -> (&str, &str) {
-    principal.split_once(SEPARATOR).unwrap_or((principal, ""))
+    // Each publish comes here, and a loop is faster than a search for so few bytes.
+    match principal.bytes().position(|byte| char::from(byte) == SEPARATOR) {
+        Some(at) => (&principal[..at], &principal[at + 1..]),
+        None => (principal, ""),
+    }
 }
 
 /// Strips the mountpoint from a topic. For the mountpoint `a/`, the filter `a/#` also matches the

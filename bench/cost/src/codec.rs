@@ -16,5 +16,5 @@ mod publish;
 #[path = "../../../mqtt/src/codec/reader.rs"]
 mod reader;
 
-pub(crate) use publish::{PublishHead, PublishOut, parse};
+pub(crate) use publish::{PublishOut, parse};
 pub(crate) use spanmq_session::ProtocolVersion as Version;

@@ -31,7 +31,7 @@ use spanmq_state::view::ViewWriter;
 use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, State};
 use spanmq_topic::{FilterTable, Subscription, TopicFilter};
 
-use codec::{PublishHead, PublishOut, Version, parse};
+use codec::{PublishOut, Version, parse};
 
 /// A fixed time, because the node's clock cannot be read under Valgrind.
 const NOW: Instant = Instant::BOOT;
@@ -42,7 +42,7 @@ type Step = (&'static str, fn(usize));
 const STEPS: &[Step] = &[
     ("topic-match", topic_match),
     ("publish-parse", publish_parse),
-    ("publish-series", publish_series),
+    ("burst-encode", burst_encode),
     ("publish-encode", publish_encode),
     ("session-receive", session_receive),
     ("session-deliver", session_deliver),
@@ -103,19 +103,14 @@ fn publish_parse(rounds: usize) {
     }
 }
 
-/// Parses 100 repetitions of a PUBLISH from one socket read, and packs them into a burst.
-fn publish_series(rounds: usize) {
-    let (mut bytes, first) = (Vec::new(), message());
-    publish().write_head(Version::V5, &mut bytes);
-    bytes.extend_from_slice(publish().payload);
-    let (flags, body) = (bytes[0], &bytes[2..]);
-    let head = PublishHead::of(flags, body, &parse(Version::V5, flags, body).expect("it is valid"));
+/// Packs 100 messages with changing topics into a burst.
+fn burst_encode(rounds: usize) {
+    let first = message();
+    let topic = |number| format!("{}/{number}", first.topic).parse().expect("it is valid");
+    let later: Vec<_> = (0..100).map(|it| Message { topic: topic(it), ..first.clone() }).collect();
     for _ in 0..rounds {
         let mut rest = BurstWriter::default();
-        for _ in 0..100 {
-            let (_, payload) = head.strip(flags, black_box(body)).expect("it is the same");
-            assert!(rest.push_like(&first, black_box(&first), first.id, payload));
-        }
+        assert!(later.iter().all(|message| rest.push(&first, black_box(message))));
         black_box(rest);
     }
 }
@@ -223,19 +218,14 @@ fn session_subscribe(rounds: usize) {
     }
 }
 
-/// Picks the node and worker for a message to a shared subscription group with a high message rate
-/// (three nodes, four workers).
+/// Picks the node and worker for a message to a shared subscription group (three nodes, four
+/// workers).
 fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
-    let mut now = message.received;
-    // Run 3,000 extra rounds, so that the balancer sees a high message rate for the group. They add
-    // only a constant to the measured cost.
-    for round in 0..3_000 + rounds as u64 {
-        now += Duration::from_micros(50);
+    for _ in 0..rounds {
         black_box(balancer.node(black_box(&nodes), 1, &message));
-        let chosen = balancer.worker(black_box(&workers), &message);
-        black_box(chosen.map(|chosen| balancer.nearer(chosen, round % 4, &workers, now)));
+        black_box(balancer.worker(black_box(&workers), &message));
     }
 }
 

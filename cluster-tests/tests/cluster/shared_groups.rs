@@ -63,8 +63,6 @@ fn round_robin_distributes_evenly_across_nodes_and_workers() -> anyhow::Result<(
     Ok(())
 }
 
-/// Under high load, round robin assigns messages to group members in batches. Whether this test
-/// reaches that load depends on the machine, and the distribution must be even either way.
 #[test]
 fn heavy_load_from_two_workers_is_spread_evenly_over_a_shared_group_without_duplicates()
 -> anyhow::Result<()> {
@@ -97,9 +95,7 @@ fn heavy_load_from_two_workers_is_spread_evenly_over_a_shared_group_without_dupl
     let counts: Vec<_> = got.iter().map(Vec::len).collect();
     let distinct: std::collections::HashSet<_> = got.iter().flatten().collect();
     assert_eq!((counts.iter().sum::<usize>(), distinct.len()), (2 * EACH, 2 * EACH));
-    // Each of the three members must get about a third. If messages stayed on the publisher's
-    // worker, the member that is alone on its worker would get half.
-    assert!(counts.iter().all(|count| count.abs_diff(2 * EACH / 3) < EACH / 6), "{counts:?}");
+    assert_eq!(counts, [2 * EACH / 3; 3]);
     Ok(())
 }
 

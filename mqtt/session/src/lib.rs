@@ -27,7 +27,6 @@ mod shared;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod will;
 mod window;
 
@@ -41,13 +40,13 @@ pub use journal::{JournalOp, SessionExport, SessionMeta};
 pub use limits::{Limits, Overflow};
 pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
+    prefetch,
 };
 pub use session::{ImportError, ReplayError, Session, in_flight_messages};
-pub use shared::{Redispatch, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
+pub use shared::{Redispatch, Share, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,
     SubscriptionOptions,
 };
-pub use turns::Share;
 pub use will::{CloseCause, Will, WillVerdict};
 pub use window::{AckOutcome, PubrecOutcome};

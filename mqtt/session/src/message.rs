@@ -78,6 +78,18 @@ impl Message {
     }
 }
 
+/// Call it for each message of a list, with those that are left. Every sixteenth call reads from the
+/// next sixteen, so that their cache misses overlap instead of occurring one by one.
+#[inline]
+pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
+    const AHEAD: usize = 16;
+    if left.len().is_multiple_of(AHEAD) {
+        let first = |bytes: &[u8]| bytes.first().copied().unwrap_or(0);
+        let read = |it: &Message| first(it.topic.as_bytes()) ^ first(&it.payload) ^ it.qos.as_u8();
+        std::hint::black_box(left.take(AHEAD).fold(0, |all, it| all ^ read(it)));
+    }
+}
+
 /// A cluster-wide unique message ID, assigned by the broker when it accepts a PUBLISH.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 16]);
@@ -171,10 +183,10 @@ impl Properties {
     }
 }
 
-/// Boxed [`Properties`] that need no allocation when empty, as in most messages. A mutable borrow
-/// allocates.
+/// [`Properties`] on the heap, which clones share. They need no allocation when empty, as in most
+/// messages. A mutable borrow allocates or copies them if needed.
 #[derive(Debug, Clone, Default)]
-pub struct BoxedProperties(Option<Box<Properties>>);
+pub struct BoxedProperties(Option<Arc<Properties>>);
 
 static NO_PROPERTIES: Properties = Properties {
     payload_is_utf8: None,
@@ -189,7 +201,7 @@ impl From<Properties> for BoxedProperties {
     #[inline]
     fn from(properties: Properties) -> Self {
         // Every property has a non-zero wire size, so a length of 0 means that there are none.
-        Self((properties.wire_len() > 0).then(|| Box::new(properties)))
+        Self((properties.wire_len() > 0).then(|| Arc::new(properties)))
     }
 }
 
@@ -204,13 +216,13 @@ impl Deref for BoxedProperties {
 
 impl DerefMut for BoxedProperties {
     fn deref_mut(&mut self) -> &mut Properties {
-        self.0.get_or_insert_default()
+        Arc::make_mut(self.0.get_or_insert_default())
     }
 }
 
 impl PartialEq for BoxedProperties {
     fn eq(&self, other: &Self) -> bool {
-        (self.0.is_none() && other.0.is_none()) || **self == **other
+        std::ptr::eq::<Properties>(&**self, &**other) || **self == **other
     }
 }
 

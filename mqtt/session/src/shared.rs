@@ -3,22 +3,20 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
-use crate::turns::{Share, Turns};
 use crate::{JournalOp, Message, QoS};
+
+/// The number of a node or worker, and how many members of one shared group it has.
+pub type Share = (u64, u32);
 
 /// How the member of a shared group is picked for a message (MQTT 5.0 §4.8.2 leaves it open).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SharedStrategy {
-    /// Members take turns. In a busy group with several publishers, a member may get several
-    /// messages in a row. The default.
+    /// Members take turns, message by message. The default.
     #[default]
     RoundRobin,
-    /// Members take turns message by message, however busy the group is.
-    RoundRobinPerGroup,
     /// A uniformly random member.
     Random,
     /// A random member on the publisher's node, or on any node if that has none.
@@ -82,15 +80,19 @@ impl SharedPicker {
             let local = !self.local_first || member.is_local();
             untried.then_some((member.is_online(), local))
         };
-        let best = members.iter().filter_map(rank).max()?;
+        let (mut best, mut count) = (None, 0_u64);
+        for rank in members.iter().map(rank).filter(Option::is_some) {
+            if rank > best {
+                (best, count) = (rank, 0);
+            }
+            count += u64::from(rank == best);
+        }
+        best?;
         let strategy_input = (self.strategy, self.sticky);
         let candidates =
-            || members.iter().enumerate().filter(move |(_, member)| rank(member) == Some(best));
-        let count = candidates().count() as u64;
+            || members.iter().enumerate().filter(move |(_, member)| rank(member) == best);
         let (choice, state) = match strategy_input {
-            (SharedStrategy::RoundRobin | SharedStrategy::RoundRobinPerGroup, _) => {
-                (self.state % count, self.state.wrapping_add(1))
-            }
+            (SharedStrategy::RoundRobin, _) => (self.state % count, self.state.wrapping_add(1)),
             (SharedStrategy::Random | SharedStrategy::Local, _) => {
                 let next = self.state.wrapping_add(GOLDEN);
                 (mix(next) % count, next)
@@ -140,7 +142,6 @@ pub struct SharedBalancer {
     next_inside: u64,
     sticky_node: Option<u64>,
     sticky_worker: Option<u64>,
-    turns: Turns,
 }
 
 impl SharedBalancer {
@@ -148,8 +149,7 @@ impl SharedBalancer {
     /// between nodes.
     #[must_use]
     pub fn new(strategy: SharedStrategy, seed: u64) -> Self {
-        let (sticky_node, sticky_worker, turns) = (None, None, Turns::default());
-        Self { strategy, next: seed, next_inside: seed, sticky_node, sticky_worker, turns }
+        Self { strategy, next: seed, next_inside: seed, sticky_node: None, sticky_worker: None }
     }
 
     /// Picks a node; `None` if the group is empty. `nodes` must be sorted by number, and `here` is
@@ -168,16 +168,6 @@ impl SharedBalancer {
         let (next, sticky) = (&mut self.next_inside, &mut self.sticky_worker);
         choose(self.strategy, workers.iter().copied(), message, 2, next, sticky)
     }
-
-    /// Returns the worker that gets the message: normally `chosen`, the result of [`Self::worker`].
-    /// Under round robin in a busy group it is mostly `from`, the publisher's worker, which saves
-    /// passing the message to another thread.
-    pub fn nearer(&mut self, chosen: u64, from: u64, workers: &[Share], now: Instant) -> u64 {
-        match self.strategy {
-            SharedStrategy::RoundRobin => self.turns.swap(chosen, from, workers, now),
-            _ => chosen,
-        }
-    }
 }
 
 /// Picks a node or worker, weighted by its number of group members. `salt` differs between the
@@ -195,7 +185,7 @@ fn choose(
         return None;
     }
     let place = match strategy {
-        SharedStrategy::RoundRobin | SharedStrategy::RoundRobinPerGroup => *next,
+        SharedStrategy::RoundRobin => *next,
         SharedStrategy::Random | SharedStrategy::Local | SharedStrategy::Sticky => {
             mix(next.wrapping_add(salt).wrapping_mul(0x9E37_79B9_7F4A_7C15))
         }

@@ -186,7 +186,7 @@ pub(crate) fn topic_name(topic: &str) -> Result<(), BadPacket> {
     if topic.is_empty() {
         return Err(BadPacket::TopicName("empty"));
     }
-    if topic.bytes().any(|byte| byte == b'+' || byte == b'#') {
+    if spanmq_topic::any_byte(topic.as_bytes(), |byte| (byte == b'+') | (byte == b'#')) {
         return Err(BadPacket::TopicName("contains a wildcard"));
     }
     Ok(())

@@ -21,7 +21,9 @@ pub(crate) use check::protocol_header;
 pub(crate) use decode::{Frame, cut, decode};
 pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;
-pub(crate) use publish::{PublishHead, PublishIn, PublishOut, parse as parse_publish, push_varint};
+pub(crate) use publish::{
+    PublishIn, PublishOut, PublishProperties, parse as parse_publish, parse_after, push_varint,
+};
 
 /// The MQTT version of one connection.
 pub(crate) use spanmq_session::ProtocolVersion as Version;

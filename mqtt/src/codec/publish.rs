@@ -36,17 +36,18 @@ pub(crate) struct PublishProperties<'a> {
     pub(crate) content_type: Option<&'a str>,
     pub(crate) response_topic: Option<&'a str>,
     pub(crate) correlation_data: Option<&'a [u8]>,
-    /// The raw property list if it contains user properties, for `user_properties` to parse.
-    list_with_user: Option<&'a [u8]>,
+    has_user: bool,
+    /// The whole property list, as received.
+    pub(crate) encoded: &'a [u8],
 }
 
 impl<'a> PublishProperties<'a> {
     /// The user properties in their order.
     pub(crate) fn user_properties(&self) -> Vec<(&'a str, &'a str)> {
         let mut pairs = Vec::new();
-        if let Some(list) = self.list_with_user {
+        if self.has_user {
             // Ignore the result: the property list was validated when the packet was parsed.
-            let _ = properties(&mut Reader::new(list), Place::PUBLISH, |_, value| {
+            let _ = properties(&mut Reader::new(self.encoded), Place::PUBLISH, |_, value| {
                 if let Value::Pair(key, value) = value {
                     pairs.push((key, value));
                 }
@@ -62,6 +63,18 @@ impl<'a> PublishProperties<'a> {
 /// # Errors
 /// A malformed PUBLISH (L3).
 pub(crate) fn parse(version: Version, first: u8, body: &[u8]) -> Result<PublishIn<'_>, BadPacket> {
+    parse_after(version, first, body, None)
+}
+
+/// Like [`parse`], but does not parse the properties again if they repeat `earlier`, those of
+/// another packet of the connection.
+#[inline]
+pub(crate) fn parse_after<'a>(
+    version: Version,
+    first: u8,
+    body: &'a [u8],
+    earlier: Option<&PublishProperties<'a>>,
+) -> Result<PublishIn<'a>, BadPacket> {
     let (dup, qos, retain) = (first & 0x08 != 0, first >> 1 & 3, first & 1 != 0);
     if qos == 3 {
         return Err(BadPacket::Malformed("QoS 3"));
@@ -74,7 +87,11 @@ pub(crate) fn parse(version: Version, first: u8, body: &[u8]) -> Result<PublishI
     let packet_id = if qos == 0 { None } else { Some(reader.packet_id()?) };
     let mut found = PublishProperties::default();
     if version.is_v5() {
-        read_properties(&mut reader, &mut found)?;
+        // An encoded list starts with its length, so it is never the prefix of another one.
+        match earlier.and_then(|it| Some((it, reader.rest().strip_prefix(it.encoded)?))) {
+            Some((earlier, payload)) => (found, reader) = (*earlier, Reader::new(payload)),
+            None => read_properties(&mut reader, &mut found)?,
+        }
     }
     if !(topic.is_empty() && found.topic_alias.is_some()) {
         topic_name(topic)?;
@@ -91,7 +108,6 @@ fn read_properties<'a>(
     found: &mut PublishProperties<'a>,
 ) -> Result<(), BadPacket> {
     let list = reader.rest();
-    let mut has_user = false;
     properties(reader, Place::PUBLISH, |id, value| {
         match (id, value) {
             (0x01, Value::Byte(flag)) => found.payload_is_utf8 = Some(flag == 1),
@@ -101,52 +117,13 @@ fn read_properties<'a>(
             (0x09, Value::Binary(data)) => found.correlation_data = Some(data),
             (0x23, Value::Two(0)) => return Err(BadPacket::TopicAlias(0)),
             (0x23, Value::Two(alias)) => found.topic_alias = Some(alias),
-            (_, Value::Pair(..)) => has_user = true,
+            (_, Value::Pair(..)) => found.has_user = true,
             _ => {}
         }
         Ok(())
     })?;
-    if has_user {
-        found.list_with_user = Some(list);
-    }
+    found.encoded = &list[..list.len() - reader.rest().len()];
     Ok(())
-}
-
-/// The raw flags, topic and properties of a validated PUBLISH. A later packet with the same bytes
-/// in these parts is valid too, and need not be parsed again.
-#[derive(Debug)]
-pub(crate) struct PublishHead<'a> {
-    first: u8,
-    topic: &'a [u8],
-    has_id: bool,
-    properties: &'a [u8],
-}
-
-impl<'a> PublishHead<'a> {
-    /// Extracts the raw flags, topic and properties of a PUBLISH. `packet` must be the result of
-    /// [`parse`] for `first` and `body`.
-    pub(crate) fn of(first: u8, body: &'a [u8], packet: &PublishIn<'_>) -> Self {
-        let head = &body[..body.len() - packet.payload.len()];
-        let (topic, rest) = head.split_at(2 + packet.topic.len());
-        let has_id = packet.packet_id.is_some();
-        Self { first, topic, has_id, properties: &rest[if has_id { 2 } else { 0 }..] }
-    }
-
-    /// Returns the packet ID and payload of another packet, if it is a valid PUBLISH with the same
-    /// flags, topic and properties.
-    #[inline]
-    pub(crate) fn strip<'b>(
-        &self,
-        first: u8,
-        body: &'b [u8],
-    ) -> Option<(Option<NonZeroU16>, &'b [u8])> {
-        if first != self.first {
-            return None;
-        }
-        let mut reader = Reader::new(body.strip_prefix(self.topic)?);
-        let packet_id = if self.has_id { Some(reader.packet_id().ok()?) } else { None };
-        Some((packet_id, reader.rest().strip_prefix(self.properties)?))
-    }
 }
 
 /// An outgoing PUBLISH for one subscriber.
@@ -235,24 +212,15 @@ mod tests {
     }
 
     #[test]
-    fn parsed_publish_header_is_reused_only_for_same_flags_topic_and_properties() {
-        let original = *b"\x32\x00\x01a\x00\x01\x05\x02\x00\x00\x00\x09xy";
-        for version in [Version::V311, Version::V5] {
-            let first = parse(version, original[0], &original[1..]).unwrap();
-            let head = PublishHead::of(original[0], &original[1..], &first);
-            for (at, byte) in (0..original.len()).flat_map(|at| (0..=255).map(move |it| (at, it))) {
-                let mut bytes = original;
-                bytes[at] = byte;
-                for body in [&bytes[1..], &bytes[1..=at]] {
-                    let PublishIn { packet_id, payload, .. } = first;
-                    let parsed = parse(version, bytes[0], body).ok().filter(|it| {
-                        bytes[0] >> 4 == 3 && PublishIn { packet_id, payload, ..*it } == first
-                    });
-                    assert_eq!(
-                        head.strip(bytes[0], body),
-                        parsed.map(|it| (it.packet_id, it.payload))
-                    );
-                }
+    fn earlier_properties_never_change_the_result_of_parsing() {
+        let original = *b"\x00\x01a\x00\x01\x08\x02\x00\x00\x00\x09\x23\x00\x01xy";
+        let earlier = parse(Version::V5, 0x32, &original).unwrap().properties;
+        for (at, byte) in (0..original.len()).flat_map(|at| (0..=255).map(move |it| (at, it))) {
+            let mut bytes = original;
+            bytes[at] = byte;
+            for body in [&bytes[..], &bytes[..at]] {
+                let after = parse_after(Version::V5, 0x32, body, Some(&earlier));
+                assert_eq!(after, parse(Version::V5, 0x32, body));
             }
         }
     }

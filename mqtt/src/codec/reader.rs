@@ -1,5 +1,7 @@
 //! Reads the primitive types of MQTT (5.0 §1.5) from raw bytes without ever panicking.
 
+use spanmq_topic::any_byte;
+
 use super::bad::BadPacket;
 
 /// A cursor over the body of one packet.
@@ -70,7 +72,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn string(&mut self) -> Result<&'a str, BadPacket> {
         let text = std::str::from_utf8(self.binary()?)
             .map_err(|_| BadPacket::Malformed("a string is not UTF-8"))?;
-        if text.as_bytes().contains(&0) {
+        if any_byte(text.as_bytes(), |byte| byte == 0) {
             return Err(BadPacket::Malformed("a string contains U+0000"));
         }
         Ok(text)

@@ -51,7 +51,7 @@ const SHORT_READ_BYTES: usize = 1_000;
 /// With this much of one packet buffered, the rest is read directly into the read buffer.
 const LARGE_PACKET_BYTES: usize = 4 * 1024;
 /// Bytes per read while a large packet is arriving.
-const LARGE_READ_BYTES: usize = 128 * 1024;
+const LARGE_READ_BYTES: usize = 256 * 1024;
 
 thread_local! {
     /// Read buffer shared by all sockets of a thread; input is copied from here to its connection.

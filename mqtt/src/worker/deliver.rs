@@ -18,7 +18,10 @@ use crate::ports::{BUSY, Outcome};
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
-/// Payloads of at least this size are written without a copy, at the cost of an extra system call.
+/// The same for a client whose output buffer is empty, so that large messages share a system call.
+/// A quarter of the output limit applies instead if that is less.
+const PUMP_IDLE_BYTES: usize = 256 * 1024;
+/// Payloads of at least this size are written without a copy.
 const UNCOPIED_FROM: usize = 16 * 1024;
 /// If a message matches at least this many of a worker's sessions and other threads also hold it,
 /// the worker clones it. Otherwise the threads would contend on its reference count for every
@@ -30,7 +33,10 @@ impl Worker {
     pub(super) fn on_deliveries(&mut self, batch: Vec<Delivery>) {
         let (messages, bytes) = Delivery::measure(&batch);
         self.mailbox().release(messages, bytes);
-        for delivery in batch {
+        let mut batch = batch.into_iter();
+        while let Some(delivery) = batch.next() {
+            // The messages are in the cache of another core.
+            spanmq_session::prefetch(batch.as_slice().iter().map(|it| &*it.message));
             if let Some(rest) = &delivery.rest {
                 let owners = delivery.tickets().map(Owner::Worker);
                 self.deliver_burst(&delivery.message, &rest.messages, owners);
@@ -243,14 +249,15 @@ impl Worker {
             return;
         }
         let mut outgoing = std::mem::take(&mut self.scratch.outgoing);
-        let used = slot.session.pump(now, PUMP_BYTES, &mut outgoing, &mut self.scratch.ops);
+        let room = pump_bytes(conn.output.is_idle(), self.shared.limits.output_bytes_max);
+        let used = slot.session.pump(now, room, &mut outgoing, &mut self.scratch.ops);
         let drops = slot.session.take_drops();
         self.count_drops(key, &drops);
         self.journal(key);
         self.write_outgoing(key, &outgoing, used);
         outgoing.clear();
         self.scratch.outgoing = outgoing;
-        if used >= PUMP_BYTES || self.slots.get(key).is_some_and(Slot::can_replay) {
+        if used >= room || self.slots.get(key).is_some_and(Slot::can_replay) {
             self.mark_dirty(key);
         }
         self.refill(key);
@@ -288,7 +295,8 @@ impl Worker {
             return;
         };
         let encoder = conn.encoder;
-        let mut sent = 0;
+        // The uncopied payloads, each with its position in `out`.
+        let (mut sent, mut large) = (0, Vec::new());
         out.clear();
         for packet in outgoing {
             match packet {
@@ -299,8 +307,7 @@ impl Worker {
                     if payload.len() < UNCOPIED_FROM {
                         out.extend_from_slice(payload);
                     } else {
-                        conn.output.send(out, payload);
-                        out.clear();
+                        large.push((out.len(), &payload[..]));
                     }
                 }
                 Outgoing::Pubrel { packet_id } => {
@@ -311,7 +318,7 @@ impl Worker {
             }
         }
         // This is the client's last output in this tick, so send it while it is in the CPU cache.
-        conn.output.send(out, &[]);
+        conn.output.send(out, &large);
         conn.activity.messages_sent += sent;
         conn.activity.bytes_sent += bytes as u64;
         self.shared.metrics.messages_sent.add(sent);
@@ -327,6 +334,11 @@ impl Worker {
             self.mark_dirty(key);
         }
     }
+}
+
+fn pump_bytes(is_idle: bool, output_bytes_max: u64) -> usize {
+    let quarter = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
+    if is_idle { quarter.clamp(PUMP_BYTES, PUMP_IDLE_BYTES) } else { PUMP_BYTES }
 }
 
 /// Encodes a PUBLISH packet except for its payload.

@@ -36,7 +36,7 @@ impl Worker {
         lane: u64,
         ticket: Option<u32>,
     ) -> Matched {
-        let chosen = self.groups.chooser.choose(&self.view, self.now, message, filter, replicated);
+        let chosen = self.groups.chooser.choose(&self.view, message, filter, replicated);
         let me = self.shared.ports.identity.node;
         let elsewhere = replicated.iter().any(|(node, _)| *node != me);
         match (chosen, ticket.filter(|_| elsewhere)) {
@@ -62,7 +62,7 @@ impl Worker {
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) -> Matched {
-        let chosen = self.groups.chooser.choose_worker(&self.view, self.now, message, filter);
+        let chosen = self.groups.chooser.choose_worker(&self.view, message, filter);
         chosen.map_or(Matched::Nobody, |it| self.dispatch_to_worker(it, message, filter, ticket))
     }
 
@@ -79,7 +79,7 @@ impl Worker {
                 let Ok(filter) = TopicFilter::new(filter) else { continue };
                 let filter = Arc::new(SharedFilter { group, filter });
                 let (chooser, members) = (&mut self.groups.chooser, members_of(&targets, &filter));
-                if let Some(to) = chooser.choose(&self.view, self.now, &message, &filter, members) {
+                if let Some(to) = chooser.choose(&self.view, &message, &filter, members) {
                     self.dispatch(Dispatch::new(&message, &filter, lane, ticket, Vec::new()), to);
                 }
             }
@@ -114,9 +114,7 @@ impl Worker {
         let next = self.groups.dispatches.on_outcome(index, outcome, |message, filter, tried| {
             self.routes.targets(&message.topic, &mut self.scratch.targets);
             let members = members_of(&self.scratch.targets, filter);
-            self.groups
-                .chooser
-                .choose_untried(&self.view, self.now, message, filter, members, tried)
+            self.groups.chooser.choose_untried(&self.view, message, filter, members, tried)
         });
         match next {
             Some(Next::Try(attempt)) => self.send_attempt(attempt),

@@ -56,7 +56,12 @@ impl Worker {
         lane: u64,
         ticket: u32,
     ) -> bool {
-        if self.awaiting_lease.is_empty() && self.routes.has_lease() {
+        // Read the clock once for all messages that had arrived by `self.now`. A lease at a later
+        // time proves that the routes include every subscription that was acknowledged before them.
+        if self.awaiting_lease.is_empty()
+            && (self.leased_at == Some(self.now) || self.routes.has_lease())
+        {
+            self.leased_at = Some(self.now);
             return false;
         }
         self.awaiting_lease.push_back(AwaitingLease {

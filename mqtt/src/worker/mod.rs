@@ -33,6 +33,7 @@ pub(crate) mod output;
 mod overflow;
 mod packets;
 pub(crate) mod presence;
+mod properties;
 mod publish;
 mod qos2_history;
 mod queries;
@@ -42,7 +43,6 @@ mod relay;
 mod replay;
 mod retained;
 mod route_waits;
-mod series;
 pub(crate) mod shared;
 pub(crate) mod siblings;
 pub(crate) mod slot;
@@ -111,6 +111,8 @@ pub(crate) struct Worker {
     replayer: Replayer,
     route_waits: RouteWaits<PendingSuback>,
     awaiting_lease: VecDeque<AwaitingLease>,
+    /// The value of `now` when the lease was last found to be held.
+    leased_at: Option<Instant>,
     qos2_history: qos2_history::Qos2History,
     wills: slab::Slab<wills::PendingWill>,
     v3_refused: Vec<v3_refusal::V3Refusal>,
@@ -184,10 +186,11 @@ impl Worker {
             tickets: Tickets::new(shared.limits.overflow),
             outbox: Outbox::new(id, shared.workers.len()),
             store: StoreGate::new(id, None, flusher.clone()),
-            groups: Groups::new(&shared, id),
+            groups: Groups::new(&shared),
             replayer: Replayer::new(shared.ports.retained.clone()),
             route_waits: RouteWaits::new(),
             awaiting_lease: VecDeque::new(),
+            leased_at: None,
             qos2_history: qos2_history::Qos2History::default(),
             wills: slab::Slab::new(),
             v3_refused: Vec::new(),

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use spanmq_session::{Message, MessageId};
+use spanmq_session::Message;
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, NodeId, Reply, portions};
 use tokio::sync::oneshot;
@@ -376,24 +375,6 @@ impl PeerBatch {
     pub(super) fn push_plain(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) {
         if !self.last_burst(lane).is_some_and(|last| last.rest.push(&last.message, message)) {
             self.forwards.push(Forward::plain(message.clone(), lane));
-        }
-        self.tickets.push(ticket.unwrap_or(NO_TICKET));
-    }
-
-    /// Adds the next message of a series whose first message is `like`, to the last burst if it
-    /// fits. No other message may have been added since the series began.
-    #[inline]
-    pub(super) fn push_like(
-        &mut self,
-        like: &Message,
-        (id, payload): (MessageId, &[u8]),
-        lane: u64,
-        ticket: Option<u32>,
-    ) {
-        let joins = |last: &mut Forward| last.rest.push_like(&last.message, like, id, payload);
-        if !self.last_burst(lane).is_some_and(joins) {
-            let message = Message { id, payload: Bytes::copy_from_slice(payload), ..like.clone() };
-            self.forwards.push(Forward::plain(Arc::new(message), lane));
         }
         self.tickets.push(ticket.unwrap_or(NO_TICKET));
     }

@@ -16,6 +16,9 @@ const GATE_BYTES_MAX: usize = 256 << 10;
 /// Initial buffer capacity, enough for the responses to a typical read.
 const FIRST_BYTES: usize = 128;
 
+/// The parts of one write: usually buffered responses, and packets.
+type Pieces<'a> = SmallVec<[&'a [u8]; 2]>;
+
 /// The output path to one client.
 pub(crate) struct Output {
     pub(crate) io: IoRef,
@@ -56,30 +59,38 @@ impl Output {
         }
     }
 
-    /// Writes `packets` and the last packet's `payload`, after any buffered output.
-    pub(super) fn send(&mut self, packets: &[u8], payload: &[u8]) {
+    /// Writes `packets` after any buffered output. Each of `payloads` is inserted at its position
+    /// in `packets`.
+    pub(super) fn send(&mut self, packets: &[u8], payloads: &[(usize, &[u8])]) {
+        let (mut pieces, mut start) = (Pieces::new(), 0);
+        for (at, payload) in payloads {
+            pieces.extend([&packets[start..*at], payload]);
+            start = *at;
+        }
+        pieces.push(&packets[start..]);
         match self.gate.back_mut() {
-            Some((_, held)) => [packets, payload].iter().for_each(|it| held.extend_from_slice(it)),
-            None => self.write(packets, payload),
+            Some((_, held)) => pieces.iter().for_each(|it| held.extend_from_slice(it)),
+            None => self.write(&pieces),
         }
     }
 
-    fn write(&mut self, packets: &[u8], payload: &[u8]) {
+    fn write(&mut self, pieces: &[&[u8]]) {
         let unsent = std::mem::take(&mut self.unsent);
-        let pieces = [&unsent[..], packets, payload];
+        let pieces: Pieces<'_> =
+            std::iter::once(&unsent[..]).chain(pieces.iter().copied()).collect();
         match self
             .compressor
             .as_mut()
             .and_then(|it| it.compress(std::time::Instant::now(), &pieces))
         {
-            Some(carriers) => self.write_pieces([&carriers, &[], &[]]),
-            None => self.write_pieces(pieces),
+            Some(carriers) => self.write_pieces(&[&carriers]),
+            None => self.write_pieces(&pieces),
         }
     }
 
-    fn write_pieces(&self, pieces: [&[u8]; 3]) {
-        let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
-        let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
+    fn write_pieces(&self, pieces: &[&[u8]]) {
+        let pieces = pieces.iter().filter(|piece| !piece.is_empty());
+        let mut pieces: SmallVec<[IoSlice<'_>; 2]> = pieces.map(|it| IoSlice::new(it)).collect();
         let mut rest = &mut pieces[..];
         if let Some(plain) = &self.plain
             && !rest.is_empty()
@@ -104,6 +115,11 @@ impl Output {
         last(&mut unsent);
         let _ = self.io.encode_slice(&unsent);
         self.io.close();
+    }
+
+    /// Whether output goes straight to the socket: none is buffered or waits for the store.
+    pub(super) fn is_idle(&self) -> bool {
+        self.gate.is_empty() && self.io.with_write_dst_buf(|buffered| buffered.is_empty())
     }
 
     pub(super) fn is_gate_full(&self) -> bool {
@@ -148,7 +164,7 @@ impl Worker {
         for key in self.outbox.drain_unsent() {
             if let Some(output) = self.slots.output(key) {
                 output.is_listed = false;
-                output.write(&[], &[]);
+                output.write(&[]);
             }
         }
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
-    AckOutcome, FlowId, InboundDecision, Message, Origin, Properties, PubrecOutcome, PubrelOutcome,
-    QoS,
+    AckOutcome, BoxedProperties, FlowId, InboundDecision, Message, Origin, PubrecOutcome,
+    PubrelOutcome, QoS,
 };
 use spanmq_topic::{TopicName, check_limits};
 
@@ -15,12 +15,12 @@ use super::Worker;
 use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
-use super::publish::Reach;
+use super::properties::LastProperties;
 use super::slot::{ReadyAck, Step};
 use super::subscribe::SUBACKS_PENDING_MAX;
 use super::throttle::may_propose;
 use super::ticket::Owner;
-use crate::codec::{self, Encoder, Frame, Packet, PublishHead, PublishIn, Version, kind};
+use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
 use crate::config::DenyAction;
 use crate::mountpoint::mounted;
 use crate::ports::{Action, Outcome};
@@ -44,7 +44,7 @@ impl Worker {
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
         let (before, is_limited) = (buf.len(), conn.limiter.is_some());
         let rulings_max = self.shared.ports.authorize.rulings_max();
-        let mut publishes = 0;
+        let (mut publishes, mut last) = (0, LastProperties::default());
         let step = loop {
             let frame = match codec::cut(buf, limit) {
                 Ok(Some(frame)) if frame.is_complete(buf.len()) => frame,
@@ -57,7 +57,7 @@ impl Worker {
             if (is_limited || may_propose(frame)) && self.is_throttled(key, frame) {
                 break Step::Pause;
             }
-            let (bytes, mut rest) = buf.split_at(frame.total);
+            let (bytes, rest) = buf.split_at(frame.total);
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
@@ -65,11 +65,8 @@ impl Worker {
                 if is_limited {
                     self.spend(key, frame.total);
                 }
-                // Do not batch a series of PUBLISHes if an HTTP authorizer or rate limit must see
-                // each.
-                let later =
-                    if rulings_max.is_none() && !is_limited { &mut rest } else { &mut &[][..] };
-                self.on_publish(key, version, frame, bytes, later, &mut publishes)
+                publishes += 1;
+                self.on_publish(key, version, frame, bytes, &mut last)
             } else {
                 self.on_packet(key, version, frame, bytes)
             };
@@ -159,20 +156,16 @@ impl Worker {
         }
     }
 
-    /// Handles and counts a PUBLISH. If the unread bytes in `later` continue it as a
-    /// [series](super::series), consumes those packets too.
-    fn on_publish(
+    fn on_publish<'a>(
         &mut self,
         key: SlotKey,
         version: Version,
         frame: Frame,
-        bytes: &[u8],
-        later: &mut &[u8],
-        publishes: &mut u64,
+        bytes: &'a [u8],
+        last: &mut LastProperties<'a>,
     ) -> Result<(), Close> {
-        *publishes += 1;
         let body = bytes.get(frame.header..).unwrap_or_default();
-        let packet = &codec::parse_publish(version, frame.first, body)?;
+        let packet = &codec::parse_after(version, frame.first, body, last.parsed())?;
         #[cfg(feature = "testing")]
         fail::fail_point!("connection::publish");
         let qos = QoS::from_u8(packet.qos).unwrap_or_default();
@@ -206,20 +199,16 @@ impl Worker {
             self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             return Ok(());
         }
-        let Some((mut message, lane)) = self.message(key, packet, topic, qos) else {
+        let properties = last.of(&packet.properties, &self.shared.config.rules);
+        let Some((mut message, lane)) = self.message(key, packet, topic, qos, properties) else {
             return Ok(());
         };
         let begun =
             flow.is_some_and(|flow| self.begin_routing(key, flow, packet.dup, &mut message));
         let owner = flow.map(|flow| Owner::Flow { key, flow });
         (self.outbox.only_when_stored, self.outbox.publisher) = (begun, Some(key));
-        let message = Arc::new(message);
-        let reach = self.publish(&message, lane, owner);
+        self.publish(&Arc::new(message), lane, owner);
         (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
-        if reach == Reach::OnlyPeers && !packet.retain && qos != QoS::ExactlyOnce {
-            let head = PublishHead::of(frame.first, body, packet);
-            self.forward_series(key, &message, &head, later, publishes)?;
-        }
         Ok(())
     }
 
@@ -395,18 +384,17 @@ impl Worker {
         packet: &PublishIn<'_>,
         topic: TopicName,
         qos: QoS,
+        properties: BoxedProperties,
     ) -> Option<(Message, u64)> {
         let slot = self.slots.get(key)?;
         let conn = slot.conn.as_ref()?;
-        let mut properties = properties(packet);
-        self.shared.config.rules.apply_default_expiry(&mut properties);
         let message = Message {
             id: self.ids.next(),
             topic,
             payload: Bytes::copy_from_slice(packet.payload),
             qos,
             retain: packet.retain,
-            properties: properties.into(),
+            properties,
             from: slot.session.client_id().clone(),
             publisher: conn.publisher.clone(),
             timestamp_ms: crate::clock::expiry_clock_ms_at(self.now),
@@ -472,22 +460,6 @@ impl Worker {
 /// Whether the frame is a PUBLISH with QoS 1 or 2.
 fn is_acknowledged_publish(frame: Frame) -> bool {
     frame.kind() == kind::PUBLISH && frame.first & 0b0110 != 0
-}
-
-fn properties(packet: &PublishIn<'_>) -> Properties {
-    let from = &packet.properties;
-    Properties {
-        payload_is_utf8: from.payload_is_utf8,
-        message_expiry: from.expiry_secs,
-        content_type: from.content_type.map(Into::into),
-        response_topic: from.response_topic.map(Into::into),
-        correlation_data: from.correlation_data.map(Bytes::copy_from_slice),
-        user: from
-            .user_properties()
-            .into_iter()
-            .map(|(key, value)| (key.into(), value.into()))
-            .collect(),
-    }
 }
 
 /// Whether only the broker may publish here, regardless of the ACL (A4): all of `$SYS` except

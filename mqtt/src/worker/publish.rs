@@ -17,30 +17,15 @@ use super::{Worker, v3_refusal};
 use crate::codec::kind;
 use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
 
-/// The kind of destinations to which a message was routed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// The message went only to other nodes, for non-shared subscriptions. The caller can still
-    /// read those nodes from `scratch.targets`.
-    OnlyPeers,
-    /// Any other case: other kinds of destinations, none at all, or the message is not routed yet.
-    Other,
-}
-
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
-    pub(crate) fn publish(
-        &mut self,
-        message: &Arc<Message>,
-        lane: u64,
-        owner: Option<Owner>,
-    ) -> Reach {
+    pub(crate) fn publish(&mut self, message: &Arc<Message>, lane: u64, owner: Option<Owner>) {
         let ticket = owner.map(|owner| self.tickets.open(owner));
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
             self.shared.metrics.publishes_unmatched.inc();
             ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
-            return Reach::Other;
+            return;
         }
         // Store a remote's retained message only if the link syncs retained messages. Otherwise
         // updates would stop arriving without subscribers, and the stored value would become stale.
@@ -51,15 +36,15 @@ impl Worker {
                 if let Some(ticket) = ticket {
                     self.release(ticket, Outcome::NoSubscribers);
                 }
-                return Reach::Other;
+                return;
             }
         }
         if let Some(ticket) = ticket
             && self.wait_for_lease(message, lane, ticket)
         {
-            return Reach::Other;
+            return;
         }
-        self.route_and_release(message, lane, ticket)
+        self.route_and_release(message, lane, ticket);
     }
 
     pub(super) fn route_and_release(
@@ -67,24 +52,18 @@ impl Worker {
         message: &Arc<Message>,
         lane: u64,
         ticket: Option<u32>,
-    ) -> Reach {
-        let (met, reach) = self.route(message, lane, ticket);
+    ) {
+        let met = self.route(message, lane, ticket);
         if let Some(ticket) = ticket {
             self.release(ticket, met.outcome());
         }
         if met == Matched::Nobody {
             self.shared.metrics.publishes_unmatched.inc();
         }
-        reach
     }
 
     /// Routes the message to all local subscribers, shared groups, peers and links.
-    fn route(
-        &mut self,
-        message: &Arc<Message>,
-        lane: u64,
-        ticket: Option<u32>,
-    ) -> (Matched, Reach) {
+    fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Matched {
         let mut targets = std::mem::take(&mut self.scratch.targets);
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
@@ -97,24 +76,22 @@ impl Worker {
                 met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
             }
         }
-        let has_no_others = known && met == Matched::Nobody && targets.groups.is_empty();
-        let (me, mut reach) = (self.shared.ports.identity.node, Reach::Other);
+        let me = self.shared.ports.identity.node;
         for &node in targets.nodes.iter().filter(|node| **node != me) {
             met = Matched::Taken;
-            reach = if has_no_others { Reach::OnlyPeers } else { Reach::Other };
             self.tickets.hold(ticket);
             self.outbox.peer(node).push_plain(message, lane, ticket);
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
         if !targets.links.is_empty() && may_cross(message, links) {
-            (met, reach) = (Matched::Taken, Reach::Other);
+            met = Matched::Taken;
             self.tickets.hold(ticket);
             let links = targets.links.drain(..).collect();
             self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
         }
         self.scratch.targets = targets;
-        (met, reach)
+        met
     }
 
     /// Routes the message to the plain subscribers on all workers of this node.

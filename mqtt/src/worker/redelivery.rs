@@ -77,8 +77,7 @@ impl Worker {
             let members = members_of(&self.scratch.targets, &filter);
             let (chooser, tried) =
                 (&mut self.groups.chooser, vec![self.shared.ports.identity.node]);
-            let chosen =
-                chooser.choose_untried(&self.view, self.now, &message, &filter, members, &tried);
+            let chosen = chooser.choose_untried(&self.view, &message, &filter, members, &tried);
             if let Some(to @ Chosen::Node(_)) = chosen {
                 let lane = lane_of(&message.from);
                 self.dispatch(Dispatch::new(&message, &filter, lane, ticket, tried), to);

@@ -1,8 +1,7 @@
-//! Publishes that arrive in one read take fast paths to and from other nodes (series and bursts).
-//! These tests check that clients see no difference.
+//! Publishes that arrive in one read travel to and from other nodes as bursts. These tests
+//! check that clients see no difference.
 
 use std::collections::HashSet;
-use std::io::Cursor;
 use std::sync::Arc;
 
 use spanmq_mqtt::config::BrokerConfig;
@@ -12,6 +11,7 @@ use spanmq_session::{Message, Overflow, QoS};
 use spanmq_test_client::Version::V5;
 use spanmq_test_client::{Client, Property};
 
+use crate::support::client::at_once;
 use crate::support::forward::numbered;
 use crate::support::{TestBroker, client, eventually};
 
@@ -22,15 +22,8 @@ fn broker(change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
     broker
 }
 
-/// Sends all packets that `write` produces in one system call.
-fn at_once(client: &mut Client, write: impl FnOnce(&mut Client<Cursor<Vec<u8>>>)) {
-    let mut packets = Client::over(Cursor::default(), V5);
-    write(&mut packets);
-    client.send(packets.stream().get_ref()).unwrap();
-}
-
 /// Publishes to `t` in one write, once per packet ID, with the ID as payload.
-fn series(client: &mut Client, flags: u8, ids: impl IntoIterator<Item = u16>) {
+fn publish_all(client: &mut Client, flags: u8, ids: impl IntoIterator<Item = u16>) {
     at_once(client, |it| {
         ids.into_iter().for_each(|id| it.publish_raw(flags, "t", id, &id.to_be_bytes()).unwrap())
     });
@@ -52,11 +45,11 @@ fn numbers(messages: &[Arc<Message>]) -> Vec<u16> {
 }
 
 #[test]
-fn long_series_reaches_every_peer_in_order_with_the_same_message_ids() {
+fn long_burst_reaches_every_peer_in_order_with_the_same_message_ids() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 0, 1..=600);
+    publish_all(&mut client, 0, 1..=600);
     let messages = forwarded(&broker, 2, 600);
     assert_eq!(numbers(&messages), Vec::from_iter(1..=600));
     assert_eq!(messages.iter().map(|it| it.id).collect::<HashSet<_>>().len(), 600);
@@ -74,7 +67,7 @@ fn each_puback_of_a_batch_combines_the_outcomes_of_all_peers() {
     let by_peer = [[held, refused, held, held], [held, held, refused, held]];
     broker.outside.outcomes.lock().extend(by_peer.concat());
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 2, [65_534, 65_535, 1, 2]);
+    publish_all(&mut client, 2, [65_534, 65_535, 1, 2]);
     let answers = [(); 4].map(|()| client.read_ack(4).unwrap()).map(|it| (it.id, it.code));
     assert_eq!(answers, [(65_534, 0), (65_535, 0x80), (1, 0x80), (2, 0)]);
 }
@@ -83,7 +76,7 @@ fn each_puback_of_a_batch_combines_the_outcomes_of_all_peers() {
 fn batched_publishes_respect_the_receive_maximum() {
     let broker = broker(|config| config.limits.receive_max = 4);
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 2, 1..=30);
+    publish_all(&mut client, 2, 1..=30);
     (1..=30).for_each(|id| assert_eq!(client.read_ack(4).unwrap().id, id));
     assert_eq!(numbers(&forwarded(&broker, 2, 30)), Vec::from_iter(1..=30));
     assert_eq!(broker.outside.bursts.lock().iter().max(), Some(&4));
@@ -93,7 +86,7 @@ fn batched_publishes_respect_the_receive_maximum() {
 fn duplicate_packet_id_within_a_batch_is_not_forwarded_twice() {
     let broker = broker(|_| {});
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 2, [1, 2, 2, 3]);
+    publish_all(&mut client, 2, [1, 2, 2, 3]);
     assert_eq!(numbers(&forwarded(&broker, 2, 3)), [1, 2, 3]);
 }
 
@@ -155,7 +148,7 @@ fn batch_with_mixed_payload_sizes_is_forwarded_in_order() {
 fn last_of_several_retained_publishes_in_one_read_is_stored() {
     let broker = broker(|_| {});
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 3, 1..=5);
+    publish_all(&mut client, 3, 1..=5);
     (1..=5).for_each(|id| assert_eq!(client.read_ack(4).unwrap().id, id));
     client.try_subscribe("t", 0).unwrap();
     assert_eq!(client.read_publish().unwrap().payload, [0, 5]);
@@ -168,7 +161,7 @@ fn local_subscribers_get_every_message_of_a_batch_that_also_goes_to_a_peer() {
         let mut subscriber = client::v5(broker.address(), "s");
         subscriber.try_subscribe(filter, 0).unwrap();
         let mut client = client::v5(broker.address(), "c");
-        series(&mut client, 0, 1..=5);
+        publish_all(&mut client, 0, 1..=5);
         (1..=5)
             .for_each(|number| assert_eq!(subscriber.read_publish().unwrap().payload, [0, number]));
         assert_eq!(numbers(&forwarded(&broker, 2, 5)), [1, 2, 3, 4, 5]);
@@ -180,7 +173,7 @@ fn messages_for_a_shared_group_on_a_peer_are_forwarded_individually() {
     let broker = broker(|_| {});
     broker.node.add_member(3, "g", "t");
     let mut client = client::v5(broker.address(), "c");
-    series(&mut client, 2, 1..=3);
+    publish_all(&mut client, 2, 1..=3);
     assert_eq!(forwarded(&broker, 2, 3), forwarded(&broker, 3, 3));
     assert_eq!(*broker.outside.bursts.lock(), [1, 1, 1, 3]);
 }

@@ -5,6 +5,7 @@ mod basics;
 mod bursts;
 mod durable;
 mod full;
+mod gateways;
 mod handle;
 mod limits;
 mod links;

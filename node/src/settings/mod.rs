@@ -197,8 +197,9 @@ fn client_events(config: &Config) -> spanmq_mqtt::ClientEvents {
 fn shared_strategy(strategy: ConfigStrategy) -> SharedStrategy {
     match strategy {
         ConfigStrategy::Random => SharedStrategy::Random,
-        ConfigStrategy::RoundRobin => SharedStrategy::RoundRobin,
-        ConfigStrategy::RoundRobinPerGroup => SharedStrategy::RoundRobinPerGroup,
+        ConfigStrategy::RoundRobin | ConfigStrategy::RoundRobinPerGroup => {
+            SharedStrategy::RoundRobin
+        }
         ConfigStrategy::Local => SharedStrategy::Local,
         ConfigStrategy::Sticky => SharedStrategy::Sticky,
         ConfigStrategy::HashClientid => SharedStrategy::HashClientid,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use spanmq_clock::Instant;
 use spanmq_session::{Message, Share};
 use spanmq_state::{MemberCount, NodeId, SharedGroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
@@ -25,7 +24,6 @@ pub(crate) enum Chosen {
 
 pub(crate) struct Chooser {
     node: NodeId,
-    worker: u16,
     /// Parsed filters, keyed by the memory address of the replicated group.
     filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     balancers: BalancerCache,
@@ -55,11 +53,11 @@ impl BalancerCache {
 }
 
 impl Chooser {
-    pub(super) fn new(node: NodeId, worker: u16, all: [&Arc<GroupBalancers>; 2]) -> Self {
+    pub(super) fn new(node: NodeId, all: [&Arc<GroupBalancers>; 2]) -> Self {
         let [balancers, among_homes] =
             all.map(|all| BalancerCache { all: all.clone(), cached: HashMap::new() });
         let (workers, nodes) = (Vec::new(), Vec::new());
-        Self { node, worker, filters: HashMap::new(), balancers, among_homes, workers, nodes }
+        Self { node, filters: HashMap::new(), balancers, among_homes, workers, nodes }
     }
 
     /// Returns the group's parsed name and filter, cached per version of the replicated group.
@@ -83,20 +81,18 @@ impl Chooser {
     pub(crate) fn choose(
         &mut self,
         view: &ViewReader,
-        now: Instant,
         message: &Message,
         filter: &Arc<SharedFilter>,
         replicated: &[(NodeId, u32)],
     ) -> Option<Chosen> {
         view.members(filter, &mut self.workers);
-        self.choose_node(view, now, message, filter, replicated)
+        self.choose_node(view, message, filter, replicated)
     }
 
     /// Like [`Self::choose`], without the nodes in `tried`.
     pub(crate) fn choose_untried(
         &mut self,
         view: &ViewReader,
-        now: Instant,
         message: &Message,
         filter: &Arc<SharedFilter>,
         replicated: &[(NodeId, u32)],
@@ -108,13 +104,12 @@ impl Chooser {
         } else {
             view.members(filter, &mut self.workers);
         }
-        self.choose_node(view, now, message, filter, &Vec::from_iter(left))
+        self.choose_node(view, message, filter, &Vec::from_iter(left))
     }
 
     fn choose_node(
         &mut self,
         view: &ViewReader,
-        now: Instant,
         message: &Message,
         filter: &Arc<SharedFilter>,
         replicated: &[(NodeId, u32)],
@@ -150,23 +145,18 @@ impl Chooser {
             drop(balancer);
             balancer = self.balancers.of(filter).lock();
         }
-        let chosen = balancer.worker(workers, message)?;
-        let chosen = balancer.nearer(chosen, u64::from(self.worker), workers, now);
-        u16::try_from(chosen).ok().map(Chosen::Worker)
+        u16::try_from(balancer.worker(workers, message)?).ok().map(Chosen::Worker)
     }
 
     /// Chooses the worker of this node that receives a message for the shared group.
     pub(crate) fn choose_worker(
         &mut self,
         view: &ViewReader,
-        now: Instant,
         message: &Message,
         filter: &Arc<SharedFilter>,
     ) -> Option<u16> {
         view.members(filter, &mut self.workers);
-        let mut balancer = self.balancers.of(filter).lock();
-        let chosen = balancer.worker(&self.workers, message)?;
-        u16::try_from(balancer.nearer(chosen, u64::from(self.worker), &self.workers, now)).ok()
+        u16::try_from(self.balancers.of(filter).lock().worker(&self.workers, message)?).ok()
     }
 
     /// Chooses among the workers of this node that are not in the bit mask `passed`.

@@ -34,11 +34,11 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(shared: &Shared, worker: u16) -> Self {
+    pub(super) fn new(shared: &Shared) -> Self {
         let (node, balancers) =
             (shared.ports.identity.node, [&shared.balancers, &shared.home_balancers]);
         Self {
-            chooser: Chooser::new(node, worker, balancers),
+            chooser: Chooser::new(node, balancers),
             dispatches: Dispatches::new(node),
             backlog: Backlog::default(),
             redeliveries: Redeliveries::default(),

@@ -1,5 +1,6 @@
 //! Opens test clients with the settings that the broker tests share.
 
+use std::io::Cursor;
 use std::net::SocketAddr;
 
 use spanmq_test_client::{Client, Connect, Property, Version};
@@ -41,4 +42,11 @@ pub fn speaking(address: SocketAddr, id: &str, name: &'static str, level: u8) ->
 fn accepted(mut client: Client, connect: &Connect) -> Client {
     assert_eq!(client.handshake(connect).unwrap().outcome(), (false, 0));
     client
+}
+
+/// Sends all MQTT 5 packets that `write` produces in one system call.
+pub fn at_once(client: &mut Client, write: impl FnOnce(&mut Client<Cursor<Vec<u8>>>)) {
+    let mut packets = Client::over(Cursor::default(), Version::V5);
+    write(&mut packets);
+    client.send(packets.stream().get_ref()).unwrap();
 }

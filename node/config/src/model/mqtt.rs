@@ -87,9 +87,8 @@ settings! {
         /// 0x9E.
         "shared_subscription" => shared_subscription: bool = true,
         /// How a shared subscription picks the member that receives a message. Use `hash_clientid`
-        /// or `hash_topic` to keep a publisher's or topic's messages on one member, `local` to
-        /// prefer the publisher's node, or `round_robin_per_group` for strict rotation even under
-        /// load.
+        /// or `hash_topic` to keep a publisher's or topic's messages on one member, or `local`
+        /// to prefer the publisher's node. `round_robin_per_group` is the same as `round_robin`.
         "shared_subscription_strategy" => shared_subscription_strategy: SharedStrategy =
             SharedStrategy::RoundRobin,
         /// Session expiry for MQTT 3.1.1 clients without clean session, which cannot set their own.

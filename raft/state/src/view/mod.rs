@@ -42,9 +42,9 @@ impl Targets {
         self.nodes.is_empty() && self.groups.is_empty() && self.links.is_empty()
     }
 
+    /// Empties all but `groups`, whose entries the next match may keep.
     fn clear(&mut self) {
         self.nodes.clear();
-        self.groups.clear();
         self.links.clear();
         self.slots.clear();
         self.index = 0;
@@ -138,7 +138,10 @@ impl ViewReader {
     /// acknowledge the message.
     pub fn targets(&mut self, topic: &str, targets: &mut Targets) -> bool {
         targets.clear();
-        let Some(table) = self.handle.enter() else { return false };
+        let Some(table) = self.handle.enter() else {
+            targets.groups.clear();
+            return false;
+        };
         table.collect(topic, targets);
         true
     }

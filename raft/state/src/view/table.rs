@@ -99,15 +99,24 @@ impl Table {
     }
 
     pub(super) fn collect(&self, topic: &str, targets: &mut Targets) {
-        let mut filters = 0;
+        let (mut filters, mut groups) = (0, 0);
         self.filters.for_each_match(topic, |interest| {
             filters += 1;
             if let Some(route) = &interest.route {
                 targets.nodes.extend_from_slice(route.nodes());
-                targets.groups.extend(route.groups().iter().cloned());
+                for group in route.groups() {
+                    // Keep the group from the last match if it is the same, because all workers
+                    // would contend for its reference count.
+                    if targets.groups.get(groups).is_none_or(|last| !Arc::ptr_eq(last, group)) {
+                        targets.groups.truncate(groups);
+                        targets.groups.push(group.clone());
+                    }
+                    groups += 1;
+                }
             }
             targets.slots.extend_from_slice(interest.links.as_slice());
         });
+        targets.groups.truncate(groups);
         if filters > 1 {
             targets.nodes.sort_unstable();
             targets.nodes.dedup();

@@ -187,3 +187,16 @@ fn concurrent_reader_never_sees_the_view_index_decrease() {
     }
     watch.join().unwrap();
 }
+
+#[test]
+fn reused_targets_hold_only_the_groups_of_the_last_topic() {
+    let (mut rig, mut targets) = (Rig::new(), Targets::default());
+    for filter in ["a/+", "a/b", "c"] {
+        rig.route(1, RouteChange::Shared { group: "g".into(), filter: filter.into(), members: 1 });
+    }
+    for topic in ["a/b", "a/b", "a/x", "c", "a/b", "none", "c"] {
+        assert!(rig.reader.targets(topic, &mut targets));
+        let filters = |it: &Targets| Vec::from_iter(it.groups.iter().map(|it| it.filter.clone()));
+        assert_eq!(filters(&targets), filters(&rig.targets(topic)), "{topic}");
+    }
+}

@@ -47,8 +47,9 @@ impl Difference<'_> {
     }
 }
 
-fn is_small(message: &Message, payload: &[u8]) -> bool {
-    message.topic.len() + payload.len() + message.properties.wire_len() <= BURST_MESSAGE_BYTES_MAX
+fn is_small(message: &Message) -> bool {
+    message.topic.len() + message.payload.len() + message.properties.wire_len()
+        <= BURST_MESSAGE_BYTES_MAX
 }
 
 /// Builds a [`BurstRest`] message by message. Allocates nothing while it is empty.
@@ -63,33 +64,20 @@ impl BurstWriter {
     #[inline]
     pub fn push(&mut self, first: &Message, message: &Message) -> bool {
         let flags = |it: &Message| (it.qos, it.retain, it.repeated);
-        has_same_tail(message, first)
-            && flags(message) == flags(first)
-            && self.push_like(first, message, message.id, &message.payload)
-    }
-
-    /// Appends a message that differs from `like` only in ID and payload, and returns whether it
-    /// fit. `like` must be a message that can share a burst with `first`.
-    #[inline]
-    pub fn push_like(
-        &mut self,
-        first: &Message,
-        like: &Message,
-        id: MessageId,
-        payload: &[u8],
-    ) -> bool {
-        if self.count == BURST_REST_MAX || !is_small(like, payload) {
+        let is_alike = has_same_tail(message, first) && flags(message) == flags(first);
+        if !is_alike || self.count == BURST_REST_MAX || !is_small(message) {
             return false;
         }
         if self.count == 0 {
-            if !is_small(first, &first.payload) {
+            if !is_small(first) {
                 return false;
             }
             self.bytes.reserve(INITIAL_CAPACITY);
         }
-        let id = u128::from_be_bytes(id.0).wrapping_sub(u128::from_be_bytes(first.id.0));
-        let topic = if like.topic == first.topic { &[] } else { like.topic.as_bytes() };
-        let is_written = append(&Difference { id, topic, payload }, &mut self.bytes).is_ok();
+        let id = u128::from_be_bytes(message.id.0).wrapping_sub(u128::from_be_bytes(first.id.0));
+        let topic = if message.topic == first.topic { &[] } else { message.topic.as_bytes() };
+        let difference = Difference { id, topic, payload: &message.payload };
+        let is_written = append(&difference, &mut self.bytes).is_ok();
         self.count += u32::from(is_written);
         is_written
     }
