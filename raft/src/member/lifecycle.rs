@@ -44,8 +44,14 @@ impl Lifecycle {
         self.phase.subscribe()
     }
 
+    /// Changes the phase. A node that has failed or was removed does not become a member: another
+    /// task can find that out while the node is still bootstrapping or joining.
     pub(crate) fn enter(&self, phase: Phase) {
-        self.phase.send_replace(phase);
+        self.phase.send_modify(|now| {
+            if phase != Phase::Member || !matches!(now, Phase::Failed(_) | Phase::Removed) {
+                *now = phase;
+            }
+        });
     }
 
     /// Logs `error`, and moves the node to the `Failed` phase.
