@@ -52,6 +52,8 @@ pub struct Intake {
     me: NodeId,
     /// The number of persistent sessions of each home, including those that are still connecting.
     sizes: BTreeMap<NodeId, u64>,
+    /// The number of sessions that each home has been given since its last [`Self::offer`].
+    recent: BTreeMap<NodeId, u64>,
     anchor: Option<NodeId>,
     /// Since when sessions have waited for a home.
     waiting_since: Option<Instant>,
@@ -60,7 +62,8 @@ pub struct Intake {
 impl Intake {
     #[must_use]
     pub fn new(me: NodeId) -> Self {
-        Self { me, sizes: BTreeMap::new(), anchor: None, waiting_since: None }
+        let (sizes, recent) = Default::default();
+        Self { me, sizes, recent, anchor: None, waiting_since: None }
     }
 
     /// The home that takes this node's clean sessions. It changes only when that home leaves.
@@ -75,10 +78,12 @@ impl Intake {
         self.sizes.len()
     }
 
-    /// Notes that a home takes new sessions, and how many persistent ones it has.
-    pub fn offer(&mut self, home: NodeId, sessions: u64) {
-        if self.sizes.insert(home, sessions).is_none() && (home == self.me || self.anchor.is_some())
-        {
+    /// Notes that a home takes new sessions, and how many persistent ones the directory lists for
+    /// it. Those placed since the last offer still count, because the directory may lack them yet.
+    pub fn offer(&mut self, home: NodeId, listed: u64) {
+        let recent = self.recent.remove(&home).unwrap_or(0);
+        let size = self.sizes.get(&home).map_or(listed, |it| *it.clamp(&listed, &(listed + recent)));
+        if self.sizes.insert(home, size).is_none() && (home == self.me || self.anchor.is_some()) {
             self.waiting_since = None;
         }
         if home == self.me {
@@ -89,6 +94,7 @@ impl Intake {
     /// Notes that a home is leaving this node.
     pub fn withdraw(&mut self, home: NodeId) {
         self.sizes.remove(&home);
+        self.recent.remove(&home);
         if self.anchor.take_if(|anchor| *anchor == home).is_some() {
             self.waiting_since = None;
         }
@@ -121,6 +127,7 @@ impl Intake {
             None => self.smallest().unwrap_or(anchor),
         };
         self.sizes.entry(home).and_modify(|size| *size += 1);
+        *self.recent.entry(home).or_default() += 1;
         Choice::Home(home)
     }
 
@@ -158,6 +165,17 @@ mod tests {
         assert_eq!(sizes_after(100), [100]);
         assert_eq!(sizes_after(250), [100, 100, 50]);
         assert_eq!(sizes_after(4_000), [1_000; 4]);
+    }
+
+    #[test]
+    fn full_home_stays_full_while_the_directory_lacks_its_newest_session() {
+        let (mut intake, now) = (Intake::new(1), Instant::now());
+        intake.offer(1, 99);
+        assert_eq!(intake.choose(now, true, LIMITS), Choice::Home(1));
+        intake.offer(1, 99);
+        assert_eq!(intake.choose(now, true, LIMITS), Choice::Open);
+        intake.offer(1, 99);
+        assert_eq!(intake.choose(now, true, LIMITS), Choice::Home(1), "that session has ended");
     }
 
     #[test]
