@@ -29,7 +29,7 @@ use spanmq_session::{
 use spanmq_state::command::{RetainedCommand, RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
 use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, State};
-use spanmq_topic::{FilterTable, Subscription, TopicFilter};
+use spanmq_topic::{FilterTable, LastMatch, Subscription, TopicFilter};
 
 use codec::{PublishOut, Version, parse};
 
@@ -70,6 +70,7 @@ fn main() {
 }
 
 /// Matches one topic against 10,000 filters, a third of them with wildcards. Three filters match.
+/// Each topic differs from the last one in its second level, so no match is reused.
 fn topic_match(rounds: usize) {
     let mut table = FilterTable::new();
     for i in 0..10_000 {
@@ -84,10 +85,11 @@ fn topic_match(rounds: usize) {
         table.insert(filter.parse().expect("a filter"), 0);
     }
     let topics: Vec<String> = (0..64).map(|i| format!("site/{i}/line/{}/speed", i * 3)).collect();
+    let mut last = LastMatch::default();
     for round in 0..rounds {
         let mut found = 0;
         let topic = &topics[round % topics.len()];
-        table.for_each_match(black_box(topic), |_| found += 1);
+        table.for_each_match_after(black_box(topic), &mut last, |_| found += 1);
         black_box(found);
     }
 }

@@ -4,36 +4,42 @@
 
 use std::ops::ControlFlow;
 
+use crate::scan::first_slash;
+
 /// T-2: whether `filter` matches the topic `name`. One pass over both, without allocation.
 pub fn matches(name: &str, filter: &str) -> bool {
     // A leading wildcard does not match a topic that starts with `$` (T-2).
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    rest_matches(name.as_bytes(), filter.as_bytes())
+    match_rest(name.as_bytes(), filter.as_bytes()).0
 }
+
+/// The number of bytes at the end of a topic name that a match did not read. Any other ending gives
+/// the same result. `None`, the least value, means that the result depends on where the name ends.
+pub(crate) type Unread = Option<usize>;
 
 /// Matches the remaining levels of a name and a filter (T-2), without the rule for a leading `$`.
 ///
 /// Compares bytes, and looks at levels only where the two differ, so a tail of many levels costs
 /// little more than a string comparison.
 #[inline]
-pub(crate) fn rest_matches(mut name: &[u8], mut filter: &[u8]) -> bool {
+pub(crate) fn match_rest(mut name: &[u8], mut filter: &[u8]) -> (bool, Unread) {
     let mut word_start = true;
     loop {
         match (name, filter) {
-            (_, [b'#']) if word_start => return true,
-            ([], []) => return true,
+            (_, [b'#']) if word_start => return (true, Some(name.len())),
+            ([], []) => return (true, None),
             // `a/#` also matches its parent level, `a`.
-            ([], [b'/', b'#']) => return true,
+            ([], [b'/', b'#']) => return (true, None),
             (_, [b'+', filter_rest @ ..]) if word_start => {
-                let end = name.iter().position(|byte| *byte == b'/').unwrap_or(name.len());
+                let end = first_slash(name).unwrap_or(name.len());
                 (name, filter, word_start) = (name.get(end..).unwrap_or(&[]), filter_rest, false);
             }
             ([x, name_rest @ ..], [y, filter_rest @ ..]) if x == y => {
                 (name, filter, word_start) = (name_rest, filter_rest, *x == b'/');
             }
-            _ => return false,
+            _ => return (false, name.len().checked_sub(1)),
         }
     }
 }
@@ -53,7 +59,7 @@ pub(crate) fn split_word(text: &str) -> (&str, Option<&str>) {
 /// [`split_word`] for bytes, which need no checks for character boundaries.
 #[inline]
 pub(crate) fn split_level(text: &[u8]) -> (&[u8], Option<&[u8]>) {
-    match text.iter().position(|byte| *byte == b'/') {
+    match first_slash(text) {
         Some(slash) => (&text[..slash], Some(&text[slash + 1..])),
         None => (text, None),
     }

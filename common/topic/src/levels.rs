@@ -39,7 +39,7 @@ impl Levels {
     fn find_hashed(&self, hash: u32, word: &[u8]) -> Option<LevelId> {
         let is_it = |id: &LevelId| {
             let slot = &self.slots[*id as usize];
-            slot.hash == hash && slot.word.is_level(word)
+            slot.hash == hash && slot.word.is(word)
         };
         self.index.find(spread(hash), is_it).copied()
     }
@@ -53,7 +53,7 @@ impl Levels {
     /// Whether `id` is the ID of `word`.
     #[inline]
     pub(crate) fn is(&self, id: LevelId, word: &[u8]) -> bool {
-        self.slots.get(id as usize).is_some_and(|slot| slot.word.is_level(word))
+        self.slots.get(id as usize).is_some_and(|slot| slot.word.is(word))
     }
 
     /// Interns `word`, or increments its reference count, and returns its ID.

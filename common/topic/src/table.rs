@@ -7,6 +7,7 @@ mod trie;
 
 use crate::filter::{TopicFilter, has_wildcard};
 use crate::incremental_map::SteadyMap;
+pub use trie::LastMatch;
 use trie::WildTrie;
 
 /// Topic filters with one value each.
@@ -112,6 +113,23 @@ impl<V> FilterTable<V> {
     /// matching path. No recursion, and no allocation below 64 such paths.
     pub fn for_each_match(&self, name: &str, mut found: impl FnMut(&V)) {
         self.for_each_match_with_filter(name, |_, value| found(value));
+    }
+
+    /// As [`for_each_match`](Self::for_each_match), for a caller with a stream of names. It skips the
+    /// trie if `name` differs from the last one only in levels that no wildcard filter tells apart.
+    #[inline]
+    pub fn for_each_match_after(
+        &self,
+        name: &str,
+        last: &mut LastMatch,
+        mut found: impl FnMut(&V),
+    ) {
+        if !self.exact.is_empty()
+            && let Some(value) = self.exact.get(name)
+        {
+            found(value);
+        }
+        self.wild.for_each_match_after(name, last, found);
     }
 
     /// As [`for_each_match`](Self::for_each_match), with the filter that matched.

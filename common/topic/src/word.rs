@@ -22,19 +22,8 @@ impl Word {
     }
 
     #[inline]
-    pub(crate) fn is(&self, text: &str) -> bool {
-        self.bytes() == text.as_bytes()
-    }
-
-    /// [`Self::is`] for the match of a publish, where a loop beats a call to `memcmp`.
-    #[inline]
-    pub(crate) fn is_level(&self, level: &[u8]) -> bool {
-        match self {
-            Self::Short { len, bytes } => {
-                usize::from(*len) == level.len() && bytes.iter().zip(level).all(|(a, b)| a == b)
-            }
-            Self::Long(bytes) => **bytes == *level,
-        }
+    pub(crate) fn is(&self, level: impl AsRef<[u8]>) -> bool {
+        crate::scan::is_same(self.bytes(), level.as_ref())
     }
 
     #[inline]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_session::Share;
-use spanmq_topic::{FilterTable, SharedFilter, TopicFilter};
+use spanmq_topic::{FilterTable, LastMatch, SharedFilter, TopicFilter};
 
 /// A bit set of workers; a node never starts more than 64.
 pub(crate) type WorkerSet = u64;
@@ -85,7 +85,10 @@ impl Absorb<ViewOp> for View {
 pub(crate) struct ViewWriter(WriteHandle<View, ViewOp>);
 
 /// One thread's read handle of the table that maps topics to subscribing workers.
-pub(crate) struct ViewReader(ReadHandle<View>);
+pub(crate) struct ViewReader {
+    handle: ReadHandle<View>,
+    last: LastMatch,
+}
 
 /// Creates an empty view, and returns its writer and a factory for readers.
 pub(crate) fn view() -> (ViewWriter, ReadHandleFactory<View>) {
@@ -125,14 +128,14 @@ impl ViewWriter {
 
 impl ViewReader {
     pub(crate) fn new(factory: &ReadHandleFactory<View>) -> Self {
-        Self(factory.handle())
+        Self { handle: factory.handle(), last: LastMatch::default() }
     }
 
     /// The workers with plain subscribers of the topic.
-    pub(crate) fn workers(&self, topic: &str) -> WorkerSet {
+    pub(crate) fn workers(&mut self, topic: &str) -> WorkerSet {
         let mut workers = 0;
-        if let Some(view) = self.0.enter() {
-            view.plain.for_each_match(topic, |set| workers |= set.all());
+        if let Some(view) = self.handle.enter() {
+            view.plain.for_each_match_after(topic, &mut self.last, |set| workers |= set.all());
         }
         workers
     }
@@ -141,7 +144,7 @@ impl ViewReader {
     /// all if the group has no connected member.
     pub(crate) fn members(&self, filter: &SharedFilter, into: &mut Vec<Share>) {
         into.clear();
-        if let Some(view) = self.0.enter()
+        if let Some(view) = self.handle.enter()
             && let Some(workers) = view.shared.get(filter)
         {
             let online = workers.iter().any(|of| of.online > 0);
@@ -152,7 +155,7 @@ impl ViewReader {
 
     /// Whether a group has a connected member on any worker other than `worker`.
     pub(crate) fn has_online_besides(&self, filter: &SharedFilter, worker: u64) -> bool {
-        self.0.enter().is_some_and(|view| {
+        self.handle.enter().is_some_and(|view| {
             let workers = view.shared.get(filter);
             workers.is_some_and(|workers| {
                 workers.iter().any(|of| u64::from(of.worker) != worker && of.online > 0)
@@ -168,7 +171,7 @@ mod tests {
     #[test]
     fn readers_see_view_changes_only_after_the_writer_publishes_them() {
         let (mut writer, factory) = view();
-        let reader = ViewReader::new(&factory);
+        let mut reader = ViewReader::new(&factory);
         let on = |transient, persistent| Workers { transient, persistent };
         let topic = "a/b";
         writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: on(0b10, 0) });

@@ -9,6 +9,7 @@
 //! - All filters below a node share their text up to `text_at`, so one offset serves them all.
 
 mod deep;
+mod last_match;
 mod node;
 mod walk;
 
@@ -16,6 +17,8 @@ use crate::algebra::split_word;
 use crate::filter::TopicFilter;
 use crate::levels::{Edges, LevelId, Levels};
 use deep::{DeepFilter, Keys};
+pub use last_match::LastMatch;
+use last_match::Version;
 use node::Node;
 
 const ROOT: u32 = 0;
@@ -77,6 +80,8 @@ pub(super) struct WildTrie<V> {
     keys: Keys,
     levels: Levels,
     edges: Edges,
+    /// Changes whenever a filter is added or removed.
+    version: Version,
 }
 
 impl<V> Default for WildTrie<V> {
@@ -92,6 +97,7 @@ impl<V> Default for WildTrie<V> {
             keys: Keys::default(),
             levels: Levels::default(),
             edges: Edges::default(),
+            version: Version::default(),
         }
     }
 }
@@ -142,6 +148,7 @@ impl<V> WildTrie<V> {
     pub(super) fn remove(&mut self, filter: &str) -> Option<V> {
         let (entry, place) = self.find(filter)?;
         let (_, value) = self.entries[entry as usize].take()?;
+        self.version = Version::next();
         self.free_entries.push(entry);
         let deep = std::mem::replace(&mut self.deep_at[entry as usize], NONE);
         if deep != NONE {
@@ -241,6 +248,7 @@ impl<V> WildTrie<V> {
 
     /// Adds a filter that is not there yet.
     fn add(&mut self, filter: TopicFilter, value: V) -> u32 {
+        self.version = Version::next();
         let entry = self.take_slot(filter.clone(), value);
         let mut at = ROOT;
         while let Some((level, child)) = self.try_attach(at, &filter, entry) {

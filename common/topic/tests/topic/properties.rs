@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use spanmq_topic::{
-    BadFilter, FilterTable, NameTable, Subscription, TopicFilter, TopicName, check_filter,
-    check_name, intersect, intersections, is_subset, matches, union,
+    BadFilter, FilterTable, LastMatch, NameTable, Subscription, TopicFilter, TopicName,
+    check_filter, check_name, intersect, intersections, is_subset, matches, union,
 };
 
 fn parsed(filters: &[String]) -> Vec<TopicFilter> {
@@ -196,7 +196,7 @@ proptest! {
 
     #[test]
     fn filter_table_agrees_with_a_naive_model(ops in vec(op(), 1..80)) {
-        let mut table = FilterTable::new();
+        let (mut table, mut last) = (FilterTable::new(), LastMatch::default());
         let mut naive: BTreeMap<String, u32> = BTreeMap::new();
         for op in ops {
             match op {
@@ -218,6 +218,15 @@ proptest! {
                     let expected: Vec<_> = naive.clone().into_iter().filter(|(f, _)| naive_match(&n, f)).collect();
                     prop_assert_eq!(table.matches_any(&n), !expected.is_empty());
                     prop_assert_eq!(found, expected);
+                    // Names that start like the last one may reuse its match.
+                    for n in ["", "/a", "", "b", "/", "/b/a"].map(|end| format!("{n}{end}")) {
+                        let (mut found, mut expected) = (Vec::new(), Vec::new());
+                        table.for_each_match_after(&n, &mut last, |v| found.push(*v));
+                        expected.extend(naive.iter().filter(|(f, _)| naive_match(&n, f)).map(|(_, v)| *v));
+                        found.sort_unstable();
+                        expected.sort_unstable();
+                        prop_assert_eq!(found, expected, "{}", n);
+                    }
                 }
                 Op::Retain(n) => {
                     table.retain(|_, v| *v % n == 0);

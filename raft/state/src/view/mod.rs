@@ -12,7 +12,7 @@ mod tests;
 use std::sync::Arc;
 
 use left_right::{ReadHandle, ReadHandleFactory, WriteHandle};
-use spanmq_topic::TopicFilter;
+use spanmq_topic::{LastMatch, TopicFilter};
 
 use crate::changes::ViewOp;
 use crate::route_entry::{RouteEntry, SharedGroup};
@@ -60,6 +60,7 @@ pub struct ViewWriter {
 #[derive(Clone)]
 pub struct ViewReader {
     handle: ReadHandle<Table>,
+    last: LastMatch,
 }
 
 /// Creates readers from any thread.
@@ -72,7 +73,7 @@ impl ViewReaderFactory {
     /// Creates a new reader.
     #[must_use]
     pub fn reader(&self) -> ViewReader {
-        ViewReader { handle: self.factory.handle() }
+        ViewReader { handle: self.factory.handle(), last: LastMatch::default() }
     }
 }
 
@@ -94,7 +95,7 @@ impl ViewWriter {
     /// A reader of this view.
     #[must_use]
     pub fn reader(&self) -> ViewReader {
-        ViewReader { handle: self.handle.clone() }
+        self.factory().reader()
     }
 
     /// A factory that creates readers on other threads.
@@ -142,7 +143,7 @@ impl ViewReader {
             targets.groups.clear();
             return false;
         };
-        table.collect(topic, targets);
+        table.collect(topic, &mut self.last, targets);
         true
     }
 

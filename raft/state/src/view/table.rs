@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use left_right::Absorb;
-use spanmq_topic::{FilterTable, TopicFilter};
+use spanmq_topic::{FilterTable, LastMatch, TopicFilter};
 
 use crate::changes::ViewOp;
 use crate::route_entry::RouteEntry;
@@ -98,9 +98,9 @@ impl Table {
         self.filters.len()
     }
 
-    pub(super) fn collect(&self, topic: &str, targets: &mut Targets) {
+    pub(super) fn collect(&self, topic: &str, last: &mut LastMatch, targets: &mut Targets) {
         let (mut filters, mut groups) = (0, 0);
-        self.filters.for_each_match(topic, |interest| {
+        self.filters.for_each_match_after(topic, last, |interest| {
             filters += 1;
             if let Some(route) = &interest.route {
                 targets.nodes.extend_from_slice(route.nodes());
@@ -127,7 +127,9 @@ impl Table {
             let link = self.links.get(usize::from(*slot))?.as_ref()?;
             link.matched.then(|| link.name.clone())
         };
-        targets.links.extend(targets.slots.iter().filter_map(matched));
+        if !targets.slots.is_empty() {
+            targets.links.extend(targets.slots.iter().filter_map(matched));
+        }
         targets.index = self.index;
     }
 

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use super::deep::DeepName;
 use super::{DEEP, LEAF, NONE, ROOT, UNKNOWN, WildTrie, is_leaf};
-use crate::algebra::{rest_matches, split_level};
+use crate::algebra::{Unread, match_rest, split_level};
 use crate::filter::TopicFilter;
 
 /// Number of items that are prefetched together.
@@ -27,44 +27,58 @@ fn is_node(child: u32) -> bool {
 }
 
 impl<V> WildTrie<V> {
-    /// See [`FilterTable::for_each_match`](crate::FilterTable::for_each_match). Most names lead
-    /// along a single path of nodes, which needs no lists.
+    /// See [`FilterTable::for_each_match`](crate::FilterTable::for_each_match).
     pub(in crate::table) fn for_each_match(
         &self,
         name: &str,
         mut found: impl FnMut(&TopicFilter, &V),
     ) {
-        if self.len() == 0 {
-            return;
+        if self.len() > 0 {
+            self.walk(name, |entry| {
+                let (filter, value) = self.entry(entry);
+                found(filter, value);
+            });
         }
+    }
+
+    /// Calls `found` with the entry of each matching filter. Most names lead along a single path of
+    /// nodes, which needs no lists.
+    pub(super) fn walk(&self, name: &str, mut found: impl FnMut(u32)) -> Unread {
         // A leading wildcard does not match a topic that starts with `$` (T-2).
         let mut wildcards_match = !name.starts_with('$');
         let (mut at, mut rest, mut deep_name) = (ROOT, Some(name.as_bytes()), None);
+        let mut unread = Some(name.len());
         loop {
             let node = self.node(at);
             let (hash, plus) = if wildcards_match { (node.hash, node.plus) } else { (NONE, NONE) };
-            self.emit([hash].into_iter(), &mut found);
+            emit([hash], &mut found);
             let Some(name_rest) = rest else {
-                return self.emit([node.here].into_iter(), &mut found);
+                emit([node.here], &mut found);
+                return None;
             };
             let (word, after) = split_level(name_rest);
             let literal = self.literal_child(at, word);
-            for leaf in [plus, literal].into_iter().filter(|it| is_leaf(*it)).map(|it| it ^ LEAF) {
-                if leaf & DEEP == 0 {
-                    let (filter, value) = self.entry(leaf);
-                    if tail_matches(name_rest, filter, node.text_at) {
-                        found(filter, value);
+            // The edge to a leaf has matched one level already, so its comparison starts after that.
+            let (tail, text_at) = (&name_rest[word.len()..], node.text_at);
+            for (child, level_len) in [(plus, 1), (literal, word.len() as u32)] {
+                let leaf = child ^ LEAF;
+                if is_leaf(child) && leaf & DEEP == 0 {
+                    if self.tail_matches(tail, leaf, text_at + level_len, &mut unread) {
+                        found(leaf);
                     }
-                } else {
-                    let leaves = [(leaf, node.text_at)];
+                } else if is_leaf(child) {
+                    let leaves = [(leaf, text_at)];
                     self.emit_matching(name, name_rest, &leaves, &mut deep_name, &mut found);
+                    unread = None;
                 }
             }
             at = match (is_node(plus), is_node(literal)) {
-                (true, true) => return self.walk_paths(name, after, [plus, literal], found),
+                (true, true) => {
+                    return self.walk_paths(name, after, [plus, literal], found).min(unread);
+                }
                 (true, false) => plus,
                 (false, true) => literal,
-                (false, false) => return,
+                (false, false) => return after.map(<[u8]>::len).min(unread),
             };
             (rest, wildcards_match) = (after, true);
         }
@@ -89,41 +103,42 @@ impl<V> WildTrie<V> {
         name: &str,
         mut rest: Option<&[u8]>,
         fork: [u32; 2],
-        mut found: impl FnMut(&TopicFilter, &V),
-    ) {
+        mut found: impl FnMut(u32),
+    ) -> Unread {
         let (mut open, mut next) = (&mut SmallVec::from_slice(&fork), &mut SmallVec::new());
-        let mut deep_name = None;
+        let (mut deep_name, mut unread) = (None, Some(name.len()));
         while !open.is_empty() {
-            self.emit(open.iter().map(|at| self.node(*at).hash), &mut found);
+            emit(open.iter().map(|at| self.node(*at).hash), &mut found);
             let Some(name_rest) = rest else {
-                return self.emit(open.iter().map(|at| self.node(*at).here), &mut found);
+                emit(open.iter().map(|at| self.node(*at).here), &mut found);
+                return None;
             };
-            let leaves = self.step(open, name_rest, next);
-            for leaves in leaves.chunks(AHEAD) {
-                self.emit_matching(name, name_rest, leaves, &mut deep_name, &mut found);
+            for leaves in self.step(open, name_rest, next).chunks(AHEAD) {
+                unread = unread.min(self.emit_matching(
+                    name,
+                    name_rest,
+                    leaves,
+                    &mut deep_name,
+                    &mut found,
+                ));
             }
             (open, next) = (next, open);
             next.clear();
             rest = split_level(name_rest).1;
         }
-    }
-
-    fn emit(&self, entries: impl Iterator<Item = u32>, found: &mut impl FnMut(&TopicFilter, &V)) {
-        for entry in entries.filter(|entry| *entry != NONE) {
-            let (filter, value) = self.entry(entry);
-            found(filter, value);
-        }
+        rest.map(<[u8]>::len).min(unread)
     }
 
     /// Calls `found` for each leaf whose remaining filter text matches the rest of the topic name.
+    #[inline(never)] // Keeps its lists off the stack of the usual case.
     fn emit_matching(
         &self,
         name: &str,
         name_rest: &[u8],
         leaves: &[(u32, u32)],
         deep_name: &mut Option<Box<DeepName>>,
-        found: &mut impl FnMut(&TopicFilter, &V),
-    ) {
+        found: &mut impl FnMut(u32),
+    ) -> Unread {
         prefetch(leaves, |(leaf, text_at)| match self.deep_filter(*leaf) {
             Some(deep) => deep.touch(),
             None => {
@@ -132,21 +147,33 @@ impl<V> WildTrie<V> {
             }
         });
         // Many filters may match, so collect them first and prefetch their entries together.
-        let mut hits = SmallVec::<[u32; AHEAD]>::new();
+        let (mut hits, mut unread) = (SmallVec::<[u32; AHEAD]>::new(), Some(name.len()));
         for (leaf, text_at) in leaves {
             let (entry, matches) = match self.deep_filter(*leaf) {
                 Some(deep) => {
                     let name = deep_name.get_or_insert_with(|| DeepName::new(name, &self.keys));
+                    unread = None;
                     (deep.entry, name.matches(deep))
                 }
-                None => (*leaf, tail_matches(name_rest, &self.entry(*leaf).0, *text_at)),
+                None => (*leaf, self.tail_matches(name_rest, *leaf, *text_at, &mut unread)),
             };
             if matches {
                 hits.push(entry);
             }
         }
         prefetch(&hits, |entry| u32::from(self.entries[*entry as usize].is_some()));
-        self.emit(hits.into_iter(), found);
+        emit(hits, found);
+        unread
+    }
+
+    /// Whether the text of an entry's filter from offset `text_at` matches the rest of a topic name.
+    /// Lowers `unread` to what the comparison leaves.
+    #[inline]
+    fn tail_matches(&self, rest: &[u8], entry: u32, text_at: u32, unread: &mut Unread) -> bool {
+        let tail = self.entry(entry).0.as_bytes().get(text_at as usize..);
+        let (matches, left) = tail.map_or((false, None), |tail| match_rest(rest, tail));
+        *unread = left.min(*unread);
+        matches
     }
 
     /// Follows the first word of `rest` from all `open` nodes. Child nodes are added to `next`;
@@ -182,8 +209,7 @@ impl<V> WildTrie<V> {
     }
 }
 
-/// Whether the text of `filter` from offset `text_at` matches the rest of a topic name.
 #[inline]
-fn tail_matches(name_rest: &[u8], filter: &str, text_at: u32) -> bool {
-    filter.as_bytes().get(text_at as usize..).is_some_and(|tail| rest_matches(name_rest, tail))
+fn emit(entries: impl IntoIterator<Item = u32>, found: impl FnMut(u32)) {
+    entries.into_iter().filter(|entry| *entry != NONE).for_each(found);
 }
