@@ -98,10 +98,18 @@ impl<F> Decision<F> {
 #[derive(Debug, Clone)]
 pub struct Acl {
     rules: Vec<Rule>,
+    /// The rules that can apply to a publish on a topic without a leading `$`. Most checks need no
+    /// others.
+    for_messages: Vec<Rule>,
     no_match: Permission,
 }
 
 impl Acl {
+    fn new(rules: Vec<Rule>) -> Self {
+        let for_messages = rules.iter().filter(|rule| rule.is_for_messages()).cloned().collect();
+        Self { rules, for_messages, no_match: Permission::Deny }
+    }
+
     /// Parses a rule file. `file` is the name shown in errors and decisions. Requests that match no
     /// rule are denied.
     ///
@@ -117,12 +125,12 @@ impl Acl {
         if rules.is_empty() {
             return Err(AclError::Empty { file });
         }
-        Ok(Self { rules, no_match: Permission::Deny })
+        Ok(Self::new(rules))
     }
 
     /// Creates an empty ACL, which applies `no_match` to every topic except the reserved ones.
     pub fn without_rules(no_match: Permission) -> Self {
-        Self { rules: Vec::new(), no_match }
+        Self::new(Vec::new()).with_no_match(no_match)
     }
 
     /// Sets the permission that applies when no rule matches. It never allows reserved topics.
@@ -135,6 +143,7 @@ impl Acl {
     /// Appends the rules of `next`. The `no_match` of `next` is ignored.
     pub fn append(&mut self, next: Self) {
         self.rules.extend(next.rules);
+        self.for_messages.extend(next.for_messages);
     }
 
     pub fn rule_count(&self) -> usize {
@@ -148,6 +157,7 @@ impl Acl {
     }
 
     /// Like [`Self::check`], but borrows the client and the cause.
+    #[inline]
     pub fn check_subject(
         &self,
         client: &Subject<'_>,
@@ -181,8 +191,9 @@ impl Acl {
             return Decision { permission: Permission::Allow, cause: Cause::Superuser };
         }
         let reserved = is_reserved(topic);
-        let rule = self.rules.iter().find(|rule| rule.applies(client, action, topic, reserved));
-        match rule {
+        let is_message = matches!(action, Action::Publish { .. }) && !topic.starts_with('$');
+        let rules = if is_message { &self.for_messages } else { &self.rules };
+        match rules.iter().find(|rule| rule.applies(client, action, topic, reserved)) {
             Some(rule) => {
                 let cause = Cause::Rule { file: &*rule.file, line: rule.line };
                 Decision { permission: rule.permission, cause }

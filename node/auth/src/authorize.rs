@@ -41,6 +41,7 @@ fn convert(action: ports::Action) -> Action {
 impl InForce {
     /// Returns the decision, or as `Err` the next HTTP service to ask. The first `ignored` services
     /// have already answered `ignore`.
+    #[inline]
     fn decide<'a>(
         &'a self,
         client: &'a Client,

@@ -34,7 +34,7 @@ impl Acl {
             Ok(Value::Object(lists)) => allow_lists(&file, &lists)?,
             _ => return Err(BadClientAcl::Format),
         };
-        Ok(Self { rules, no_match: Permission::Deny })
+        Ok(Self::new(rules))
     }
 }
 

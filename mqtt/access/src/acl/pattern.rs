@@ -89,6 +89,11 @@ impl TopicPattern {
         })
     }
 
+    /// Whether all topics that the pattern matches start with `$`.
+    pub(super) fn has_dollar(&self) -> bool {
+        self.prefix.starts_with('$')
+    }
+
     /// Matches exactly this text; placeholders are not filled in.
     pub(super) fn verbatim(text: &str) -> Self {
         Self::new(vec![Piece::Text(text.to_owned())], true)

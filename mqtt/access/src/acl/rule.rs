@@ -120,6 +120,12 @@ impl Rule {
             || matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::needs_connection))
     }
 
+    /// Whether the rule can apply to a publish on a topic without a leading `$`.
+    pub(super) fn is_for_messages(&self) -> bool {
+        self.actions.publish
+            && !matches!(&self.topics, Topics::List(all) if all.iter().all(TopicPattern::has_dollar))
+    }
+
     /// Whether the rule matches this client, action and topic.
     pub(super) fn applies(
         &self,

@@ -37,6 +37,18 @@ fn matches_client(who: &str, client: &ClientInfo) -> bool {
 }
 
 #[test]
+fn rule_that_names_dollar_topics_and_others_applies_to_both() {
+    let mut rules =
+        acl(r#"{deny, all, publish, ["$app/#", "secret/#"]}. {deny, all, all, ["$b"]}."#);
+    rules.append(acl(r#"{deny, all, publish, ["${username}/#"]}. {allow, all}."#));
+    let allows = |topic| rules.check(&client(), PUBLISH, topic).is_allowed();
+    assert_eq!(
+        ["$app/a", "secret/a", "$b", "ann/a", "b"].map(allows),
+        [false, false, false, false, true]
+    );
+}
+
+#[test]
 fn example_rule_from_emqx_docs_lets_a_link_client_use_all_link_topics_a6() {
     let text = r#"{allow, {clientid, {re, "^clink-us-east"}}, all, ["$LINK/#"]}."#;
     let link = ClientInfo { client_id: "clink-us-east-n1".into(), ..client() };
