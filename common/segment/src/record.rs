@@ -59,15 +59,15 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<u64, BadHeader> {
 
 /// Appends one record to `out`. The caller has checked the length of `payload`.
 pub(crate) fn encode(sequence: u64, unsynced: u32, payload: &[u8], out: &mut Vec<u8>) {
-    let length = (COUNTED_HEAD + payload.len()) as u32;
-    let mut counted = [0; COUNTED_HEAD];
-    let (first, second) = counted.split_at_mut(8);
-    first.copy_from_slice(&sequence.to_le_bytes());
-    second.copy_from_slice(&unsynced.to_le_bytes());
-    out.extend_from_slice(&length.to_le_bytes());
-    out.extend_from_slice(&checksum(length, &counted, payload).to_le_bytes());
-    out.extend_from_slice(&counted);
+    let (start, length) = (out.len(), ((COUNTED_HEAD + payload.len()) as u32).to_le_bytes());
+    // The length fills the checksum's place at first, so that the checksum covers one slice.
+    out.extend_from_slice([length, length].as_flattened());
+    out.extend_from_slice(&sequence.to_le_bytes());
+    out.extend_from_slice(&unsynced.to_le_bytes());
     out.extend_from_slice(payload);
+    let covered = &mut out[start + length.len()..];
+    let checksum = crc32fast::hash(covered).to_le_bytes();
+    covered[..checksum.len()].copy_from_slice(&checksum);
 }
 
 /// A record found in a buffer.

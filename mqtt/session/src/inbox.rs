@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bincode::Encode;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
@@ -229,6 +230,10 @@ impl Inbox {
         };
         let queue = if acked_first { &mut self.acked } else { &mut self.qos0 };
         let queued = queue.pop_front()?;
+        // A message that has waited for the window is no longer in the CPU cache.
+        if acked_first {
+            crate::prefetch(queue.iter().map(|it| &*it.message));
+        }
         self.bytes -= queued.size();
         if queue.is_empty() && queue.capacity() > IDLE_CAPACITY {
             *queue = VecDeque::new();
@@ -364,7 +369,7 @@ impl Inbox {
 
 /// A session's queue entry for one message. The journal stores an entry per session, and the
 /// message body once for all sessions.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode)]
 pub struct InboxEntry {
     /// Increasing sequence number, unique among the session's queued and in-flight messages.
     pub seq: u64,
@@ -373,12 +378,15 @@ pub struct InboxEntry {
     /// The size of the message in bytes, as given by [`crate::Message::weight`].
     pub size: u32,
     /// QoS of this delivery.
+    #[bincode(with_serde)]
     pub qos: QoS,
     /// Retain flag of this delivery.
     pub retain: bool,
     /// Subscription identifiers to send.
+    #[bincode(with_serde)]
     pub ids: SubscriptionIds,
     /// The shared subscription for which this session was picked, if any.
+    #[bincode(with_serde)]
     pub shared: Option<Arc<SharedFilter>>,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bincode::Encode;
 use serde::{Deserialize, Serialize};
 use spanmq_topic::Subscription;
 
@@ -12,19 +13,21 @@ use crate::{InboxEntry, Message, MessageId, SessionExpiry, SubscriptionOptions};
 ///
 /// A session writes these operations in the order of its changes; [`crate::Session::replay`] reads
 /// them back. The order of the variants and their fields is the stored format of version 1.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode)]
 pub enum JournalOp {
     /// Sets owner, epoch and expiry. A session's journal always begins with this operation.
-    Meta(SessionMeta),
+    Meta(#[bincode(with_serde)] SessionMeta),
     /// A subscription was added or replaced.
     Subscribed {
         /// The topic filter, with the group name for a shared subscription.
+        #[bincode(with_serde)]
         filter: Subscription,
         /// The subscription options.
+        #[bincode(with_serde)]
         options: SubscriptionOptions,
     },
     /// A subscription was removed.
-    Unsubscribed(Subscription),
+    Unsubscribed(#[bincode(with_serde)] Subscription),
     /// A QoS 1 or 2 message was queued. The store must hold its body.
     Enqueued(InboxEntry),
     /// A queued message was assigned a packet ID and is about to be sent.

@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bincode::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
@@ -85,13 +86,17 @@ pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
     const AHEAD: usize = 16;
     if left.len().is_multiple_of(AHEAD) {
         let first = |bytes: &[u8]| bytes.first().copied().unwrap_or(0);
-        let read = |it: &Message| first(it.topic.as_bytes()) ^ first(&it.payload) ^ it.qos.as_u8();
+        let read = |it: &Message| {
+            first(it.topic.as_bytes()) ^ first(&it.payload) ^ it.from.len() as u8 ^ it.qos.as_u8()
+        };
         std::hint::black_box(left.take(AHEAD).fold(0, |all, it| all ^ read(it)));
     }
 }
 
 /// A cluster-wide unique message ID, assigned by the broker when it accepts a PUBLISH.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Encode,
+)]
 pub struct MessageId(pub [u8; 16]);
 
 impl fmt::Display for MessageId {
@@ -196,6 +201,15 @@ static NO_PROPERTIES: Properties = Properties {
     correlation_data: None,
     user: Vec::new(),
 };
+
+impl BoxedProperties {
+    /// [`Properties::wire_len`], which is quick without properties.
+    #[inline]
+    #[must_use]
+    pub fn wire_len(&self) -> usize {
+        self.0.as_deref().map_or(0, Properties::wire_len)
+    }
+}
 
 impl From<Properties> for BoxedProperties {
     #[inline]

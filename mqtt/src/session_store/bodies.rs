@@ -2,13 +2,15 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 use spanmq_session::MessageId;
+
+use super::sequential::{Number, SequentialMap};
 
 /// Reference counts and journal positions of the messages that are queued or in flight.
 #[derive(Debug, Default)]
 pub(super) struct Bodies {
-    known: HashMap<MessageId, Body>,
+    known: SequentialMap<Body>,
     /// The journal record number of each message body, oldest first. An entry is stale, and is
     /// skipped, if its body was copied to a newer record or is no longer referenced.
     places: VecDeque<(u64, MessageId)>,
@@ -36,7 +38,7 @@ impl Bodies {
     /// Adds one reference to a message body, for a session that has the message queued or in
     /// flight.
     pub(super) fn need(&mut self, id: MessageId) {
-        let body = self.known.entry(id).or_default();
+        let body = self.known.entry(id.into()).or_default();
         self.bytes -= body.needed_bytes();
         body.needed_by += 1;
         self.bytes += body.needed_bytes();
@@ -44,18 +46,19 @@ impl Bodies {
 
     /// Removes one reference to a message body, when a session no longer needs the message.
     pub(super) fn release(&mut self, id: MessageId) {
-        let Some(body) = self.known.get_mut(&id) else { return };
+        let Entry::Occupied(mut entry) = self.known.entry(id.into()) else { return };
+        let body = entry.get_mut();
         self.bytes -= body.needed_bytes();
         body.needed_by = body.needed_by.saturating_sub(1);
         self.bytes += body.needed_bytes();
         if body.needed_by == 0 && !(self.reading && body.place.is_some()) {
-            self.known.remove(&id);
+            entry.remove();
         }
     }
 
     /// Notes which journal record holds a message body. Does nothing if no session needs the body.
     pub(super) fn place(&mut self, id: MessageId, sequence: u64, bytes: u32) {
-        if let Some(body) = self.known.get_mut(&id) {
+        if let Some(body) = self.known.get_mut(&Number::from(id)) {
             self.bytes -= body.needed_bytes();
             body.place = Some((sequence, bytes));
             self.bytes += body.needed_bytes();
@@ -67,7 +70,7 @@ impl Bodies {
     /// if no session references the body yet, because a later record may do so.
     pub(super) fn found(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         self.reading = true;
-        self.known.entry(id).or_default();
+        self.known.entry(id.into()).or_default();
         self.place(id, sequence, bytes);
     }
 
@@ -86,21 +89,21 @@ impl Bodies {
     }
 
     fn unplace(&mut self, id: MessageId) {
-        if let Some(body) = self.known.remove(&id).filter(|body| body.needed_by > 0) {
+        if let Some(body) = self.known.remove(&Number::from(id)).filter(|body| body.needed_by > 0) {
             self.bytes -= body.needed_bytes();
-            self.known.insert(id, Body { place: None, ..body });
+            self.known.insert(id.into(), Body { place: None, ..body });
         }
     }
 
     pub(super) fn sequence_of(&self, id: MessageId) -> Option<u64> {
-        self.known.get(&id)?.place.map(|(sequence, _)| sequence)
+        self.known.get(&Number::from(id))?.place.map(|(sequence, _)| sequence)
     }
 
     /// The oldest record with a body that is still referenced.
     pub(super) fn first(&mut self) -> Option<(u64, MessageId)> {
         while let Some((sequence, id)) = self.places.front().copied() {
             if self.sequence_of(id) == Some(sequence) {
-                if self.known.get(&id).is_some_and(|body| body.needed_by > 0) {
+                if self.known.get(&Number::from(id)).is_some_and(|body| body.needed_by > 0) {
                     return Some((sequence, id));
                 }
                 self.unplace(id);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use spanmq_session::{JournalOp, MessageId, QoS};
 
 use super::bodies::Bodies;
+use super::sequential::{Number, SequentialMap};
 
 /// A session is compacted when it has more than this many long-lived records, such as subscription
 /// changes.
@@ -79,7 +80,7 @@ struct Journal {
     /// changes, and finished QoS 2 deliveries whose publisher may retransmit the message.
     long_lived: Vec<u64>,
     /// Unfinished deliveries, by their inbox sequence number.
-    deliveries: hashbrown::HashMap<u64, Delivery>,
+    deliveries: SequentialMap<Delivery>,
     /// QoS 2 publishes from the client, by packet ID, until their PUBREL.
     inbound: HashMap<u16, Inbound>,
 }
@@ -124,11 +125,11 @@ impl Journal {
     fn needs(&self, op: &JournalOp, sequence: u64) -> bool {
         match op {
             JournalOp::Enqueued(entry) => {
-                let delivery = self.deliveries.get(&entry.seq);
+                let delivery = self.deliveries.get(&Number::from(entry.seq));
                 delivery.is_some_and(|of| of.message.is_some() && of.record == sequence)
             }
             JournalOp::Released { seq, .. } => {
-                let delivery = self.deliveries.get(seq);
+                let delivery = self.deliveries.get(&Number::from(*seq));
                 delivery.is_some_and(|of| of.message.is_none() && of.record == sequence)
             }
             JournalOp::Qos2Begun { packet_id, .. } | JournalOp::Qos2Received { packet_id } => {
@@ -159,24 +160,24 @@ impl OpIndexer<'_> {
                 // delivery could otherwise free a body that both use.
                 self.bodies.need(entry.message);
                 let delivery = Delivery { message: Some(entry.message), record, sent: None };
-                let before = self.journal.deliveries.insert(entry.seq, delivery);
+                let before = self.journal.deliveries.insert(entry.seq.into(), delivery);
                 self.finish_delivery(before);
                 if entry.qos == QoS::ExactlyOnce {
                     self.open.took(entry.message, self.client_id);
                 }
             }
             JournalOp::InFlight { seq, .. } => {
-                if let Some(delivery) = self.journal.deliveries.get_mut(seq) {
+                if let Some(delivery) = self.journal.deliveries.get_mut(&Number::from(*seq)) {
                     delivery.sent = Some(record);
                 }
             }
             JournalOp::Released { seq, .. } => {
                 let delivery = Delivery { message: None, record, sent: None };
-                let before = self.journal.deliveries.insert(*seq, delivery);
+                let before = self.journal.deliveries.insert(Number::from(*seq), delivery);
                 self.finish_delivery(before);
             }
             JournalOp::Acked { seq, .. } | JournalOp::Dropped { seq } => {
-                let before = self.journal.deliveries.remove(seq);
+                let before = self.journal.deliveries.remove(&Number::from(*seq));
                 self.finish_delivery(before);
             }
             JournalOp::Took { message } => {

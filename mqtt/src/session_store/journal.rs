@@ -15,7 +15,7 @@ use super::rebuild::load_body;
 use super::record::{self, Read};
 use super::records::Change;
 use super::reduce::{reduce, took};
-use super::round::{IndexUpdate, Round};
+use super::round::{IndexUpdate, Payloads, Round};
 use super::{Loaded, Queue, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
@@ -50,6 +50,8 @@ pub(super) struct Journal {
     new_bodies: Vec<(MessageId, u64, u32)>,
     /// Sessions to compact after the current write.
     to_compact: Vec<Arc<str>>,
+    /// The buffers of the last write, for the next one.
+    spare: Payloads,
 }
 
 impl Journal {
@@ -67,6 +69,7 @@ impl Journal {
             failing: false,
             new_bodies,
             to_compact,
+            spare: Payloads::default(),
         }
     }
 
@@ -77,12 +80,10 @@ impl Journal {
 
     /// Appends the records of all batches. Returns false if any of them could not be written.
     pub(super) fn write(&mut self, batches: &[StoreBatch]) -> bool {
-        let mut round = Round::new();
+        let mut round = Round::reusing(std::mem::take(&mut self.spare));
         let mut written = true;
         for StoreBatch { records, .. } in batches {
-            for message in &records.bodies {
-                round.message(message);
-            }
+            round.messages(&records.bodies);
             let mut ops = records.ops.as_slice();
             for change in &records.changes {
                 match change {
@@ -139,6 +140,9 @@ impl Journal {
             }
             if self.sync { self.log.sync().map(|()| first) } else { Ok(first) }
         });
+        if payloads.is_small() {
+            self.spare = payloads;
+        }
         match appended {
             Ok(first) => {
                 if std::mem::take(&mut self.failing) {

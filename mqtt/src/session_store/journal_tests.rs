@@ -94,7 +94,7 @@ impl Client {
     fn act(&mut self, act: impl FnOnce(&mut Session, &mut Vec<JournalOp>)) {
         let mut ops = Vec::new();
         act(&mut self.session, &mut ops);
-        self.records.ops(self.session.client_id(), ops);
+        self.records.ops(self.session.client_id(), &mut ops);
     }
 
     fn deliver(&mut self, id: u8) {
@@ -298,9 +298,9 @@ fn resent_message_is_kept_if_another_session_acks_it_in_the_same_write() {
     let repeated = message(7);
     let mut records = Records::default();
     records.body(&repeated);
-    records.ops(one.session.client_id(), [JournalOp::Acked { seq: 0, packet_id: 1 }]);
+    records.ops(one.session.client_id(), &mut vec![JournalOp::Acked { seq: 0, packet_id: 1 }]);
     late.deliver_message(repeated);
-    records.ops(late.session.client_id(), late.records.ops.drain(..));
+    records.ops(late.session.client_id(), &mut late.records.ops);
     assert!(journal.write(&[StoreBatch { worker: 0, batch: 1, records }]));
     assert!(journal.load(&[MessageId([7; 16])])[0].1.is_some());
     drop(journal);

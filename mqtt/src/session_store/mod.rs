@@ -19,6 +19,7 @@ mod records;
 mod recovery;
 mod reduce;
 mod round;
+mod sequential;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -118,7 +118,7 @@ impl World {
         let mut ops = Vec::new();
         let client = &mut self.clients[number];
         change(client, &mut ops);
-        self.records.ops(client.session.client_id(), ops);
+        self.records.ops(client.session.client_id(), &mut ops);
     }
 
     fn act(&mut self, act: &Act) {

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::codec::{
-    CodecError, decode_message, decode_op, decode_ops, encode_message, encode_ops,
-};
+use spanmq_session::codec::{CodecError, decode_message, decode_op, decode_ops, encode_ops};
 use spanmq_session::{JournalOp, Message};
 
 use super::links::{LinkBatch, numbers};
@@ -64,20 +62,10 @@ pub enum RecordError {
     Content(#[from] CodecError),
 }
 
-/// Appends a message body record to `out`.
-///
-/// # Errors
-/// The message exceeds the size limit; `out` is then unchanged.
-pub(super) fn body(
-    message: &Message,
-    now: Instant,
-    now_ms: u64,
-    out: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    let start = out.len();
-    out.extend([VERSION, BODY]);
-    out.extend(now_ms.to_be_bytes());
-    encode_message(message, now, out).inspect_err(|_| out.truncate(start))
+/// The start of the record of a message body, before the encoded message.
+pub(super) fn body_prefix(now_ms: u64) -> [u8; 10] {
+    let [a, b, c, d, e, f, g, h] = now_ms.to_be_bytes();
+    [VERSION, BODY, a, b, c, d, e, f, g, h]
 }
 
 /// Appends a record with as many of the session's ops as fit to `out`, and returns their number.

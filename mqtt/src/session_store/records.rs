@@ -7,6 +7,9 @@ use spanmq_session::{JournalOp, Message, MessageId};
 
 use super::links::LinkBatch;
 
+/// The most entries of a kind for which [`Records::take`] leaves room.
+const RESERVED_MAX: usize = 2_048;
+
 /// Message bodies and ordered session changes to persist. Consecutive changes of one session are
 /// merged into one entry, and become one record.
 #[derive(Debug, Default)]
@@ -67,6 +70,16 @@ impl Records {
         self.changes.is_empty() && self.bodies.is_empty()
     }
 
+    /// Takes the records, and leaves room for as many, because ticks are usually alike.
+    pub(crate) fn take(&mut self) -> Self {
+        let next = Self {
+            bodies: Vec::with_capacity(self.bodies.len().min(RESERVED_MAX)),
+            changes: Vec::with_capacity(self.changes.len().min(RESERVED_MAX)),
+            ops: Vec::with_capacity(self.ops.len().min(RESERVED_MAX)),
+        };
+        std::mem::replace(self, next)
+    }
+
     /// Number of session ops collected.
     pub(crate) fn len(&self) -> usize {
         self.ops.len()
@@ -80,11 +93,10 @@ impl Records {
         }
     }
 
-    /// Adds changes of a session.
-    pub(crate) fn ops(&mut self, client_id: &Arc<str>, ops: impl IntoIterator<Item = JournalOp>) {
-        let before = self.ops.len();
-        self.ops.extend(ops);
-        let added = self.ops.len() - before;
+    /// Takes changes of a session from `ops`.
+    pub(crate) fn ops(&mut self, client_id: &Arc<str>, ops: &mut Vec<JournalOp>) {
+        let added = ops.len();
+        self.ops.append(ops);
         match self.changes.last_mut() {
             Some(Change::Ops { client_id: of, count }) if Arc::ptr_eq(of, client_id) => {
                 *count += added;

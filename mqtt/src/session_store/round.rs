@@ -5,13 +5,16 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
-use spanmq_session::codec::CodecError;
-use spanmq_session::{JournalOp, Message, MessageId};
+use spanmq_session::codec::{CodecError, MessageWriter};
+use spanmq_session::{JournalOp, Message, MessageId, prefetch};
 
 use super::links::LinkBatch;
 use super::received::Key;
 use super::record::{self, Part};
 use crate::clock::expiry_clock_ms;
+
+/// The largest buffer for records that a journal keeps between rounds.
+const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// The index update for one record. Borrows from the batches being written.
 pub(super) enum IndexUpdate<'a> {
@@ -60,6 +63,11 @@ impl Payloads {
         self.ends.is_empty()
     }
 
+    /// Whether the buffers are small enough to keep between rounds.
+    pub(super) fn is_small(&self) -> bool {
+        self.bytes.capacity() <= KEPT_BYTES_MAX
+    }
+
     pub(super) fn slices(&self) -> Vec<&[u8]> {
         let mut rest = self.bytes.as_slice();
         let mut start = 0;
@@ -84,10 +92,17 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     pub(super) fn new() -> Self {
+        Self::reusing(Payloads::default())
+    }
+
+    /// Starts a round in the buffers of an earlier one.
+    pub(super) fn reusing(mut payloads: Payloads) -> Self {
+        payloads.bytes.clear();
+        payloads.ends.clear();
         Self {
             now: Instant::now(),
             now_ms: expiry_clock_ms(),
-            payloads: Payloads::default(),
+            payloads,
             entries: Vec::new(),
             begins_qos2: false,
         }
@@ -109,14 +124,24 @@ impl<'a> Round<'a> {
         self.payloads.ends.push(self.payloads.bytes.len());
     }
 
-    pub(super) fn message(&mut self, message: &Message) {
-        let start = self.payloads.bytes.len();
-        match record::body(message, self.now, self.now_ms, &mut self.payloads.bytes) {
-            Ok(()) => {
-                let bytes = (self.payloads.bytes.len() - start) as u32;
-                self.end(IndexUpdate::Body { id: message.id, bytes });
+    pub(super) fn messages(&mut self, messages: &[Arc<Message>]) {
+        let (prefix, Payloads { bytes, ends }) =
+            (record::body_prefix(self.now_ms), &mut self.payloads);
+        let (mut writer, mut messages) = (MessageWriter::new(self.now, bytes), messages.iter());
+        self.entries.reserve(messages.len());
+        while let Some(message) = messages.next() {
+            // The messages are in the cache of another core.
+            prefetch(messages.clone().map(|it| &**it));
+            match writer.write_after(&prefix, message) {
+                Ok(record) => {
+                    let update = IndexUpdate::Body { id: message.id, bytes: record.len() as u32 };
+                    self.entries.push((ends.len(), update));
+                    ends.push(record.end);
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a message is too large for the session journal");
+                }
             }
-            Err(error) => tracing::error!(%error, "a message is too large for the session journal"),
         }
     }
 

@@ -8,7 +8,7 @@
 
 mod burst;
 
-pub use burst::{BURST_MESSAGE_BYTES_MAX, BURST_REST_MAX, BurstRest, BurstWriter};
+pub use burst::{BURST_REST_MAX, BurstRest, BurstWriter};
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -150,8 +150,22 @@ impl<'a> MessageWriter<'a> {
     /// # Errors
     /// [`CodecError::TooLarge`]; nothing is appended then.
     pub fn write(&mut self, message: &'a Message) -> Result<Range<usize>, CodecError> {
+        self.write_after(&[], message)
+    }
+
+    /// Like [`Self::write`], but the record starts with `prefix`.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    #[inline]
+    pub fn write_after(
+        &mut self,
+        prefix: &[u8],
+        message: &'a Message,
+    ) -> Result<Range<usize>, CodecError> {
         let known = self.last.take().filter(|(last, _)| has_same_tail(message, last));
         let (start, mut tail_start) = (self.out.len(), 0);
+        self.out.extend_from_slice(prefix);
         encode_with(self.out, |out| {
             append(&Head::of(message), out)?;
             tail_start = out.len();
@@ -160,7 +174,8 @@ impl<'a> MessageWriter<'a> {
                 None => append(&Tail::of(message, self.now), out)?,
             }
             Ok(())
-        })?;
+        })
+        .inspect_err(|_| self.out.truncate(start))?;
         self.last = Some((message, tail_start..self.out.len()));
         Ok(start..self.out.len())
     }

@@ -7,16 +7,16 @@
 mod message;
 
 pub use message::{
-    BURST_MESSAGE_BYTES_MAX, BURST_REST_MAX, BurstRest, BurstWriter, MessageReader, MessageWriter,
-    decode_message, encode_message,
+    BURST_REST_MAX, BurstRest, BurstWriter, MessageReader, MessageWriter, decode_message,
+    encode_message,
 };
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bincode::serde::{BorrowCompat, Compat};
+use bincode::serde::BorrowCompat;
 use bincode::{BorrowDecode, Encode};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use spanmq_clock::Instant;
 
 use crate::{JournalOp, SessionExport};
@@ -63,7 +63,7 @@ fn append(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
 const BATCH_RECORD_BYTES: usize = 1024 * 1024;
 
 /// Appends one record that holds a prefix of `values`, and returns the length of that prefix.
-fn encode_some(values: &[impl Serialize], out: &mut Vec<u8>) -> Result<usize, CodecError> {
+fn encode_some(values: &[impl Encode], out: &mut Vec<u8>) -> Result<usize, CodecError> {
     let start = out.len();
     out.push(VERSION);
     for (count, value) in values.iter().enumerate() {
@@ -71,12 +71,12 @@ fn encode_some(values: &[impl Serialize], out: &mut Vec<u8>) -> Result<usize, Co
         if end - start > BATCH_RECORD_BYTES {
             return Ok(count);
         }
-        let result = bincode::serde::encode_into_std_write(value, out, bincode::config::standard());
+        let result = append(value, out);
         let bytes = out.len() - end;
         let refused = match result {
-            Ok(_) if bytes < RECORD_BYTES_MAX => continue,
-            Ok(_) => CodecError::TooLarge { bytes, max: RECORD_BYTES_MAX },
-            Err(source) => CodecError::Encode { source },
+            Ok(()) if bytes < RECORD_BYTES_MAX => continue,
+            Ok(()) => CodecError::TooLarge { bytes, max: RECORD_BYTES_MAX },
+            Err(error) => error,
         };
         if count > 0 {
             out.truncate(end);
@@ -187,7 +187,7 @@ pub enum CodecError {
 /// # Errors
 /// [`CodecError::TooLarge`]; `out` is unchanged then.
 pub fn encode_op(op: &JournalOp, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    encode(&Compat(op), out)
+    encode(op, out)
 }
 
 /// Decodes one journal operation.

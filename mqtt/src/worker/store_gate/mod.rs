@@ -124,7 +124,7 @@ impl StoreGate {
         };
         let gates = ops.iter().any(|op| op.goes_before_the_packet() || subscribes(op));
         self.awaited |= !ops.iter().all(JournalOp::may_wait);
-        self.records.ops(&slot.client.client_id, ops.drain(..));
+        self.records.ops(&slot.client.client_id, ops);
         if gates {
             self.hold_output(key, slot);
         }
@@ -272,7 +272,7 @@ impl StoreGate {
             return;
         }
         let Some(handle) = &self.handle else { return };
-        let (batch, records) = (self.batch, std::mem::take(&mut self.records));
+        let (batch, records) = (self.batch, self.records.take());
         (self.batch, self.awaited) = (batch + 1, false);
         self.held_tickets.push_back((batch, std::mem::take(&mut self.tickets)));
         handle.write(StoreBatch { worker: self.worker, batch, records });

@@ -18,7 +18,7 @@ pub const BURST_REST_MAX: u32 = 255;
 /// Size limit (topic, payload and properties) for messages in a burst. Larger ones gain little from
 /// a burst, and make it costly to split, since each message then gets a copy of the first one's
 /// encoded record.
-pub const BURST_MESSAGE_BYTES_MAX: usize = 2_048;
+const BURST_MESSAGE_BYTES_MAX: usize = 2_048;
 /// Initial buffer capacity, enough for the remaining messages of a typical burst.
 const INITIAL_CAPACITY: usize = 2_048;
 
