@@ -82,7 +82,8 @@ impl Intake {
     /// it. Those placed since the last offer still count, because the directory may lack them yet.
     pub fn offer(&mut self, home: NodeId, listed: u64) {
         let recent = self.recent.remove(&home).unwrap_or(0);
-        let size = self.sizes.get(&home).map_or(listed, |it| *it.clamp(&listed, &(listed + recent)));
+        let size =
+            self.sizes.get(&home).map_or(listed, |it| *it.clamp(&listed, &(listed + recent)));
         if self.sizes.insert(home, size).is_none() && (home == self.me || self.anchor.is_some()) {
             self.waiting_since = None;
         }

@@ -119,6 +119,7 @@ impl AliasesOut {
     /// because the client must see each mapping before the alias is used alone.
     ///
     /// Cost: one hash of the topic. A new topic causes a linear scan if all aliases are in use.
+    #[inline]
     pub(crate) fn take(&mut self, topic: &TopicName) -> AliasUse {
         if self.is_off() {
             return AliasUse::None;

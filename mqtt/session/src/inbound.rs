@@ -337,7 +337,7 @@ impl Inbound {
     }
 
     fn remove(&mut self, index: usize) -> Option<Flow> {
-        let flow = self.flows.remove(index)?;
+        let flow = crate::remove_at(&mut self.flows, index)?;
         if flow.asked == self.run {
             self.current_flows -= 1;
         }

@@ -43,10 +43,17 @@ pub use message::{
     prefetch,
 };
 pub use session::{ImportError, ReplayError, Session, in_flight_messages};
-pub use shared::{Redispatch, Share, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
+pub use shared::{Redispatch, Share, SharedBalancer, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,
     SubscriptionOptions,
 };
 pub use will::{CloseCause, Will, WillVerdict};
 pub use window::{AckOutcome, PubrecOutcome};
+
+/// Removes an item from a queue. Flows usually end in order, and `pop_front` is much cheaper than
+/// `remove(0)`.
+#[inline]
+fn remove_at<T>(queue: &mut std::collections::VecDeque<T>, index: usize) -> Option<T> {
+    if index == 0 { queue.pop_front() } else { queue.remove(index) }
+}

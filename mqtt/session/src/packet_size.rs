@@ -17,6 +17,7 @@ pub const fn varint_len(value: usize) -> usize {
 /// The encoded size of a PUBLISH with its full topic, plus a topic alias if `with_alias`.
 ///
 /// `ids_len` is the encoded size of its subscription identifiers. Does not allocate.
+#[inline]
 #[must_use]
 pub fn publish_len(
     version: ProtocolVersion,

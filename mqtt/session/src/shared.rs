@@ -1,5 +1,6 @@
 //! Shared subscriptions: which node, worker and member gets a message.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -30,84 +31,49 @@ pub enum SharedStrategy {
     HashTopic,
 }
 
-/// The view of a shared group's member that `SharedPicker` needs.
-pub trait SharedMember {
-    /// Identifies the member while it is in the group, for example a hash of its client ID.
-    fn key(&self) -> u64;
-
-    /// Whether the member's session is on this node.
-    fn is_local(&self) -> bool;
-
-    /// Whether the member's client is connected. Offline members are picked only if all are
-    /// offline.
-    fn is_online(&self) -> bool;
-}
-
-/// Picks a member of one shared group for each message. Each publishing node has its own picker.
-///
-/// If a member leaves without taking the message, pick again with that member in `tried`.
+/// Picks one of a worker's members of a shared group for each message.
 #[derive(Debug, Clone)]
 pub struct SharedPicker {
     strategy: SharedStrategy,
-    local_first: bool,
     /// The round-robin position, or the state of the random number generator.
     state: u64,
     sticky: Option<u64>,
 }
 
 impl SharedPicker {
-    /// Creates a picker. `local_first` prefers members on this node. `seed` is the round-robin
-    /// start or the random seed, and should differ between nodes.
+    /// Creates a picker. `seed` is the round-robin start or the random seed.
     #[must_use]
-    pub const fn new(strategy: SharedStrategy, local_first: bool, seed: u64) -> Self {
-        Self { strategy, local_first, state: seed, sticky: None }
+    pub const fn new(strategy: SharedStrategy, seed: u64) -> Self {
+        Self { strategy, state: seed, sticky: None }
     }
 
-    /// The index of the member that gets the message; `None` if all were tried.
+    /// The member that gets the message; `None` if there is none. `key` identifies a member while
+    /// it is in the group. Hash strategies need `members` in a stable order.
     ///
-    /// Members in `tried` are excluded. Connected members are preferred, then local ones (if
-    /// configured), then the strategy decides. Hash strategies need `members` in a stable order.
-    ///
-    /// Cost: two passes over the members, without allocation.
-    pub fn pick<M: SharedMember>(
+    /// Cost: constant, except that `sticky` searches for its member.
+    pub fn pick<'a, M>(
         &mut self,
-        members: &[M],
+        members: &'a [M],
+        key: impl Fn(&M) -> u64,
         message: &Message,
-        tried: &[u64],
-    ) -> Option<usize> {
-        let rank = |member: &M| {
-            let untried = !tried.contains(&member.key());
-            let local = !self.local_first || member.is_local();
-            untried.then_some((member.is_online(), local))
-        };
-        let (mut best, mut count) = (None, 0_u64);
-        for rank in members.iter().map(rank).filter(Option::is_some) {
-            if rank > best {
-                (best, count) = (rank, 0);
-            }
-            count += u64::from(rank == best);
-        }
-        best?;
-        let strategy_input = (self.strategy, self.sticky);
-        let candidates =
-            || members.iter().enumerate().filter(move |(_, member)| rank(member) == best);
-        let (choice, state) = match strategy_input {
-            (SharedStrategy::RoundRobin, _) => (self.state % count, self.state.wrapping_add(1)),
-            (SharedStrategy::Random | SharedStrategy::Local, _) => {
+    ) -> Option<&'a M> {
+        let count = NonZeroU64::new(members.len() as u64)?;
+        let (choice, state) = match self.strategy {
+            SharedStrategy::RoundRobin => (self.state, self.state.wrapping_add(1)),
+            SharedStrategy::Random | SharedStrategy::Local => {
                 let next = self.state.wrapping_add(GOLDEN);
-                (mix(next) % count, next)
+                (mix(next), next)
             }
-            (SharedStrategy::Sticky, sticky) => {
-                let known = candidates().position(|(_, member)| Some(member.key()) == sticky);
-                (known.map_or(mix(self.state) % count, |place| place as u64), self.state)
+            SharedStrategy::Sticky => {
+                let known = members.iter().position(|member| Some(key(member)) == self.sticky);
+                (known.map_or(mix(self.state), |place| place as u64), self.state)
             }
-            (SharedStrategy::HashClientid, _) => (hash(&message.from) % count, self.state),
-            (SharedStrategy::HashTopic, _) => (hash(&message.topic) % count, self.state),
+            SharedStrategy::HashClientid => (hash(&message.from), self.state),
+            SharedStrategy::HashTopic => (hash(&message.topic), self.state),
         };
-        let (index, member) = candidates().nth(choice as usize)?;
-        self.sticky = Some(member.key());
-        self.state = state;
-        Some(index)
+        let member = members.get((choice % count) as usize)?;
+        (self.sticky, self.state) = (Some(key(member)), state);
+        Some(member)
     }
 }
 

@@ -166,7 +166,7 @@ impl Window {
 
     /// Removes the unacknowledged PUBLISH at this index.
     pub(crate) fn remove(&mut self, index: usize) -> Option<Flight> {
-        let flight = self.unacked.remove(index)?;
+        let flight = crate::remove_at(&mut self.unacked, index)?;
         // Acknowledgements come in batches, long after their messages were last used.
         crate::prefetch(self.unacked.iter().map(|it| &*it.queued.message));
         self.bytes -= flight.queued.size();

@@ -68,7 +68,7 @@ pub(crate) fn parse(version: Version, first: u8, body: &[u8]) -> Result<PublishI
 
 /// Like [`parse`], but does not parse the properties again if they repeat `earlier`, those of
 /// another packet of the connection.
-#[inline]
+#[inline(always)] // Spares each publish a copy of the large result.
 pub(crate) fn parse_after<'a>(
     version: Version,
     first: u8,

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use spanmq_session::{
-    MatchedOptions, Message, SharedMember, SharedPicker, SharedStrategy, SubscriptionOptions,
-};
-use spanmq_topic::{FilterTable, SharedFilter, Subscription, TopicFilter};
+use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
+use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
 
+use super::group::{Group, Member};
 use super::node_routes::{RouteOp, WantedBy};
 
 /// A subscribing session, identified by its slot.
@@ -38,52 +37,11 @@ impl Subscribers {
     }
 }
 
-/// The members of one shared group on this worker.
-struct Group {
-    /// The group's name and filter. Each worker has its own copy, to avoid contention on the
-    /// `Arc`'s reference count.
-    filter: Arc<SharedFilter>,
-    batch: u64,
-    members: Vec<Member>,
-    picker: SharedPicker,
-}
-
-impl Group {
-    fn report(&self) -> RouteOp {
-        let filter = self.filter.clone();
-        let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        let online = self.members.iter().filter(|member| member.online).count();
-        let has_transient = self.members.iter().any(|member| member.is_transient);
-        let (members, online) = (count(self.members.len()), count(online));
-        RouteOp::Shared { filter, members, online, has_transient }
-    }
-}
-
-struct Member {
-    slot: u32,
-    options: SubscriptionOptions,
-    online: bool,
-    is_transient: bool,
-}
-
-impl SharedMember for Member {
-    fn key(&self) -> u64 {
-        u64::from(self.slot)
-    }
-
-    fn is_local(&self) -> bool {
-        true
-    }
-
-    fn is_online(&self) -> bool {
-        self.online
-    }
-}
-
 /// Subscriptions of one worker, by filter.
 #[derive(Default)]
 pub(crate) struct Table {
     plain: FilterTable<Subscribers>,
+    last: LastMatch,
     shared: HashMap<Arc<SharedFilter>, Group>,
     strategy: SharedStrategy,
 }
@@ -153,21 +111,20 @@ impl Table {
         batch: u64,
     ) -> Added {
         if !self.shared.contains_key(shared) {
-            let picker = SharedPicker::new(self.strategy, false, u64::from(slot));
+            let picker = SharedPicker::new(self.strategy, u64::from(slot));
             let filter = Arc::new(shared.clone());
-            self.shared
-                .insert(filter.clone(), Group { filter, batch, members: Vec::new(), picker });
+            self.shared.insert(filter.clone(), Group::new(filter, batch, picker));
         }
         let Some(group) = self.shared.get_mut(shared) else { return Added { batch, op: None } };
         if let Some(member) = group.members.iter_mut().find(|member| member.slot == slot) {
             let changed = member.online != online;
             (member.options, member.online) = (options, online);
-            let op = changed.then(|| group.report());
+            let op = changed.then(|| group.changed());
             return Added { batch: group.batch, op };
         }
         group.members.push(Member { slot, options, online, is_transient });
         group.batch = batch;
-        Added { batch, op: Some(group.report()) }
+        Added { batch, op: Some(group.changed()) }
     }
 
     /// Removes a subscription. Returns the route change to report, if any.
@@ -194,7 +151,7 @@ impl Table {
                 let group = self.shared.get_mut(shared)?;
                 let at = group.members.iter().position(|member| member.slot == slot)?;
                 group.members.remove(at);
-                let op = group.report();
+                let op = group.changed();
                 if group.members.is_empty() {
                     self.shared.remove(shared);
                 }
@@ -214,7 +171,7 @@ impl Table {
         let group = self.shared.get_mut(shared)?;
         let member = group.members.iter_mut().find(|member| member.slot == slot)?;
         let changed = std::mem::replace(&mut member.online, online) != online;
-        changed.then(|| group.report())
+        changed.then(|| group.changed())
     }
 
     /// The delivery options for a member of a shared group.
@@ -262,13 +219,13 @@ impl Table {
     /// Collects the sessions with plain subscriptions to the message's topic, each once with the
     /// merged options of its subscriptions. `is_own` returns whether a session is the publisher's.
     pub(crate) fn matches(
-        &self,
+        &mut self,
         message: &Message,
         mut is_own: impl FnMut(u32) -> bool,
         into: &mut Vec<(u32, MatchedOptions)>,
     ) {
         let mut filters = 0;
-        self.plain.for_each_match(&message.topic, |entry| {
+        self.plain.for_each_match_after(&message.topic, &mut self.last, |entry| {
             filters += 1;
             for (slot, options) in &entry.list {
                 let own = options.no_local && is_own(*slot);
@@ -290,10 +247,8 @@ impl Table {
         tried: &[u64],
     ) -> Option<(u32, MatchedOptions)> {
         let group = self.shared.get_mut(filter)?;
-        let index = group.picker.pick(&group.members, message, tried)?;
-        let member = group.members.get(index)?;
-        let matched = member.options.matched(false)?.for_shared(group.filter.clone());
-        Some((member.slot, matched))
+        let &Member { slot, options, .. } = group.pick(message, tried)?;
+        Some((slot, options.matched(false)?.for_shared(group.filter.clone())))
     }
 }
 

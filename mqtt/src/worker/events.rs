@@ -86,7 +86,7 @@ impl Worker {
     /// that the caller can skip building the JSON.
     fn subscribed_topic(&mut self, client: &Client, event: &str) -> Option<TopicName> {
         let topic = topic(&self.shared.ports.identity.name, &client.client_id, event)?;
-        let targets = &mut self.scratch.targets;
+        let targets = self.scratch.targets.get_or_insert_default();
         self.routes.targets(&topic, targets);
         let is_routed = !targets.nodes.is_empty() || !targets.groups.is_empty();
         (is_routed || self.view.workers(&topic) != 0).then_some(topic)

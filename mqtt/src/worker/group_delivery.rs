@@ -71,7 +71,7 @@ impl Worker {
     pub(crate) fn choose_again(&mut self, forwards: Vec<Forward>, done: Done<Outcomes>) {
         self.begin();
         let batch = self.tickets.open_batch(forwards.len(), done);
-        let mut targets = std::mem::take(&mut self.scratch.targets);
+        let mut targets = self.scratch.targets.take().unwrap_or_default();
         for (index, Forward { message, groups, lane, .. }) in forwards.into_iter().enumerate() {
             let ticket = self.tickets.open(Owner::of_peer(batch, index));
             self.routes.targets(&message.topic, &mut targets);
@@ -85,7 +85,7 @@ impl Worker {
             }
             self.release(ticket, Outcome::NoSubscribers);
         }
-        self.scratch.targets = targets;
+        self.scratch.targets = Some(targets);
         self.tickets.close_batch(batch);
     }
 
@@ -112,8 +112,9 @@ impl Worker {
 
     pub(super) fn on_dispatched(&mut self, index: u32, outcome: Outcome) {
         let next = self.groups.dispatches.on_outcome(index, outcome, |message, filter, tried| {
-            self.routes.targets(&message.topic, &mut self.scratch.targets);
-            let members = members_of(&self.scratch.targets, filter);
+            let targets = self.scratch.targets.get_or_insert_default();
+            self.routes.targets(&message.topic, targets);
+            let members = members_of(targets, filter);
             self.groups.chooser.choose_untried(&self.view, message, filter, members, tried)
         });
         match next {
@@ -215,7 +216,8 @@ impl Worker {
     /// the drop, unless the publisher's node can still try other nodes; that node then counts any
     /// drop.
     fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
-        let (targets, me) = (&mut self.scratch.targets, self.shared.ports.identity.node);
+        let (targets, me) =
+            (self.scratch.targets.get_or_insert_default(), self.shared.ports.identity.node);
         self.routes.targets(&message.topic, targets);
         let is_alone = members_of(targets, filter).iter().all(|(node, _)| *node == me);
         if is_alone || !message.qos.is_acknowledged() {

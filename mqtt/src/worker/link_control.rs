@@ -18,6 +18,7 @@ const PREFIX: &str = "$LINK/cluster/";
 /// Converts a PUBLISH to a link control message if its topic is a control topic below
 /// `$LINK/cluster/`. The retain flag is ignored. `last` caches the cluster name from the previous
 /// such topic, which is usually the same.
+#[inline]
 pub(super) fn intercept(
     topic: &str,
     packet: &PublishIn<'_>,

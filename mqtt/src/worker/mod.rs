@@ -131,7 +131,8 @@ pub(crate) struct Worker {
 /// Buffers that are reused from tick to tick.
 #[derive(Default)]
 struct Scratch {
-    targets: Targets,
+    /// Boxed, because every publish takes it out and puts it back.
+    targets: Option<Box<Targets>>,
     matches: Vec<(u32, MatchedOptions)>,
     outgoing: Vec<Outgoing>,
     ops: Vec<JournalOp>,

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
-    AckOutcome, BoxedProperties, FlowId, InboundDecision, Message, Origin, PubrecOutcome,
-    PubrelOutcome, QoS,
+    AckOutcome, Begun, FlowId, InboundDecision, Message, Origin, PubrecOutcome, PubrelOutcome, QoS,
 };
 use spanmq_topic::{TopicName, check_limits};
 
@@ -199,20 +198,33 @@ impl Worker {
             self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             return Ok(());
         }
-        let properties = last.of(&packet.properties, &self.shared.config.rules);
-        let Some((mut message, lane)) = self.message(key, packet, topic, qos, properties) else {
-            return Ok(());
-        };
-        let begun =
-            flow.is_some_and(|flow| self.begin_routing(key, flow, packet.dup, &mut message));
-        let owner = flow.map(|flow| Owner::Flow { key, flow });
-        (self.outbox.only_when_stored, self.outbox.publisher) = (begun, Some(key));
-        self.publish(&Arc::new(message), lane, owner);
+        let Begun { message: id, repeated, noted } = self.begin_routing(key, flow, packet.dup);
+        let Some(slot) = self.slots.get(key) else { return Ok(()) };
+        let Some(conn) = &slot.conn else { return Ok(()) };
+        let message = Arc::new(Message {
+            id,
+            payload: Bytes::copy_from_slice(packet.payload),
+            qos,
+            retain: packet.retain,
+            properties: last.of(&packet.properties, &self.shared.config.rules),
+            from: slot.session.client_id().clone(),
+            publisher: conn.publisher.clone(),
+            timestamp_ms: crate::clock::expiry_clock_ms_at(self.now),
+            received: self.now,
+            origin: Origin::Local,
+            repeated,
+            topic,
+        });
+        let (lane, owner) = (conn.lane, flow.map(|flow| Owner::Flow { key, flow }));
+        (self.outbox.only_when_stored, self.outbox.publisher) =
+            (noted && self.store.is_enabled(), Some(key));
+        self.publish(&message, lane, owner);
         (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
         Ok(())
     }
 
-    /// Checks the ACL for a publish. The result is cached while the client repeats the topic.
+    /// Checks the ACL for a publish on the topic from [`Self::topic_of`]. The result is cached while
+    /// the client repeats that topic.
     fn may_publish(
         &mut self,
         key: SlotKey,
@@ -223,17 +235,15 @@ impl Worker {
         let conn = slot.conn.as_mut().ok_or(ReasonCode::NOT_AUTHORIZED)?;
         let authorize = &self.shared.ports.authorize;
         let noted = (action, authorize.revision());
-        let is_last = conn.last_topic.as_ref() == Some(topic);
-        if is_last && conn.allowed == Some(noted) {
+        debug_assert_eq!(conn.last_topic.as_ref(), Some(topic));
+        if conn.allowed == Some(noted) {
             return Ok(());
         }
         if is_reserved(topic) {
             return Err(ReasonCode::NOT_AUTHORIZED);
         }
         let allowed = authorize.allows(&slot.client, action, topic);
-        if is_last {
-            conn.allowed = allowed.then_some(noted);
-        }
+        conn.allowed = allowed.then_some(noted);
         let allowed = if allowed { Ok(()) } else { slot.authorize(&**authorize, action, topic) };
         if topic.starts_with('$') {
             self.log_emqx_prefix(key, topic);
@@ -251,23 +261,22 @@ impl Worker {
         checked.map_err(|code| Close::code(code, "more than CONNACK offers"))
     }
 
-    /// Journals the message ID of a QoS 2 publish, so that a retry after a crash or a refusal gets
-    /// the same ID. Returns whether a journal record was queued.
-    fn begin_routing(
-        &mut self,
-        key: SlotKey,
-        flow: FlowId,
-        is_dup: bool,
-        message: &mut Message,
-    ) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return false };
-        let begun = slot.session.begin_routing(flow, is_dup, message.id, &mut self.scratch.ops);
-        (message.id, message.repeated) = (begun.message, begun.repeated);
+    /// Chooses the ID of a message. That of a QoS 2 publish is journaled, so that a retry after a
+    /// crash or a refusal gets the same.
+    fn begin_routing(&mut self, key: SlotKey, flow: Option<FlowId>, is_dup: bool) -> Begun {
+        let message = self.ids.next();
+        let flow = flow.filter(|flow| flow.qos == QoS::ExactlyOnce);
+        let Some((flow, slot)) = flow.and_then(|flow| Some((flow, self.slots.get_mut(key)?)))
+        else {
+            return Begun { message, repeated: false, noted: false };
+        };
+        let begun = slot.session.begin_routing(flow, is_dup, message, &mut self.scratch.ops);
         self.journal(key);
-        begun.noted && self.store.is_enabled()
+        begun
     }
 
-    /// The topic of a PUBLISH, with its alias resolved. A repeated topic reuses its allocation.
+    /// The topic of a PUBLISH, with its alias resolved. It becomes the connection's `last_topic`,
+    /// whose allocation is reused while the client repeats it.
     pub(super) fn topic_of(
         &mut self,
         key: SlotKey,
@@ -284,21 +293,31 @@ impl Worker {
             _ if packet.topic.is_empty() => None,
             Some(last)
                 if last.as_bytes().get(conn.mountpoint.len()..)
-                    == Some(packet.topic.as_bytes()) =>
+                    == Some(packet.topic.as_bytes())
+                    && packet.properties.topic_alias.is_none() =>
             {
-                Some(last.clone())
+                return Ok(last.clone());
             }
             _ => {
                 check_limits(packet.topic, &limits).map_err(|_| Close::topic("over a limit"))?;
                 let topic = mounted(&conn.mountpoint, packet.topic);
-                let topic = TopicName::new(&*topic).map_err(|_| Close::topic("invalid"))?;
-                (conn.last_topic, conn.allowed) = (Some(topic.clone()), None);
-                Some(topic)
+                Some(TopicName::new(&*topic).map_err(|_| Close::topic("invalid"))?)
             }
         };
-        slot.session
-            .resolve_alias(named, packet.properties.topic_alias)
-            .map_err(|error| Close::code(error.reason_code(), "topic alias"))
+        let topic = match (named, packet.properties.topic_alias) {
+            (Some(topic), None) => topic,
+            (named, alias) => {
+                let topic = slot.session.resolve_alias(named, alias);
+                let topic =
+                    topic.map_err(|error| Close::code(error.reason_code(), "topic alias"))?;
+                if conn.last_topic.as_ref() == Some(&topic) {
+                    return Ok(topic);
+                }
+                topic
+            }
+        };
+        conn.allowed = None;
+        Ok(conn.last_topic.insert(topic).clone())
     }
 
     /// Starts the QoS 1 or 2 handshake of an incoming publish and returns its ID. Returns
@@ -376,33 +395,6 @@ impl Worker {
         if let Some(flow) = flow {
             self.answer_flow(key, flow, Outcome::Refused(code));
         }
-    }
-
-    fn message(
-        &mut self,
-        key: SlotKey,
-        packet: &PublishIn<'_>,
-        topic: TopicName,
-        qos: QoS,
-        properties: BoxedProperties,
-    ) -> Option<(Message, u64)> {
-        let slot = self.slots.get(key)?;
-        let conn = slot.conn.as_ref()?;
-        let message = Message {
-            id: self.ids.next(),
-            topic,
-            payload: Bytes::copy_from_slice(packet.payload),
-            qos,
-            retain: packet.retain,
-            properties,
-            from: slot.session.client_id().clone(),
-            publisher: conn.publisher.clone(),
-            timestamp_ms: crate::clock::expiry_clock_ms_at(self.now),
-            received: self.now,
-            origin: Origin::Local,
-            repeated: false,
-        };
-        Some((message, conn.lane))
     }
 
     fn on_puback(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {

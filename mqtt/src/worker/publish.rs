@@ -64,7 +64,7 @@ impl Worker {
 
     /// Routes the message to all local subscribers, shared groups, peers and links.
     fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Matched {
-        let mut targets = std::mem::take(&mut self.scratch.targets);
+        let mut targets = self.scratch.targets.take().unwrap_or_default();
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
             self.tickets.hold(ticket);
@@ -90,7 +90,7 @@ impl Worker {
             let links = targets.links.drain(..).collect();
             self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
         }
-        self.scratch.targets = targets;
+        self.scratch.targets = Some(targets);
         met
     }
 

@@ -46,7 +46,7 @@ impl Worker {
     fn redeliver_elsewhere(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let persistent = slot.session.is_persistent();
-        let mut targets = std::mem::take(&mut self.scratch.targets);
+        let mut targets = self.scratch.targets.take().unwrap_or_default();
         let (me, here) = (self.shared.ports.identity.node, u64::from(self.id));
         let (view, routes) = (&self.view, &mut self.routes);
         let elsewhere = |filter: &SharedFilter, message: &Message, qos: QoS| {
@@ -62,7 +62,7 @@ impl Worker {
         };
         let mut back = Vec::new();
         slot.session.reclaim_shared(elsewhere, &mut back);
-        self.scratch.targets = targets;
+        self.scratch.targets = Some(targets);
         for back in back {
             self.start_redelivery(key, back);
         }
@@ -73,8 +73,9 @@ impl Worker {
         let index = self.groups.redeliveries.begin(key, back);
         let ticket = self.tickets.open(Owner::Redelivery { index });
         if !self.pass_on(&message, &filter, Some(ticket), 0) {
-            self.routes.targets(&message.topic, &mut self.scratch.targets);
-            let members = members_of(&self.scratch.targets, &filter);
+            let targets = self.scratch.targets.get_or_insert_default();
+            self.routes.targets(&message.topic, targets);
+            let members = members_of(targets, &filter);
             let (chooser, tried) =
                 (&mut self.groups.chooser, vec![self.shared.ports.identity.node]);
             let chosen = chooser.choose_untried(&self.view, &message, &filter, members, &tried);
@@ -156,11 +157,11 @@ impl Worker {
         for _ in 0..self.groups.leftovers.room() {
             let Some((filter, message)) = self.groups.leftovers.pop() else { return };
             let ticket = self.tickets.open(Owner::Leftover);
-            let mut targets = std::mem::take(&mut self.scratch.targets);
+            let mut targets = self.scratch.targets.take().unwrap_or_default();
             self.routes.targets(&message.topic, &mut targets);
             let (members, lane) = (members_of(&targets, &filter), lane_of(&message.from));
             let matched = self.route_group(&message, &filter, members, lane, Some(ticket));
-            self.scratch.targets = targets;
+            self.scratch.targets = Some(targets);
             self.release(ticket, matched.outcome());
         }
     }

@@ -103,6 +103,28 @@ fn acl_change_invalidates_the_cached_authorization_of_a_topic() {
     assert_eq!(client.read_ack(4).unwrap().code, 0x87);
 }
 
+#[test]
+fn topic_alias_does_not_inherit_the_authorization_of_the_previous_topic() {
+    let broker = TestBroker::start();
+    let mut client = client::v5(broker.address(), "c");
+    let (allowed, denied) = (0x10, 0x87);
+    let publishes = [
+        ("secret/x", Some(1), denied),
+        ("open", None, allowed),
+        ("", Some(1), denied),
+        ("open", Some(2), allowed),
+        ("", Some(2), allowed),
+        ("secret/x", Some(2), denied),
+        ("open", None, allowed),
+        ("", Some(2), denied),
+    ];
+    for (id, (topic, alias, code)) in (1..).zip(publishes) {
+        let alias = alias.map(|alias| Property::Two(0x23, alias));
+        client.publish_raw_with(2, topic, id, alias.as_slice(), b"").unwrap();
+        assert_eq!(client.read_ack(4).unwrap().code, code, "publish {id}");
+    }
+}
+
 fn message(topic: &str, origin: Origin) -> Arc<Message> {
     Arc::new(Message {
         id: MessageId([9; 16]),

@@ -38,8 +38,8 @@ impl Session {
             return self.dropped(reason);
         }
         let queued = self.queue_up(message, options, qos);
-        let journaled = (self.is_persistent() && qos.is_acknowledged())
-            .then(|| JournalOp::Enqueued(queued.entry.clone()));
+        let journaled =
+            (self.is_persistent() && qos.is_acknowledged()).then(|| queued.entry.clone());
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
@@ -50,7 +50,9 @@ impl Session {
             }
             Placement::Full => return self.dropped(DropReason::QueueFull),
         };
-        ops.extend(journaled);
+        if let Some(entry) = journaled {
+            ops.push(JournalOp::Enqueued(entry));
+        }
         delivered
     }
 
@@ -312,6 +314,7 @@ fn publish_len(connection: &Connection, queued: &Queued) -> usize {
 }
 
 /// Builds the outgoing PUBLISH. The caller sets the packet ID.
+#[inline(always)] // Builds the packet in place, instead of copying it twice.
 fn publish(
     connection: &mut Connection,
     now: Instant,

@@ -3,82 +3,37 @@ use std::{collections::BTreeMap, sync::Arc};
 use spanmq_topic::{SharedFilter, Subscription};
 
 use super::rig::{QOS0, QOS1, QOS2, Rig, filter, message, topic};
-use crate::{
-    MatchedOptions, Message, Redispatch, SharedBalancer, SharedMember, SharedPicker, SharedStrategy,
-};
+use crate::{MatchedOptions, Message, Redispatch, SharedBalancer, SharedPicker, SharedStrategy};
 
-#[derive(Clone, Copy)]
-struct Member {
-    key: u64,
-    local: bool,
-    online: bool,
-}
-
-impl SharedMember for Member {
-    fn key(&self) -> u64 {
-        self.key
-    }
-
-    fn is_local(&self) -> bool {
-        self.local
-    }
-
-    fn is_online(&self) -> bool {
-        self.online
-    }
-}
-
-fn members(count: u64) -> Vec<Member> {
-    (0..count).map(|key| Member { key, local: key % 2 == 1, online: true }).collect()
-}
-
-fn picks(strategy: SharedStrategy, local_first: bool, members: &[Member]) -> Vec<usize> {
-    let mut picker = SharedPicker::new(strategy, local_first, 0);
-    (0..6).map(|number| picker.pick(members, &message(number, QOS0), &[]).unwrap()).collect()
+fn pick(picker: &mut SharedPicker, members: &[u64], message: &Message) -> u64 {
+    *picker.pick(members, |member| *member, message).unwrap()
 }
 
 #[test]
 fn round_robin_picks_members_in_turn() {
-    assert_eq!(picks(SharedStrategy::RoundRobin, false, &members(3)), [0, 1, 2, 0, 1, 2]);
+    let mut picker = SharedPicker::new(SharedStrategy::RoundRobin, 0);
+    let picks = [(); 6].map(|()| pick(&mut picker, &[0, 1, 2], &message(1, QOS0)));
+    assert_eq!(picks, [0, 1, 2, 0, 1, 2]);
     assert_eq!(SharedStrategy::default(), SharedStrategy::RoundRobin);
 }
 
 #[test]
-fn local_first_strategy_prefers_group_members_on_this_node() {
-    assert_eq!(picks(SharedStrategy::RoundRobin, true, &members(4)), [1, 3, 1, 3, 1, 3]);
-    let remote = [Member { key: 1, local: false, online: true }];
-    assert_eq!(picks(SharedStrategy::RoundRobin, true, &remote), [0; 6]);
-}
-
-#[test]
-fn shared_group_prefers_connected_members_over_offline_ones() {
-    let mut members = members(3);
-    members[1].online = false;
-    assert_eq!(picks(SharedStrategy::RoundRobin, true, &members), [0, 2, 0, 2, 0, 2]);
-    members.iter_mut().for_each(|member| member.online = false);
-    assert_eq!(picks(SharedStrategy::RoundRobin, false, &members), [0, 1, 2, 0, 1, 2]);
-}
-
-#[test]
 fn random_strategy_distributes_messages_evenly() {
-    let (members, mut counts) = (members(4), BTreeMap::new());
-    let mut picker = SharedPicker::new(SharedStrategy::Random, false, 7);
+    let (mut picker, mut counts) = (SharedPicker::new(SharedStrategy::Random, 7), BTreeMap::new());
     for _ in 0..4_000 {
-        let picked = picker.pick(&members, &message(1, QOS0), &[]).unwrap();
-        *counts.entry(picked).or_insert(0) += 1;
+        *counts.entry(pick(&mut picker, &[0, 1, 2, 3], &message(1, QOS0))).or_insert(0) += 1;
     }
     assert!(counts.len() == 4 && counts.values().all(|count| (850..1_150).contains(count)));
 }
 
 #[test]
 fn sticky_strategy_keeps_its_member_until_it_leaves() {
-    let mut picker = SharedPicker::new(SharedStrategy::Sticky, false, 3);
-    let mut members = members(4);
-    let mut pick =
-        |members: &[Member]| members[picker.pick(members, &message(1, QOS0), &[]).unwrap()].key;
+    let mut picker = SharedPicker::new(SharedStrategy::Sticky, 3);
+    let mut members = vec![0, 1, 2, 3];
+    let mut pick = |members: &[u64]| pick(&mut picker, members, &message(1, QOS0));
     let first = pick(&members);
     assert_eq!([pick(&members), pick(&members)], [first; 2]);
-    members.retain(|member| member.key != first);
+    members.retain(|member| *member != first);
     let second = pick(&members);
     assert_ne!(second, first);
     members.reverse();
@@ -87,15 +42,15 @@ fn sticky_strategy_keeps_its_member_until_it_leaves() {
 
 #[test]
 fn hash_strategies_pick_by_client_id_or_topic() {
-    let members = members(8);
+    let members = Vec::from_iter(0..8);
     let from = |client: &str, name: &str| Message {
         from: client.into(),
         topic: topic(name),
         ..message(1, QOS0)
     };
     let spread = |strategy, message: &dyn Fn(u8) -> Message| {
-        let mut picker = SharedPicker::new(strategy, false, 0);
-        let picks = (0..64).map(|i| picker.pick(&members, &message(i), &[]).unwrap());
+        let mut picker = SharedPicker::new(strategy, 0);
+        let picks = (0..64).map(|i| pick(&mut picker, &members, &message(i)));
         picks.collect::<std::collections::BTreeSet<_>>().len()
     };
     let by_client: &dyn Fn(u8) -> Message = &|i| from(&format!("client-{i}"), "t");
@@ -104,20 +59,6 @@ fn hash_strategies_pick_by_client_id_or_topic() {
     assert_eq!(spread(SharedStrategy::HashTopic, by_client), 1);
     assert!(spread(SharedStrategy::HashClientid, by_client) > 6);
     assert!(spread(SharedStrategy::HashTopic, by_topic) > 6);
-}
-
-#[test]
-fn redelivery_does_not_pick_a_group_member_that_was_already_tried() {
-    let members = members(3);
-    for strategy in [SharedStrategy::RoundRobin, SharedStrategy::HashTopic, SharedStrategy::Sticky]
-    {
-        let (mut picker, mut tried) = (SharedPicker::new(strategy, false, 5), Vec::new());
-        while let Some(index) = picker.pick(&members, &message(1, QOS0), &tried) {
-            assert!(!tried.contains(&members[index].key));
-            tried.push(members[index].key);
-        }
-        assert_eq!(tried.len(), 3);
-    }
 }
 
 fn shared(text: &str) -> Arc<SharedFilter> {
