@@ -33,7 +33,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// commands; [`Command::level`] gives the level of each. New commands are proposed only after all
 /// members support them and the cluster's level has been raised, so two releases can run side by
 /// side.
-pub const FEATURES: u32 = 9;
+pub const FEATURES: u32 = 10;
 
 /// The feature level that introduces sequence numbers for command batches, so that a retried batch
 /// is applied only once.
@@ -56,6 +56,9 @@ pub const SITES_LEVEL: u32 = 7;
 /// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
 /// in shared-group routes, and the link features `classes`, caps and `demand`.
 pub const BANS_LEVEL: u32 = 8;
+
+/// The feature level that introduces balancing by plan, and moves that keep all of a session's state.
+pub const PLANNED_MOVES_LEVEL: u32 = 10;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
