@@ -6,6 +6,7 @@ mod links;
 mod moves;
 mod one_copy;
 mod operations;
+mod restarts;
 mod standby;
 mod state;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::BrokerHandle;
-use crate::worker::ask;
+use crate::worker::{Close, ask};
 
 /// Interval between two batches of disconnects during a drain.
 const STEP: Duration = Duration::from_millis(100);
@@ -72,6 +72,11 @@ impl BrokerHandle {
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.is_draining() && self.shared().drain.done.load(Ordering::Acquire)
+    }
+
+    /// Begins a shutdown: accepts no more connections, and closes those that this node relays.
+    pub async fn stop_accepting(&self) {
+        self.host.front.disconnect(Close::shutdown()).await;
     }
 
     /// Ends the drain, so that clients are accepted again.

@@ -10,7 +10,7 @@ use super::instance::{Instance, Starting};
 use super::standby::Standby;
 use crate::ports::Ports;
 use crate::session_store::HomeJournal;
-use crate::worker::{Close, Worker, ask};
+use crate::worker::{Close, CloseReason, Worker, ask};
 
 impl BrokerHandle {
     /// Starts a broker instance for a home. It does not serve clients yet.
@@ -63,11 +63,10 @@ impl BrokerHandle {
             }
             instances.retain(|it| !Arc::ptr_eq(it, instance));
         }
-        let close = match planned {
-            _ if instance.shared.drain.is_on() => Close::elsewhere(),
+        let close = self.host.front.shared.forced_close(false).unwrap_or(match planned {
             Some(_) => Close::moved(),
-            None => Close::shutdown(),
-        };
+            None => Close::reason(CloseReason::Deposed),
+        });
         instance.disconnect(close).await;
         instance.settle(planned.unwrap_or_default()).await;
         if let Some(store) = &instance.shared.store {

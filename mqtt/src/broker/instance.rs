@@ -128,7 +128,7 @@ impl Starting {
 impl Instance {
     /// Stops accepting clients and disconnects the connected ones.
     pub(crate) async fn disconnect(&self, close: Close) {
-        self.shared.begin_stop();
+        let close = self.shared.begin_stop(close);
         for mailbox in &self.shared.workers {
             mailbox.send(Mail::Task(Box::new(move |worker| worker.disconnect_all(close))));
         }

@@ -56,6 +56,8 @@ pub(crate) struct Relay {
     encoder: Encoder,
     output_boundary: Boundary,
     reporter: Reporter,
+    /// Set once this node wants to close the connection.
+    closing: Option<Close>,
 }
 
 impl Relay {
@@ -67,7 +69,15 @@ impl Relay {
     ) -> Self {
         let Opened { io, socket, permit, .. } = opened;
         let reporter = Reporter::new(socket, keep_alive_s);
-        Self { io, pipe, permit, encoder, output_boundary: Boundary::default(), reporter }
+        Self {
+            io,
+            pipe,
+            permit,
+            encoder,
+            output_boundary: Boundary::default(),
+            reporter,
+            closing: None,
+        }
     }
 
     /// Forwards bytes until one side closes, or this node disconnects its clients.
@@ -81,7 +91,7 @@ impl Relay {
             worker.borrow_mut().relayed.close(1, close);
         }
         let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
-        if close.is_some_and(|it| it.reason == CloseReason::Moved) {
+        if close.is_some_and(|it| it.reason == CloseReason::Planned) {
             self.pipe.redirect();
         }
         if let Some(Close { code: Some(code), text, .. }) = close {
@@ -109,14 +119,21 @@ impl Relay {
         if self.reporter.poll(cx, self.io.is_wr_backpressure()) {
             self.pipe.report_progress();
         }
-        // Close only after CONNACK and at a packet boundary, so that the client can parse
-        // DISCONNECT.
-        if self.output_boundary.is_whole()
-            && let Poll::Ready(Ok(close)) = std::pin::Pin::new(leave).poll(cx)
+        if !leave.is_terminated()
+            && let Poll::Ready(close) = std::pin::Pin::new(leave).poll(cx)
         {
-            return Poll::Ready(Some(close));
+            self.closing = close.ok();
         }
-        Poll::Pending
+        match self.closing {
+            // Close only after CONNACK and at a packet boundary, so that the client can parse
+            // DISCONNECT.
+            Some(close) if self.output_boundary.is_whole() => Poll::Ready(Some(close)),
+            // A shutdown cannot wait for a client that does not read.
+            Some(close) if close == Close::shutdown() && self.io.is_wr_backpressure() => {
+                Poll::Ready(Some(Close::moved()))
+            }
+            _ => Poll::Pending,
+        }
     }
 
     /// Forwards the client's input. Ready when the client has closed the connection.

@@ -55,8 +55,11 @@ impl Worker {
         let now = self.now;
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
         let Some(mut conn) = slot.conn.take() else { return Step::End };
+        let is_planned = close.reason == CloseReason::Planned;
+        // For a relayed client, the drain or shutdown of this node is only a move.
+        let code = close.code.filter(|_| !is_planned || conn.via.is_none());
         conn.output.close(|out| {
-            if let Some(code) = close.code {
+            if let Some(code) = code {
                 let reason = Some(close.text).filter(|text| !text.is_empty());
                 let reference = self.shared.drain.reference_for(code);
                 let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
@@ -74,7 +77,7 @@ impl Worker {
             self.shared.ports.link_in.closed(conn.number);
         }
         let connected_at_ms = conn.connected_at_ms;
-        let is_moved = close.reason == CloseReason::Moved || conn.socket.is_redirected();
+        let is_moved = is_planned || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]
         leak_descriptor();
@@ -151,8 +154,8 @@ impl Worker {
             CloseReason::V3Refusal => metrics.closed_untold.inc(),
             CloseReason::Disconnect
             | CloseReason::Gone
-            | CloseReason::Shutdown
-            | CloseReason::Moved => {}
+            | CloseReason::Deposed
+            | CloseReason::Planned => {}
         }
     }
 
@@ -170,7 +173,11 @@ impl Worker {
         slot.ends_at = expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
         if epoch != UNCLAIMED {
-            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+            let waiter = match will {
+                WillAction::Defer => CommandWaiter::Shutdown { _open: self.shared.open.clone() },
+                _ => CommandWaiter::Nobody,
+            };
+            self.outbox.command(Command::Session(command), waiter);
         }
         if !expiry.is_persistent() {
             self.keep_leftovers(key);

@@ -24,9 +24,10 @@ pub(crate) enum CloseReason {
     Expired,
     /// A message or subscription was refused, which the client's MQTT version cannot report.
     V3Refusal,
-    Shutdown,
-    /// A drain or a planned move, after which the client is expected to reconnect.
-    Moved,
+    /// Another node has taken over the client's home.
+    Deposed,
+    /// A drain, a move or a shutdown, after which the client is expected to reconnect.
+    Planned,
 }
 
 /// Why the broker closes a connection, and the DISCONNECT that the client receives.
@@ -120,17 +121,18 @@ impl Close {
     pub(crate) fn elsewhere() -> Self {
         let text = "maintenance";
         let code = ReasonCode::USE_ANOTHER_SERVER;
-        Self::new(Some(code), text, CloseReason::Moved, CloseCause::Broken)
+        Self::new(Some(code), text, CloseReason::Planned, CloseCause::Broken)
     }
 
-    /// Closes a connection because its home moves. The client may reconnect to the same address.
+    /// Closes a connection because its home moves. It sends no DISCONNECT: the client may reconnect to
+    /// the same address, and some clients, such as `mosquitto_sub`, do so only after a plain close.
     pub(crate) fn moved() -> Self {
-        Self { reason: CloseReason::Moved, text: "the session moves", ..Self::shutdown() }
+        Self::reason(CloseReason::Planned)
     }
 
     pub(crate) fn shutdown() -> Self {
         let code = ReasonCode::SERVER_SHUTTING_DOWN;
-        Self::new(Some(code), "shutting down", CloseReason::Shutdown, CloseCause::Broken)
+        Self::new(Some(code), "shutting down", CloseReason::Planned, CloseCause::Broken)
     }
 }
 

@@ -132,7 +132,7 @@ impl Worker {
         for (index, waiter) in waiters.iter().enumerate() {
             let reply = replies.as_ref().ok().and_then(|replies| replies.get(index));
             match waiter {
-                CommandWaiter::Nobody => {}
+                CommandWaiter::Nobody | CommandWaiter::Shutdown { .. } => {}
                 CommandWaiter::Subscriptions(charge, key) => {
                     self.refund(*charge);
                     if replies.as_ref().is_err_and(|it| {

@@ -68,9 +68,13 @@ type DirectoryRequest = (Command, ReplySender);
 type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 
 /// The recipient of the reply to a proposed command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
+    /// The command defers a will. It counts as an open connection, so that a shutdown waits for it.
+    Shutdown {
+        _open: Arc<()>,
+    },
     /// The command changes a session's subscriptions. The reply releases its share of the client's
     /// limit on pending Raft commands. If it has failed, the subscriptions are stored again.
     Subscriptions(Option<Charge>, SlotKey),

@@ -93,7 +93,8 @@ pub(crate) struct Shared {
     /// Number of retained messages that were routed but are not yet in the replicated state.
     pub(crate) retained_in_flight: Arc<AtomicU64>,
     connections: Arc<AtomicU64>,
-    stopping: watch::Sender<bool>,
+    /// How clients are disconnected, once the broker has begun to stop.
+    stopping: watch::Sender<Option<Close>>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -143,7 +144,7 @@ impl Shared {
             large_wills: Semaphore::new(LARGE_WILLS_MAX),
             retained_in_flight: node.retained_in_flight,
             connections,
-            stopping: watch::Sender::new(false),
+            stopping: watch::Sender::new(None),
         }
     }
 
@@ -158,13 +159,13 @@ impl Shared {
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        *self.stopping.borrow()
+        self.stopping.borrow().is_some()
     }
 
     /// Waits until the broker begins to stop.
     pub(crate) async fn stopped(&self) {
         // Ignore the result: waiting fails only if the sender is dropped, and `self` owns it.
-        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
+        let _ = self.stopping.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Whether the journal shows that a session already received this QoS 2 message.
@@ -175,14 +176,13 @@ impl Shared {
     /// The reason to disconnect a client, if the broker is stopping or draining. During a drain, a
     /// client that another node relays here stays connected until the whole home moves.
     pub(crate) fn forced_close(&self, is_relayed: bool) -> Option<Close> {
-        if self.is_stopping() {
-            return Some(Close::shutdown());
-        }
-        (self.drain.is_on() && !is_relayed).then(Close::elsewhere)
+        self.stopping.borrow().or((self.drain.is_on() && !is_relayed).then(Close::elsewhere))
     }
 
-    pub(crate) fn begin_stop(&self) {
-        self.stopping.send_replace(true);
+    /// Returns how to disconnect the clients, which the first call decides.
+    pub(crate) fn begin_stop(&self, mut close: Close) -> Close {
+        self.stopping.send_modify(|stopping| close = *stopping.get_or_insert(close));
+        close
     }
 }
 

@@ -4,7 +4,8 @@
 //!
 //! Each node runs one task per home (`role`). The task either acts as the home's primary
 //! (`serving`, `feed`), or keeps a copy (`copy`, `mirror`) and prepares for failover (`standby`).
-//! `opening` adds homes, `balance` moves them, and `left_behind` delivers what an adoption left here.
+//! `opening` adds homes, `balance` moves them, `probation` keeps them away from a failing node, and
+//! `left_behind` delivers what an adoption left here.
 
 mod balance;
 mod copy;
@@ -237,6 +238,8 @@ impl Homes {
     /// Moves homes to other nodes where possible, then stops the broker and closes all journal
     /// copies.
     pub(crate) async fn stop(&self, limit: Duration) {
+        // Close the listeners first, so that the clients of a moving home do not return to this node.
+        let _ = tokio::time::timeout(limit, self.broker.stop_accepting()).await;
         self.stopping.store(true, Ordering::Release);
         let must_move = |home: &Home| {
             let has_successor =
