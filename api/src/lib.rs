@@ -56,6 +56,7 @@ pub use server::openapi::openapi_json;
 pub use server::{Api, Sockets, serve};
 /// REST types that the node's implementations of `Node` and `WaitingNode` use.
 pub use spanmq_api_model::{
-    HomeCopy, HomeInfo, HomeState, HomesInfo, InitCluster, JoinCluster, NodeLoad,
+    BalancingInfo, BalancingState, HomeCopy, HomeInfo, HomeMove, HomeState, HomesInfo, InitCluster,
+    JoinCluster, NodeLoad,
 };
 pub use waiting::{WaitingNode, serve_waiting};

@@ -211,6 +211,9 @@ pub trait Node: Send + Sync + 'static {
     fn cluster(&self) -> ClusterView;
     /// The primary and the copies of each home.
     fn homes(&self) -> BoxFuture<crate::HomesInfo>;
+    /// The moves that would even out the load, and the command that starts them. There is no command
+    /// if a plan is running or nothing can move.
+    fn plan_rebalance(&self) -> BoxFuture<(crate::BalancingInfo, Option<Command>)>;
     /// Number of homes that depend on this node: it is their primary, or they would have too few
     /// mirrors without it.
     fn dependent_homes(&self) -> usize;

@@ -217,6 +217,10 @@ impl Node for ApiPort {
         Box::pin(self.homes.clone().status())
     }
 
+    fn plan_rebalance(&self) -> BoxFuture<(spanmq_api::BalancingInfo, Option<Command>)> {
+        Box::pin(self.homes.clone().plan_rebalance())
+    }
+
     fn dependent_homes(&self) -> usize {
         self.homes.depending()
     }

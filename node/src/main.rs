@@ -6,6 +6,7 @@ mod api_port;
 mod bootstrap;
 mod cgroup;
 mod disk;
+mod home_records;
 mod homes;
 mod housekeeping;
 mod link_tasks;

@@ -4,13 +4,17 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The homes of a cluster. A home is a set of sessions that move together.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HomesInfo {
     /// The target number of copies of each home.
     pub copies: usize,
-    /// Whether homes move to even out the load: false if any node sets `session.balance = false`.
+    /// Whether a change of membership starts balancing: false if any node sets
+    /// `session.balance = false`.
     #[serde(default)]
     pub balance: bool,
+    /// What balancing does now, or would do.
+    #[serde(default)]
+    pub balancing: BalancingInfo,
     /// All homes, sorted by name.
     pub homes: Vec<HomeInfo>,
     /// The load of each member, sorted by name.
@@ -29,6 +33,61 @@ pub struct NodeLoad {
     pub sessions: u64,
     /// The number of other homes of which it has a copy in sync.
     pub mirrors: usize,
+    /// How often it has lost homes by failing. Half an hour of health resets the number.
+    #[serde(default)]
+    pub failures: u32,
+    /// Set while it is on probation: the seconds of uninterrupted health after which it gets homes
+    /// again.
+    #[serde(default)]
+    pub probation_s: Option<u64>,
+}
+
+/// Request body of POST `/cluster/rebalance`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RebalanceRequest {
+    /// Return the plan, and move nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// A plan that evens out the persistent sessions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BalancingInfo {
+    /// Whether the plan is running.
+    pub state: BalancingState,
+    /// The remaining moves of the running plan, or else those that a rebalance would make.
+    pub moves: Vec<HomeMove>,
+    /// What to do about an imbalance.
+    pub advice: Option<String>,
+}
+
+/// The state of balancing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BalancingState {
+    /// No move would make the load more even.
+    #[default]
+    Idle,
+    /// The load is uneven, and stays so until a rebalance or a change of membership.
+    Uneven,
+    /// The membership has changed, and balancing starts after `session.balance_delay`.
+    Waiting,
+    /// A plan is running.
+    Moving,
+}
+
+/// One move of a plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HomeMove {
+    /// The name of the home.
+    pub home: String,
+    /// Its primary.
+    pub from: String,
+    /// Its next primary.
+    pub to: String,
+    /// The number of its persistent sessions.
+    pub sessions: u64,
 }
 
 /// The state of one home.

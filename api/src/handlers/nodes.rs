@@ -2,11 +2,11 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    ChangeCluster, ClusterInfo, HomesInfo, InitCluster, InitClusterAnswer, JoinCluster, NodeInfo,
-    TransferLeaderRequest,
+    BalancingInfo, BalancingState, ChangeCluster, ClusterInfo, HomesInfo, InitCluster,
+    InitClusterAnswer, JoinCluster, NodeInfo, RebalanceRequest, TransferLeaderRequest,
 };
 use spanmq_state::Command;
-use spanmq_state::command::ClusterCommand;
+use spanmq_state::command::{ClusterCommand, PLANNED_MOVES_LEVEL};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
@@ -45,6 +45,14 @@ pub(crate) fn endpoints(table: &mut Table) {
             .json::<HomesInfo>(200),
         homes,
     );
+    table.post(
+        "/cluster/rebalance",
+        op("cluster", "Starts to even out the persistent sessions, and returns the plan.")
+            .body::<RebalanceRequest>()
+            .json::<BalancingInfo>(200)
+            .fails(&[409, 503]),
+        rebalance,
+    );
     table.get("/nodes", op("cluster", "Lists all members.").list::<NodeInfo>(200), nodes);
     table.get(
         "/nodes/{name}",
@@ -56,6 +64,23 @@ pub(crate) fn endpoints(table: &mut Table) {
 
 async fn homes(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::Ok().json(shared.node.homes().await))
+}
+
+async fn rebalance(
+    shared: web::Data<Shared>,
+    Body(request): Body<RebalanceRequest>,
+) -> ApiResult<HttpResponse> {
+    shared.node.barrier().await?;
+    if let Some(old) = shared.node.get(|state| state.cluster().member_below(PLANNED_MOVES_LEVEL)) {
+        let message = format!("{old} runs an older release; upgrade all members first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
+    let (mut plan, start) = shared.node.plan_rebalance().await;
+    if let Some(start) = start.filter(|_| !request.dry_run) {
+        shared.node.propose(vec![start]).await?;
+        (plan.state, plan.advice) = (BalancingState::Moving, None);
+    }
+    Ok(HttpResponse::Ok().json(plan))
 }
 
 /// Registers the endpoints that change membership or leadership.

@@ -174,9 +174,11 @@ impl Node for TestNode {
     }
 
     fn homes(&self) -> BoxFuture<spanmq_api::HomesInfo> {
-        Box::pin(async {
-            spanmq_api::HomesInfo { copies: 1, balance: true, homes: Vec::new(), nodes: Vec::new() }
-        })
+        Box::pin(async { spanmq_api::HomesInfo { copies: 1, balance: true, ..Default::default() } })
+    }
+
+    fn plan_rebalance(&self) -> BoxFuture<(spanmq_api::BalancingInfo, Option<Command>)> {
+        Box::pin(async { Default::default() })
     }
 
     fn dependent_homes(&self) -> usize {

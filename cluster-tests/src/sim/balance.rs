@@ -6,15 +6,18 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use spanmq_replica::{Balancer, Choice, Facts, Intake, IntakeLimits, Member, NodeStatus};
+use spanmq_replica::{
+    Availability, BalanceStep, Balancer, Balancing, Choice, Facts, Intake, IntakeLimits, Layout,
+    Member, Move, NodeStatus, Quota,
+};
 use spanmq_state::{Home, NodeId, Replica};
 
 use super::Trace;
 
 const DELAY: Duration = Duration::from_secs(10);
-const LIMITS: IntakeLimits = IntakeLimits { home_size: 100, homes: 4 };
+const HOMES_PER_NODE: usize = 4;
 /// The seconds that the balancer gets after each event.
-const SETTLE: u64 = 90;
+const SETTLE: u64 = 120;
 
 /// A planted bug, to show that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +25,7 @@ enum Bug {
     NoDelay,
     AnchorNotReported,
     SizesIgnored,
+    StateLostWithLeader,
 }
 
 struct World {
@@ -29,6 +33,7 @@ struct World {
     bug: Option<Bug>,
     now: Instant,
     balancer: Balancer,
+    stored: Balancing,
     /// A dead, cut off, drained or full node is a member that is not available.
     nodes: Vec<NodeStatus>,
     homes: Vec<(Home, u64)>,
@@ -45,14 +50,14 @@ fn play(seed: u64, bug: Option<Bug>) -> Result<Trace, String> {
     for _ in 0..8 {
         let (event, at) =
             (world.random.random_range(0..6), world.random.random_range(0..world.nodes.len()));
-        let available = world.nodes.iter().filter(|it| it.is_available).count();
+        let available = world.nodes.iter().filter(|it| it.is_available()).count();
         world.moves.clear();
         match event {
             0 | 1 if world.nodes.len() < 12 => world.join(),
             2 if available > 2 => world.set_available(at, false),
             3 => world.set_available(at, true),
             4 if available == world.nodes.len() && available > 2 => world.rolling_restart()?,
-            _ => world.balancer = world.new_balancer(),
+            _ => world.connect_to_one_node(at)?,
         }
         world.run(SETTLE)?;
         world.check_spread()?;
@@ -65,47 +70,102 @@ fn play(seed: u64, bug: Option<Bug>) -> Result<Trace, String> {
 
 impl World {
     fn new(seed: u64, bug: Option<Bug>) -> Self {
-        let (random, now, balancer) =
-            (SmallRng::seed_from_u64(seed), Instant::now(), Balancer::new(DELAY));
+        let (random, now) = (SmallRng::seed_from_u64(seed), Instant::now());
         let mut world = Self {
             random,
             bug,
             now,
-            balancer,
+            balancer: Balancer::new(now, DELAY),
+            stored: Balancing::default(),
             nodes: Vec::new(),
             homes: Vec::new(),
             moves: BTreeMap::new(),
         };
-        world.balancer = world.new_balancer();
+        world.change_leader();
         (0..=seed % 6).for_each(|_| world.join());
         let sessions = world.random.random_range(200..3_000);
         (0..world.nodes.len()).for_each(|at| world.connect(at, sessions));
+        world.stored = Balancing::planned(&world.layout());
         world
     }
 
-    fn new_balancer(&self) -> Balancer {
-        Balancer::new(if self.bug == Some(Bug::NoDelay) { Duration::ZERO } else { DELAY })
+    fn change_leader(&mut self) {
+        let delay = if self.bug == Some(Bug::NoDelay) { Duration::ZERO } else { DELAY };
+        self.balancer = Balancer::new(self.now, delay);
+        if self.bug == Some(Bug::StateLostWithLeader) {
+            self.stored = Balancing::default();
+        }
+    }
+
+    /// Checks that new sessions and a new leader move nothing. An operator then starts a rebalance.
+    fn connect_to_one_node(&mut self, at: usize) -> Result<(), String> {
+        if self.nodes[at].is_available() {
+            self.connect(at, 1_000);
+        }
+        self.change_leader();
+        self.run(SETTLE)?;
+        if !self.moves.is_empty() {
+            return Err("homes moved without a reason".into());
+        }
+        if self.homes.len() > 12 + self.nodes.len() * HOMES_PER_NODE {
+            return Err(format!("there are {} homes", self.homes.len()));
+        }
+        self.stored = Balancing::planned(&self.layout());
+        Ok(())
+    }
+
+    /// The cluster as the balancer sees it.
+    fn layout(&self) -> Layout {
+        let (mut nodes, mut homes) = (self.nodes.clone(), self.homes.clone());
+        if self.bug == Some(Bug::AnchorNotReported) {
+            nodes.iter_mut().for_each(|it| it.anchor = None);
+        }
+        if self.bug == Some(Bug::SizesIgnored) {
+            homes.iter_mut().for_each(|it| it.1 = 1);
+        }
+        Layout { nodes, homes, is_automatic: true }
+    }
+
+    fn limits(&self, node: NodeId) -> IntakeLimits {
+        let (name, homes) = (node.to_string(), self.homes.iter().map(|it| &it.0));
+        let quota = Quota::of((node, &name), HOMES_PER_NODE, self.nodes.len(), homes);
+        IntakeLimits { home_size: 100, quota }
     }
 
     fn open(&mut self, id: NodeId, server: NodeId) {
         let in_sync = vec![Replica { node: server, run: 0 }];
         self.homes.push((
-            Home { id, name: "".into(), number: 0, version: 1, epoch: 1, server, in_sync },
+            Home {
+                id,
+                name: format!("{server}/{id}").into(),
+                number: 0,
+                version: 1,
+                epoch: 1,
+                server,
+                in_sync,
+            },
             0,
         ));
     }
 
     fn join(&mut self) {
         let node = self.random.random_range(1..1 << 32);
-        self.nodes.push(NodeStatus { node, is_available: true, anchor: Some(node) });
+        self.nodes.push(NodeStatus {
+            node,
+            incarnation: 1,
+            availability: Availability::Ready,
+            anchor: Some(node),
+        });
         self.open(node, node);
     }
 
-    /// Adds persistent sessions on a node that has none yet.
+    /// Adds persistent sessions on a node.
     fn connect(&mut self, at: usize, sessions: u64) {
-        let (node, limits) = (self.nodes[at].node, Some(LIMITS.among(self.nodes.len())));
-        let mut intake = Intake::new(node);
-        intake.offer(node, 0);
+        let node = self.nodes[at].node;
+        let (mut intake, limits) = (Intake::new(node), Some(self.limits(node)));
+        for (home, size) in self.homes.iter().filter(|(home, _)| home.server == node) {
+            intake.offer(home.id, *size);
+        }
         for _ in 0..sessions {
             match intake.choose(self.now, true, limits) {
                 Choice::Home(id) => {
@@ -123,10 +183,16 @@ impl World {
     /// Takes a node out of service or back in, and moves the homes as their primaries and mirrors would.
     fn set_available(&mut self, at: usize, is_available: bool) {
         let node = self.nodes[at].node;
-        if std::mem::replace(&mut self.nodes[at].is_available, is_available) == is_available {
+        let next = if is_available { Availability::Ready } else { Availability::Down };
+        if std::mem::replace(&mut self.nodes[at].availability, next) == next {
             return;
         }
-        let member = |it: &NodeStatus| Member { node: it.node, zone: None, is_up: it.is_available };
+        let member = |it: &NodeStatus| Member {
+            node: it.node,
+            zone: None,
+            is_up: it.is_available(),
+            is_on_probation: false,
+        };
         let members: Vec<_> = self.nodes.iter().map(member).collect();
         let facts =
             Facts { me: node, members: &members, copies: 3, has_sessions: true, has_lease: true };
@@ -166,22 +232,21 @@ impl World {
     fn run(&mut self, seconds: u64) -> Result<(), String> {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            let mut nodes = self.nodes.clone();
-            nodes
-                .iter_mut()
-                .filter(|_| self.bug == Some(Bug::AnchorNotReported))
-                .for_each(|it| it.anchor = None);
-            let size = |size: u64| if self.bug == Some(Bug::SizesIgnored) { 1 } else { size };
-            let loads: Vec<_> =
-                self.homes.iter().map(|(home, sessions)| (home, size(*sessions))).collect();
+            let moves = match self.balancer.tick(self.now, &self.stored, &self.layout()) {
+                BalanceStep::Request(moves) => moves,
+                BalanceStep::Store(next) => {
+                    self.stored = next;
+                    continue;
+                }
+            };
             let mut busy = Vec::new();
-            for (id, to) in self.balancer.tick(self.now, &nodes, &loads) {
+            for Move { home: id, to, .. } in moves {
                 let (home, _) =
                     self.homes.iter_mut().find(|it| it.0.id == id).ok_or("no such home")?;
                 if self
                     .nodes
                     .iter()
-                    .any(|it| it.anchor == Some(id) || it.node == to && !it.is_available)
+                    .any(|it| it.anchor == Some(id) || it.node == to && !it.is_available())
                 {
                     return Err(format!(
                         "home {id} has clean sessions, or node {to} is unavailable"
@@ -192,7 +257,7 @@ impl World {
                 }
                 busy.extend([to, home.server]);
                 if self.random.random() {
-                    home.server = to;
+                    (home.server, home.epoch) = (to, home.epoch + 1);
                     *self.moves.entry(id).or_default() += 1;
                 }
             }
@@ -207,7 +272,11 @@ impl World {
     fn loads(&self) -> BTreeMap<NodeId, u64> {
         let load =
             |node| self.homes.iter().filter(|(home, _)| home.server == node).map(|it| it.1).sum();
-        self.nodes.iter().filter(|it| it.is_available).map(|it| (it.node, load(it.node))).collect()
+        self.nodes
+            .iter()
+            .filter(|it| it.is_available())
+            .map(|it| (it.node, load(it.node)))
+            .collect()
     }
 
     /// Checks that no node has more than 1.3 times the mean, unless its homes are too large to help
@@ -243,6 +312,7 @@ mod tests {
             (Bug::NoDelay, "rolling restart"),
             (Bug::AnchorNotReported, "clean sessions"),
             (Bug::SizesIgnored, "uneven"),
+            (Bug::StateLostWithLeader, "without a reason"),
         ] {
             assert!(
                 (0..2_000)

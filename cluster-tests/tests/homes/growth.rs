@@ -13,23 +13,23 @@ use crate::{
     wait_for_home, with,
 };
 
-const SPREAD_LIMIT: Duration = Duration::from_secs(120);
+pub(crate) const SPREAD_LIMIT: Duration = Duration::from_secs(120);
 
 /// Homes of two sessions, which start to move after a second.
-fn small_homes(more: &str) -> NodeOptions {
+pub(crate) fn small_homes(more: &str) -> NodeOptions {
     with(&format!("session {{ home_size = 2, balance_delay = 1s }}\n{more}"))
 }
 
-fn homes(node: &Node) -> anyhow::Result<Value> {
+pub(crate) fn homes(node: &Node) -> anyhow::Result<Value> {
     node.rest().get("/cluster/homes")?.expect(200)
 }
 
-fn numbers(rows: &Value, field: &str) -> Vec<u64> {
+pub(crate) fn numbers(rows: &Value, field: &str) -> Vec<u64> {
     rows.as_array().into_iter().flatten().filter_map(|row| row[field].as_u64()).collect()
 }
 
 /// Waits until exactly `count` nodes serve sessions, all the same number, and no home is moving.
-fn until_spread(node: &Node, count: usize) -> anyhow::Result<()> {
+pub(crate) fn until_spread(node: &Node, count: usize) -> anyhow::Result<()> {
     eventually(SPREAD_LIMIT, || {
         let all = homes(node)?;
         let mut loads = numbers(&all["nodes"], "sessions");
@@ -40,23 +40,23 @@ fn until_spread(node: &Node, count: usize) -> anyhow::Result<()> {
     })
 }
 
-fn moves(cluster: &Cluster) -> anyhow::Result<u64> {
+pub(crate) fn moves(cluster: &Cluster) -> anyhow::Result<u64> {
     let all = cluster.nodes[0].rest().get("/metrics")?.expect(200)?;
     Ok(numbers(&all, "home_moves").iter().sum())
 }
 
-fn names(count: usize) -> Vec<String> {
+pub(crate) fn names(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("s{number}")).collect()
 }
 
-fn with_queues(node: &Node, names: &[String]) -> anyhow::Result<()> {
+pub(crate) fn with_queues(node: &Node, names: &[String]) -> anyhow::Result<()> {
     names
         .iter()
         .try_for_each(|name| offline_session(node, name).and_then(|()| publish(node, name, 0..3)))
 }
 
 /// Checks the queues of many sessions at once, because each check ends with a wait for silence.
-fn collect_all(node: &Node, names: &[String]) -> anyhow::Result<()> {
+pub(crate) fn collect_all(node: &Node, names: &[String]) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let checks: Vec<_> =
             names.iter().map(|name| scope.spawn(|| collect(node, name, 0..3))).collect();

@@ -1,5 +1,6 @@
 //! Replicated sessions: their behaviour when nodes fail, and the operator's status and commands.
 
+mod balancing;
 mod failures;
 mod growth;
 mod links;

@@ -264,11 +264,13 @@ impl Watcher {
 }
 
 /// The members with a copy in sync, in failover order: the node whose first home it is, then by the
-/// home's preference, and the current primary last.
+/// home's preference, then those on probation, and the current primary last.
 fn holders(home: &Home, facts: &Facts<'_>) -> Vec<NodeId> {
     let mut holders: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
     holders.retain(|node| facts.is_member(*node));
-    holders.sort_by_key(|node| (*node == home.server, facts.rank(home.id, *node)));
+    holders.sort_by_key(|node| {
+        (*node == home.server, facts.is_on_probation(*node), facts.rank(home.id, *node))
+    });
     holders
 }
 

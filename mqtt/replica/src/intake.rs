@@ -3,35 +3,27 @@
 //! Clean sessions all go to one home, the node's *anchor*, which the balancer never moves.
 //! Persistent sessions fill one home after the other up to a minimum size, so a small node has only
 //! one. A node that has all the homes it may open keeps them equal in size.
+//!
+//! A node that serves no home opens a *spare* one as its anchor. It takes no persistent sessions, so
+//! it ends when it leaves the node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use spanmq_state::NodeId;
 
+use crate::quota::Quota;
+
 /// How long new sessions wait for a home that is being opened, or for the node's first home to
 /// return, before they go to another.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// A cluster may open at least this many homes, so that a single node can share its load evenly
-/// with one, two, three, five or eleven others.
-const CLUSTER_HOMES: usize = 12;
 
 /// The settings that decide when a node opens another home.
 #[derive(Debug, Clone, Copy)]
 pub struct IntakeLimits {
     /// The number of persistent sessions that each home must have before another is opened.
     pub home_size: u64,
-    /// The number of homes from which a node opens no more.
-    pub homes: usize,
-}
-
-impl IntakeLimits {
-    /// The limits for each node of a cluster with this many members.
-    #[must_use]
-    pub fn among(self, members: usize) -> Self {
-        let share = CLUSTER_HOMES.div_ceil(members.max(1));
-        Self { homes: if self.homes > 1 { self.homes.max(share) } else { 1 }, ..self }
-    }
+    pub quota: Quota,
 }
 
 /// Where a new session goes.
@@ -55,6 +47,9 @@ pub struct Intake {
     /// The number of sessions that each home has been given since its last [`Self::offer`].
     recent: BTreeMap<NodeId, u64>,
     anchor: Option<NodeId>,
+    spare: Option<NodeId>,
+    /// The homes that the balancer is about to move.
+    planned: Vec<NodeId>,
     /// Since when sessions have waited for a home.
     waiting_since: Option<Instant>,
 }
@@ -62,8 +57,8 @@ pub struct Intake {
 impl Intake {
     #[must_use]
     pub fn new(me: NodeId) -> Self {
-        let (sizes, recent) = Default::default();
-        Self { me, sizes, recent, anchor: None, waiting_since: None }
+        let (sizes, recent, planned) = Default::default();
+        Self { me, sizes, recent, anchor: None, spare: None, planned, waiting_since: None }
     }
 
     /// The home that takes this node's clean sessions. It changes only when that home leaves.
@@ -75,7 +70,7 @@ impl Intake {
     /// The number of homes that take new sessions.
     #[must_use]
     pub fn homes(&self) -> usize {
-        self.sizes.len()
+        self.sizes.len() + usize::from(self.spare.is_some())
     }
 
     /// Notes that a home takes new sessions, and how many persistent ones the directory lists for
@@ -92,10 +87,22 @@ impl Intake {
         }
     }
 
+    /// Notes that this node's spare home takes clean sessions.
+    pub fn offer_spare(&mut self, home: NodeId) {
+        self.spare = Some(home);
+    }
+
+    /// Keeps new sessions out of the homes that are about to move. Otherwise a client that returns
+    /// with Clean Start could be disconnected by each move of a plan.
+    pub fn avoid(&mut self, planned: Vec<NodeId>) {
+        self.planned = planned;
+    }
+
     /// Notes that a home is leaving this node.
     pub fn withdraw(&mut self, home: NodeId) {
         self.sizes.remove(&home);
         self.recent.remove(&home);
+        self.spare.take_if(|spare| *spare == home);
         if self.anchor.take_if(|anchor| *anchor == home).is_some() {
             self.waiting_since = None;
         }
@@ -109,31 +116,39 @@ impl Intake {
         limits: Option<IntakeLimits>,
     ) -> Choice {
         let Some(anchor) = self.anchor else {
-            return match (limits, self.smallest()) {
+            return match (limits, self.spare.or(self.smallest())) {
                 (None, _) => Choice::Relay,
                 _ if self.may_wait(now) => Choice::Wait,
-                (_, None) => Choice::Open,
+                (Some(limits), None) if limits.quota.may_use_spare => Choice::Open,
+                (_, None) => Choice::Relay,
                 (_, Some(home)) => {
                     (self.anchor, self.waiting_since) = (Some(home), None);
                     self.choose(now, is_persistent, limits)
                 }
             };
         };
-        let Some(limits) = limits.filter(|_| is_persistent) else { return Choice::Home(anchor) };
-        let unfilled = self.sizes.iter().filter(|(_, size)| **size < limits.home_size);
-        let next = unfilled.max_by_key(|(home, size)| (**home == anchor, **size)).map(|it| *it.0);
-        let home = match next {
-            Some(home) => home,
-            None if self.sizes.len() < limits.homes && self.may_wait(now) => return Choice::Open,
-            None => self.smallest().unwrap_or(anchor),
+        let Some(IntakeLimits { home_size, quota }) = limits.filter(|_| is_persistent) else {
+            return Choice::Home(anchor);
         };
+        let unfilled = self.staying().filter(|(_, size)| *size < home_size);
+        let next = unfilled.max_by_key(|(home, size)| (*home == anchor, *size)).map(|it| it.0);
+        if next.is_none() && self.sizes.len() < quota.served + quota.room && self.may_wait(now) {
+            return Choice::Open;
+        }
+        let Some(home) = next.or(self.smallest()) else { return Choice::Relay };
         self.sizes.entry(home).and_modify(|size| *size += 1);
         *self.recent.entry(home).or_default() += 1;
         Choice::Home(home)
     }
 
+    /// The homes that are not about to move, with their sizes.
+    fn staying(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let all = self.sizes.iter().map(|(home, size)| (*home, *size));
+        all.filter(|(home, _)| !self.planned.contains(home))
+    }
+
     fn smallest(&self) -> Option<NodeId> {
-        self.sizes.iter().min_by_key(|(_, size)| **size).map(|(home, _)| *home)
+        self.staying().min_by_key(|(_, size)| *size).map(|(home, _)| home)
     }
 
     /// Whether sessions may still wait. After a wait in vain, they may do so again a minute later.
@@ -147,7 +162,8 @@ impl Intake {
 mod tests {
     use super::*;
 
-    const LIMITS: Option<IntakeLimits> = Some(IntakeLimits { home_size: 100, homes: 4 });
+    const QUOTA: Quota = Quota { served: 1, room: 3, may_use_spare: true };
+    const LIMITS: Option<IntakeLimits> = Some(IntakeLimits { home_size: 100, quota: QUOTA });
 
     /// Adds persistent sessions to a node that opens each home at once, and returns the sizes.
     fn sizes_after(sessions: u64) -> Vec<u64> {
@@ -198,15 +214,20 @@ mod tests {
         assert_eq!(intake.choose(now, false, None), Choice::Relay);
         assert_eq!(intake.choose(now, false, LIMITS), Choice::Wait);
         assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Open);
-        intake.offer(100, 0);
+        intake.offer_spare(100);
         assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Home(100));
         intake.offer(1, 0);
         assert_eq!(intake.choose(now + WAIT_MAX, false, LIMITS), Choice::Home(100));
+        assert_eq!(intake.choose(now + WAIT_MAX, true, LIMITS), Choice::Home(1));
     }
 
     #[test]
-    fn small_cluster_may_open_more_homes_per_node_unless_it_is_limited_to_one() {
-        let homes = |homes, members| IntakeLimits { home_size: 1, homes }.among(members).homes;
-        assert_eq!([homes(4, 1), homes(4, 2), homes(4, 6), homes(1, 1)], [12, 6, 4, 1]);
+    fn new_session_avoids_a_home_that_is_about_to_move() {
+        let mut intake = Intake::new(1);
+        for (home, size) in [(1, 300), (101, 5), (102, 100), (103, 200)] {
+            intake.offer(home, size);
+        }
+        intake.avoid(vec![101, 102]);
+        assert_eq!(intake.choose(Instant::now(), true, LIMITS), Choice::Home(103));
     }
 }

@@ -12,7 +12,9 @@
 //! - [`Watcher`]: decides for every other node when it takes the home over.
 //! - [`Facts::place`]: chooses the nodes that should hold copies.
 //! - [`Intake`]: chooses the home of a new session, and when a node opens another home.
-//! - [`Balancer`]: chooses, on the leader, which homes move to even out the load.
+//! - [`Quota`]: bounds the number of homes.
+//! - [`Balancer`]: decides, on the leader, when homes move to even out the load, and which.
+//! - [`Probation`]: keeps homes away from a node that keeps failing.
 //! - [`Append`]: the wire format of replicated records.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -24,13 +26,17 @@ mod history;
 mod intake;
 mod placement;
 mod primary;
+mod probation;
+mod quota;
 mod steward;
 
 pub use append::Append;
-pub use balancer::{Balancer, HomeLoad, NodeStatus};
+pub use balancer::{Availability, BalanceStep, Balancer, Balancing, Layout, Move, NodeStatus};
 pub use failover::{Answer, CopyStatus, OwnCopy, Step, Takeover, Watcher};
 pub use history::{History, Position, Resume};
 pub use intake::{Choice, Intake, IntakeLimits};
 pub use placement::{Facts, Member};
 pub use primary::Primary;
+pub use probation::{Failures, Probation};
+pub use quota::{Quota, SPARE, is_spare};
 pub use steward::{Change, Condition, Departure, Plan, Steward};

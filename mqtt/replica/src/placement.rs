@@ -12,6 +12,8 @@ pub struct Member {
     pub zone: Option<Arc<str>>,
     /// Whether this node can reach it.
     pub is_up: bool,
+    /// Whether it has failed repeatedly, and should get only homes that no other node can serve.
+    pub is_on_probation: bool,
 }
 
 /// What a node knows about the cluster when it decides about one home.
@@ -34,6 +36,10 @@ impl Facts<'_> {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.members.iter().any(|it| it.node == node && it.is_up)
+    }
+
+    pub(crate) fn is_on_probation(&self, node: NodeId) -> bool {
+        self.members.iter().any(|it| it.node == node && it.is_on_probation)
     }
 
     /// Sorts nodes by a home's preference for them. Each home has its own order, so the copies of
@@ -90,7 +96,8 @@ pub(crate) mod tests {
     /// One reachable member for each character, which is its zone. Their IDs start at 1.
     pub(crate) fn members(zones: &str) -> Vec<Member> {
         let zone = |name: char| (name != '-').then(|| name.to_string().into());
-        let member = |(node, name)| Member { node, zone: zone(name), is_up: true };
+        let member =
+            |(node, name)| Member { node, zone: zone(name), is_up: true, is_on_probation: false };
         (1..).zip(zones.chars()).map(member).collect()
     }
 

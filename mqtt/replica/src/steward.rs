@@ -157,11 +157,12 @@ impl Steward {
             true => {
                 primary.is_in_sync(*node) || departure == Departure::Drained && facts.copies == 1
             }
-            false => !condition.is_anchor && (*node == home.id || Some(*node) == requested),
+            false if condition.is_anchor || facts.is_on_probation(*node) => false,
+            false => *node == home.id || Some(*node) == requested,
         };
         let others = facts.members.iter().filter(|it| it.is_up && it.node != facts.me);
         let mut successors: Vec<_> = others.map(|it| it.node).filter(is_successor).collect();
-        successors.sort_by_key(|node| facts.rank(home.id, *node));
+        successors.sort_by_key(|node| (facts.is_on_probation(*node), facts.rank(home.id, *node)));
         successors
     }
 
@@ -220,6 +221,17 @@ mod tests {
             plan(&home, &condition, &facts(1, &all, 3), &[0]).successors.len()
         };
         assert_eq!([Departure::Staying, Departure::Drained].map(successors), [0, 2]);
+    }
+
+    #[test]
+    fn node_on_probation_gets_its_first_home_only_as_a_last_resort() {
+        let (mut all, home) = (members("---"), home(3, &[1, 2, 3]));
+        all[2].is_on_probation = true;
+        let successors = |departure| {
+            let condition = Condition { departure, ..Condition::default() };
+            plan(&home, &condition, &facts(1, &all, 3), &[0]).successors
+        };
+        assert_eq!([Departure::Staying, Departure::Drained].map(successors), [vec![], vec![2, 3]]);
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod links;
 mod mirror;
 mod opening;
 mod preparation;
+mod probation;
 mod report;
 mod role;
 mod serving;
@@ -114,6 +115,7 @@ impl Homes {
         homes.spawn(homes.clone().pass_on_demands());
         homes.spawn(homes.clone().deliver_left_behind());
         homes.spawn(homes.clone().balance());
+        homes.spawn(homes.clone().follow_probation());
         homes.until_served().await?;
         Ok(homes)
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_replica::SPARE;
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL};
 use spanmq_state::{Home, NodeId};
 use tokio::sync::broadcast::error::RecvError;
@@ -59,14 +60,11 @@ impl Homes {
         loop {
             placer.wants_home.notified().await;
             let (before, began) = (count(), Instant::now());
-            let room = placer.limits().map_or(0, |limits| limits.homes.saturating_sub(before));
             let is_storm = opened_at.is_some_and(|at| began - at < TICK * 5);
-            let wanted = room.min(if is_storm { before.max(1) } else { 1 });
-            let taken = self.registers();
-            let names = (2..).map(|number| Arc::from(format!("{}/{number}", self.launcher.name)));
-            let free = names.filter(|name| taken.iter().all(|home| home.name != *name));
-            let opening = free
-                .take(wanted)
+            let names = self.names_to_open(if is_storm { before.max(1) } else { 1 });
+            let wanted = names.len();
+            let opening = names
+                .into_iter()
                 .map(|name| self.clone().open(rand::random_range(LATER_IDS), name));
             opening.collect::<JoinSet<()>>().join_all().await;
             while count() < before + wanted && began.elapsed() < READY_LIMIT {
@@ -74,6 +72,19 @@ impl Homes {
             }
             opened_at = Some(Instant::now());
         }
+    }
+
+    /// The names of up to `wanted` homes that this node may open now.
+    fn names_to_open(&self, wanted: usize) -> Vec<Arc<str>> {
+        let (placer, node) = (&self.launcher.placer, &self.launcher.name);
+        let is_free =
+            |name: &Arc<str>| self.raft.state().cluster().homes().all(|it| it.name != *name);
+        if placer.anchor().is_none() {
+            return Vec::from_iter(Some(format!("{node}{SPARE}").into()).filter(is_free));
+        }
+        let room = placer.limits().map_or(0, |limits| limits.quota.room);
+        let names = (2..).map(|number| format!("{node}/{number}").into());
+        names.filter(is_free).take(wanted.min(room)).collect()
     }
 
     /// Tells the tasks of homes that clients wait for them.

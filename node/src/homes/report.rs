@@ -87,7 +87,7 @@ impl Homes {
         })
     }
 
-    fn name_of(&self, node: NodeId) -> String {
+    pub(super) fn name_of(&self, node: NodeId) -> String {
         self.raft
             .state()
             .cluster()
@@ -109,10 +109,12 @@ impl Homes {
 
     /// Returns the status of all homes, each as reported by its primary.
     pub(crate) async fn status(self: Arc<Self>) -> HomesInfo {
-        let (registers, members) = (self.registers(), self.members());
+        let (stored, registers, members) = (self.balancing(), self.registers(), self.members());
         let asked = registers.iter().map(|home| self.clone().registered(home.clone()));
         let asked: JoinSet<_> = asked.collect();
-        let statuses = self.balance_statuses().await;
+        let mut layout = self.layout().await;
+        // Describe the plan by the same registers as the homes.
+        layout.homes = registers.iter().map(|it| (it.clone(), self.sessions_in(it.id))).collect();
         let mut homes = asked.join_all().await;
         let new = members.iter().filter(|id| registers.iter().all(|home| home.id != **id));
         homes.extend(new.map(|id| self.unregistered(*id)));
@@ -120,6 +122,7 @@ impl Homes {
         homes.sort_by_key(|it| (it.home.clone(), it.name.len(), it.name.clone()));
         let load = |node: &NodeId| {
             let served = || registers.iter().filter(|home| home.server == *node);
+            let failures = self.failures(*node);
             NodeLoad {
                 node: self.name_of(*node),
                 homes: served().count(),
@@ -128,12 +131,14 @@ impl Homes {
                     .iter()
                     .filter(|it| it.server != *node && it.is_on(*node))
                     .count(),
+                failures: failures.count,
+                probation_s: failures.probation(self.config.balance_delay).map(|it| it.as_secs()),
             }
         };
         let mut nodes: Vec<_> = members.iter().map(load).collect();
         nodes.sort_by(|a, b| a.node.cmp(&b.node));
-        let balance = statuses.iter().filter_map(|(_, status)| status.as_ref()).all(|it| it.is_on);
-        HomesInfo { copies: self.copies_due(), balance, homes, nodes }
+        let (balance, balancing) = (layout.is_automatic, self.balancing_info(stored, &layout));
+        HomesInfo { copies: self.copies_due(), balance, balancing, homes, nodes }
     }
 
     /// Describes the first home of a member that is starting, or that runs a released version and
@@ -215,6 +220,7 @@ impl Homes {
     async fn is_returning(&self, home: &Home) -> bool {
         home.server != home.id
             && self.is_up(home.id)
+            && !self.failures(home.id).is_on_probation
             && self.ask(home.id, home.id).await.is_ok_and(|it| it.is_willing)
     }
 

@@ -158,10 +158,17 @@ impl HomeRole {
             Takeover::FailOver(next) | Takeover::Salvage(next) => ClusterCommand::PutHome(next),
             Takeover::Adopt(next) => ClusterCommand::AdoptHome(next),
         };
+        let before = homes.registers();
         if !homes.propose(command).await || from == homes.raft.id() && !home.has_mirrors() {
             return;
         }
         homes.broker.metrics().home_takeovers.inc();
+        // If this node has restarted too, the whole cluster may have, which is no fault of one node.
+        if from != homes.raft.id()
+            && (!home.has_mirrors() || home.in_sync.contains(&self.copy.status().copy))
+        {
+            homes.spawn(homes.clone().count_failure(home.clone(), before));
+        }
         match takeover {
             Takeover::FailOver(_) => {
                 tracing::warn!(home = %name, from, "a home has lost its primary; this node takes over");

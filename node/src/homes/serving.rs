@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_config::Durability;
-use spanmq_replica::{Change, Condition, Departure, Steward};
+use spanmq_replica::{Change, Condition, Departure, Steward, is_spare};
 use spanmq_state::command::{ClusterCommand, RouteCommand};
 use spanmq_state::{Command, Home, NodeId};
 use spanmq_supervisor::Critical;
@@ -119,8 +119,7 @@ impl HomeRole {
                 || home.has_mirrors()
                 || homes.copies_kept().min(homes.members().len()) == 1;
             if is_ready && counted_at.is_none_or(|at| at.elapsed() >= RECOUNT_EVERY) {
-                let sessions = homes.sessions_in(self.id);
-                homes.launcher.placer.with_intake(|intake| intake.offer(self.id, sessions));
+                self.offer(&home);
                 counted_at = Some(Instant::now());
             }
             // The front's messages for this home must not be overtaken by those that start in it.
@@ -146,6 +145,16 @@ impl HomeRole {
                     found => serving.chose(found.map(|(node, _)| node)),
                 }
             }
+        }
+    }
+
+    /// Tells the intake that the home takes new sessions.
+    fn offer(&self, home: &Home) {
+        let (launcher, sessions) = (&self.homes.launcher, self.homes.sessions_in(home.id));
+        if !is_spare(home) {
+            launcher.placer.with_intake(|intake| intake.offer(home.id, sessions));
+        } else if home.origin() == &*launcher.name {
+            launcher.placer.with_intake(|intake| intake.offer_spare(home.id));
         }
     }
 

@@ -10,6 +10,7 @@ use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Cluster, Home, NodeId};
 
 use super::{Homes, TICK};
+use crate::home_records::failures;
 
 /// Default for `session.copies`.
 const COPIES: usize = 3;
@@ -45,7 +46,12 @@ impl Homes {
         let mut members: Vec<_> = {
             let state = self.raft.state();
             let cluster = state.cluster();
-            let member = |node| Member { node, zone: zone_of(cluster, node), is_up: false };
+            let member = |node| Member {
+                node,
+                zone: zone_of(cluster, node),
+                is_up: false,
+                is_on_probation: failures(cluster, node).is_on_probation,
+            };
             cluster.members().map(|it| member(it.id)).collect()
         };
         members.iter_mut().for_each(|it| it.is_up = self.is_up(it.node));

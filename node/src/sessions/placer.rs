@@ -7,11 +7,13 @@ use parking_lot::Mutex;
 use spanmq_config::{Config, OrphanMode};
 use spanmq_mqtt::ports::Placement;
 use spanmq_raft::RaftNode;
-use spanmq_replica::{Choice, Intake, IntakeLimits};
+use spanmq_replica::{Choice, Intake, IntakeLimits, Quota};
 use spanmq_state::command::BALANCE_LEVEL;
 use spanmq_state::{Home, NodeId};
 use spanmq_transport::HomeRouter;
 use tokio::sync::{Notify, broadcast};
+
+use crate::home_records::failures;
 
 /// How many requests for unserved homes may wait. Older ones are dropped; clients repeat them.
 const DEMANDS_MAX: usize = 64;
@@ -19,7 +21,9 @@ const DEMANDS_MAX: usize = 64;
 pub(crate) struct Placer {
     raft: RaftNode,
     router: Arc<HomeRouter>,
-    limits: IntakeLimits,
+    name: Arc<str>,
+    home_size: u64,
+    homes_per_node: usize,
     orphans: OrphanMode,
     intake: Mutex<Intake>,
     /// Notified while new sessions wait for another home.
@@ -35,10 +39,9 @@ impl Placer {
             intake: Mutex::new(Intake::new(raft.id())),
             raft,
             router,
-            limits: IntakeLimits {
-                home_size: session.home_size.into(),
-                homes: session.homes_per_node as usize,
-            },
+            name: config.node.name.as_str().into(),
+            home_size: session.home_size.into(),
+            homes_per_node: session.homes_per_node as usize,
             orphans: session.orphan,
             wants_home: Notify::new(),
             demands: broadcast::Sender::new(DEMANDS_MAX),
@@ -81,8 +84,14 @@ impl Placer {
     /// The limits for opening homes, or `None` if this node cannot open any.
     pub(crate) fn limits(&self) -> Option<IntakeLimits> {
         let state = self.raft.state();
-        let can_open = state.cluster().features() >= BALANCE_LEVEL && !self.raft.is_disk_full();
-        can_open.then(|| self.limits.among(state.cluster().members().len()))
+        let (me, cluster) = ((self.raft.id(), &*self.name), state.cluster());
+        let mut quota =
+            Quota::of(me, self.homes_per_node, cluster.members().len(), cluster.homes());
+        if quota.room > 0 && failures(cluster, self.raft.id()).is_on_probation {
+            quota.room = 0;
+        }
+        let can_open = cluster.features() >= BALANCE_LEVEL && !self.raft.is_disk_full();
+        can_open.then_some(IntakeLimits { home_size: self.home_size, quota })
     }
 
     fn locate(&self, id: NodeId) -> Placement {

@@ -12,7 +12,12 @@ use super::{Bug, Disk, Poll, Serving, World};
 
 impl World {
     fn members(&self, at: usize) -> Vec<Member> {
-        let member = |to| Member { node: to as u64, zone: None, is_up: self.reaches(at, to) };
+        let member = |to| Member {
+            node: to as u64,
+            zone: None,
+            is_up: self.reaches(at, to),
+            is_on_probation: false,
+        };
         (0..self.nodes.len()).map(member).collect()
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod drain;
 pub(crate) mod homes;
 mod joining;
+mod rebalance;
 
 use comfy_table::{Table, presets::NOTHING};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use crate::terminal::prompt::confirm;
 use bootstrap::{InitArgs, JoinArgs, RecoverArgs, run_init, run_join, run_recover};
 use drain::{DrainArgs, LeaveArgs, run_drain, run_leave};
 use joining::{SecretArgs, TokenArgs, run_secret, run_token};
+use rebalance::{RebalanceArgs, run_rebalance};
 
 /// Shows the cluster's status and manages its members.
 #[derive(Debug, clap::Args)]
@@ -36,6 +38,7 @@ pub(crate) enum ClusterCommand {
     Token(TokenArgs),
     Remove(RemoveArgs),
     TransferLeader(TransferLeaderArgs),
+    Rebalance(RebalanceArgs),
     Drain(DrainArgs),
     Leave(LeaveArgs),
     Recover(RecoverArgs),
@@ -93,6 +96,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
         ClusterCommand::Init(init) => run_init(init, &args.remote),
         ClusterCommand::Join(join) => run_join(join, &args.remote),
         ClusterCommand::Secret(secret) => run_secret(secret, &args.remote),
+        ClusterCommand::Rebalance(rebalance) => run_rebalance(rebalance, &args.remote),
         ClusterCommand::Drain(drain) => run_drain(drain, &args.remote),
         ClusterCommand::Leave(leave) => run_leave(leave, &args.remote),
         ClusterCommand::Recover(recover) => run_recover(recover, args.remote.output),
@@ -109,8 +113,9 @@ fn fetch_status(client: &Client) -> Result<Value, Failure> {
     cluster["nodes"] = client.get("/nodes")?;
     // Ignore errors: nodes of version 0.1.0 have no `/cluster/homes` endpoint.
     let mut homes = client.get("/cluster/homes").unwrap_or_else(|_| serde_json::json!({}));
-    for (field, source) in [("homes", "homes"), ("load", "nodes"), ("balance", "balance")] {
-        cluster[field] = homes[source].take();
+    cluster["load"] = homes["nodes"].take();
+    for field in ["homes", "balance", "balancing"] {
+        cluster[field] = homes[field].take();
     }
     Ok(cluster)
 }
@@ -166,9 +171,10 @@ fn show(cluster: &Value, format: Format) -> Exit {
     let advice = cluster["election_advice"].as_str();
     let advice = advice.map(|it| format!("Note: {}\n", out::printable(it))).unwrap_or_default();
     out::print(format!(
-        "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}",
+        "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}{}",
         table.trim_fmt(),
         homes::table(&cluster["homes"], cluster["balance"] == false),
+        homes::balancing_notes(&cluster["balancing"], &cluster["load"]),
         cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
     ))
 }

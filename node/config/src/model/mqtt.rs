@@ -140,12 +140,13 @@ settings! {
         /// node and delivers the old queue later, and `refuse` rejects the client (CONNACK 0x88)
         /// until the node returns. Use `refuse` if message order matters more than availability.
         "orphan" => orphan: OrphanMode = OrphanMode::Resume,
-        /// Whether homes and MQTT links move between nodes to even out the load. A move makes the
-        /// home's clients reconnect. `false` on any node turns it off for the cluster; failovers
-        /// and drains still move homes.
+        /// Whether homes and MQTT links move to even out the load after a change of membership. A move
+        /// makes the home's clients reconnect. `false` on any node turns it off for the cluster;
+        /// failovers, drains and `spanmq cluster rebalance` still move homes.
         "balance" => balance: bool = true,
         /// How long balancing waits after a node has joined or returned. While a member is down or
-        /// draining, it waits 2.5 times as long. Raise it if restarting a node takes longer.
+        /// draining, it waits 2.5 times as long. Raise it if restarting a node takes longer. The
+        /// probation of a node that keeps failing starts at twice this time.
         "balance_delay" => balance_delay: Duration = Duration::from_secs(10)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
         /// How many homes a node opens for its persistent sessions; more in a cluster that would

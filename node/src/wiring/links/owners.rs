@@ -14,6 +14,8 @@ use spanmq_state::{Command, NodeId, State, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
 
+use crate::home_records::failures;
+
 /// Key prefix of the settings that hold each link's owner; the link's name follows it.
 const OWNERS: &str = "links.owner/";
 /// Key prefix of the settings that mark a node as draining or stopping; its ID follows it.
@@ -144,13 +146,15 @@ impl LinkOwners {
         let without_lease = self.raft.members_without_lease();
         let (members, owners) = {
             let state = self.raft.state();
-            let members = state.cluster().members().map(|it| (it.id, is_leaving(&state, it.id)));
+            let is_avoided =
+                |node| is_leaving(&state, node) || failures(state.cluster(), node).is_on_probation;
+            let members = state.cluster().members().map(|it| (it.id, is_avoided(it.id)));
             (members.collect::<Vec<_>>(), owners(&state))
         };
-        let health = |(node, is_leaving)| {
+        let health = |(node, is_avoided)| {
             let is_up = node == self.raft.id()
                 || self.raft.peers().state(node).is_some_and(|it| it.borrow().is_up());
-            match (without_lease.contains(&node), is_up, is_leaving) {
+            match (without_lease.contains(&node), is_up, is_avoided) {
                 (true, ..) => (node, Health::WithoutLease),
                 (_, false, _) => (node, Health::Unreachable),
                 (.., true) => (node, Health::Leaving),

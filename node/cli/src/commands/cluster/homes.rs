@@ -4,7 +4,7 @@ use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use serde::Deserialize;
 use serde_json::Value;
-use spanmq_api_model::{HomeCopy, HomeInfo, HomeState};
+use spanmq_api_model::{BalancingInfo, BalancingState, HomeCopy, HomeInfo, HomeState, NodeLoad};
 
 fn read(homes: &Value) -> Vec<HomeInfo> {
     Vec::deserialize(homes).unwrap_or_default()
@@ -53,6 +53,28 @@ pub(crate) fn table(homes: &Value, is_balance_off: bool) -> String {
         advice.push_str("Balancing is off: a node has `session.balance = false`.\n");
     }
     format!("\n{}\n{advice}", table.trim_fmt())
+}
+
+/// Says what balancing does or should do, and which nodes are on probation.
+pub(crate) fn balancing_notes(balancing: &Value, load: &Value) -> String {
+    let plan = BalancingInfo::deserialize(balancing).unwrap_or_default();
+    let state = match plan.state {
+        BalancingState::Idle | BalancingState::Uneven => plan.advice,
+        BalancingState::Waiting => {
+            Some("The membership has changed; balancing starts soon.".into())
+        }
+        BalancingState::Moving => {
+            Some(format!("Balancing is running. Moves left: {}.", plan.moves.len()))
+        }
+    };
+    let probation = |NodeLoad { node, failures, probation_s, .. }| {
+        let seconds = probation_s?;
+        Some(format!(
+            "{node} has failed {failures} times, and gets homes again after {seconds} s without a failure."
+        ))
+    };
+    let nodes = Vec::<NodeLoad>::deserialize(load).unwrap_or_default();
+    state.into_iter().chain(nodes.into_iter().filter_map(probation)).map(|it| it + "\n").collect()
 }
 
 fn copy(copy: &HomeCopy) -> String {
