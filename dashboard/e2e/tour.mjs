@@ -105,13 +105,14 @@ async function sessionHomes({ page, A }) {
   const copy = (node, more) => ({ node, zone: null, in_sync: true, progress: 1, problem: null, ...more });
   const copies = [copy("n2", { zone: "a" }), copy("n3", { in_sync: false, progress: 0.4 }), copy("n1", { in_sync: false, problem: "not reachable" })];
   const homes = [{ home: "n1", server: "n2", state: "degraded", advice: "Start n1 again.", copies }];
-  for (const answer of [{ status: 404, json: {} }, { json: { copies: 3, homes: [] } }, { json: { copies: 3, homes } }]) {
+  for (const answer of [{ status: 404, json: {} }, { json: { copies: 3, homes: [] } }, { json: { copies: 3, homes, balancing: { state: "uneven", moves: [] } } }]) {
     await page.route("**/cluster/homes", (route) => route.fulfill(answer));
     await Promise.all([page.waitForResponse("**/cluster/homes"), page.goto(A)]);
     await see(".health");
     if (!answer.json.homes?.length) assert.equal(await page.getByText("Session homes").or(page.getByRole("alert")).count(), 0);
   }
   await see("tr", /n1n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
+  await see(".card", /spread unevenly.*spanmq cluster rebalance/);
   await checkAxe(page, "session homes");
   await button("中文").click();
   await see(".card", /会话归属.*副本不足/);

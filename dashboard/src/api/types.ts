@@ -400,7 +400,8 @@ export interface Homes {
   copies: number;
   homes: Home[];
   balance?: boolean;
-  nodes?: { node: string; homes: number; sessions: number; mirrors: number }[];
+  balancing?: { state: "idle" | "uneven" | "waiting" | "moving"; moves: unknown[] };
+  nodes?: { node: string; homes: number; sessions: number; mirrors: number; failures?: number; probation_s?: number | null }[];
 }
 
 export interface Retained {

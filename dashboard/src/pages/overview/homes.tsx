@@ -7,11 +7,12 @@ import { t, word } from "../../i18n";
 import type { Tone } from "../../model/status";
 import { showCount } from "../../model/units";
 import { usePoll } from "../../state/poll";
-import { Card } from "../../ui/blocks";
+import { Card, Notice } from "../../ui/blocks";
 import { Tag } from "../../ui/controls";
 import { Table } from "../../ui/table";
 
 const TONES: Record<string, Tone> = { ok: "good", copying: "busy", degraded: "warn", unavailable: "bad" };
+const BALANCING = { uneven: "homes.balancing.uneven", waiting: "homes.balancing.waiting", moving: "homes.balancing.moving" } as const;
 
 export function SessionHomes() {
   const [absent, setAbsent] = useState(false);
@@ -26,9 +27,12 @@ export function SessionHomes() {
   };
   const polled = usePoll(read, 2000, ["homes"]);
   if (!polled.value?.homes.length) return null;
-  const { homes, copies, nodes, balance } = polled.value;
+  const { homes, copies, nodes, balance, balancing } = polled.value;
   return (
     <Card title={t("homes.title")} note={t(balance === false ? "homes.balance_off" : "homes.note")} class="span2">
+      {balancing && balancing.state !== "idle" ? (
+        <Notice tone={balancing.state === "uneven" ? "warn" : "busy"}>{t(BALANCING[balancing.state], { moves: balancing.moves.length })}</Notice>
+      ) : null}
       {nodes && nodes.length > 1 ? <Load nodes={nodes} /> : null}
       <Table
         label={t("homes.title")}
@@ -54,7 +58,7 @@ function Load({ nodes }: { nodes: NonNullable<Homes["nodes"]> }) {
       label={t("homes.load")}
       rows={nodes}
       columns={[
-        [t("node"), (row) => row.node],
+        [t("node"), (row) => [row.node, row.probation_s ? <p class="hint">{t("homes.probation", { failures: row.failures ?? 0, seconds: row.probation_s })}</p> : null]],
         [t("homes.sessions"), (row) => [<meter value={row.sessions} max={most} aria-label={t("homes.sessions")} />, " ", showCount(row.sessions)]],
         [t("homes.served"), (row) => showCount(row.homes)],
         [t("homes.mirrors"), (row) => showCount(row.mirrors)],
