@@ -12,7 +12,7 @@ mod checkpoint;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use spanmq_clock::Instant;
 
@@ -40,14 +40,6 @@ static CLOCK: LazyLock<Clock> = LazyLock::new(|| Clock {
     base_ms: AtomicU64::new(spanmq_clock::wall_ms()),
     synced_ms: AtomicU64::new(0),
 });
-
-/// Whether the clock continues from the value saved by the node's previous run.
-static RESUMED: AtomicBool = AtomicBool::new(false);
-
-/// Whether timestamps saved by an earlier run of this node are comparable with [`expiry_clock_ms`].
-pub(crate) fn was_resumed() -> bool {
-    RESUMED.load(Ordering::Relaxed)
-}
 
 /// Milliseconds since 1970, without the jumps caused by setting the wall clock.
 pub fn expiry_clock_ms() -> u64 {
@@ -93,7 +85,6 @@ impl KeptClock {
                 );
             } else {
                 CLOCK.set(found);
-                RESUMED.store(true, Ordering::Relaxed);
                 if seconds > 0 {
                     tracing::warn!(
                         seconds,

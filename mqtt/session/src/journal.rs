@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bincode::Encode;
 use serde::{Deserialize, Serialize};
@@ -133,6 +134,16 @@ pub struct SessionMeta {
     pub expiry: SessionExpiry,
     /// When the connection ended, in Unix milliseconds; `None` while connected.
     pub offline_since_ms: Option<u64>,
+}
+
+impl SessionMeta {
+    /// The time until the session expires. `None` if its client is connected or it never expires.
+    #[must_use]
+    pub fn time_left(&self, now_ms: u64) -> Option<Duration> {
+        let offline = Duration::from_millis(now_ms.saturating_sub(self.offline_since_ms?));
+        let interval = Duration::from_secs(self.expiry.interval().into());
+        (self.expiry != SessionExpiry::Never).then(|| interval.saturating_sub(offline))
+    }
 }
 
 /// A session packaged for a move to another worker, or a part of an old queue.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_session::{SessionMeta, SubscriptionOptions};
 use spanmq_state::command::Subscription as StoredSubscription;
-use spanmq_state::{Epoch, Opaque};
+use spanmq_state::{Epoch, Millis, Opaque};
 use spanmq_topic::Subscription;
 
 /// The epoch of a session that is not registered in the directory. Real epochs start at 1.
@@ -17,6 +17,12 @@ pub trait Directory {
 
     /// Looks up a persistent session that the directory assigns to this home.
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession>;
+
+    /// The unpublished will of the connection `epoch`, and when it is due. `None` if the client has
+    /// connected again.
+    fn delayed_will(&self, _client_id: &str, _epoch: Epoch) -> Option<(Millis, OrphanedWill)> {
+        None
+    }
 }
 
 /// A persistent session that the directory assigns to this node.

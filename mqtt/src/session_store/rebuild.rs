@@ -107,8 +107,7 @@ impl<'a> Rebuild<'a> {
         let is_settled = self.load(index, &mut ops) && is_written;
         let find = |id| self.loaded.get(&id).cloned().flatten();
         match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
-            // Do not expire the session here: the wall clock may have been changed between two
-            // runs. The session directory decides when it expires.
+            // Keep an expired session too: its worker ends it, and tells the directory.
             Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
                 // Number new inbox entries after all earlier ones, because the journal still has
                 // operations that refer to the numbers of finished entries.

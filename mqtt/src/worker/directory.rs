@@ -61,7 +61,8 @@ pub(crate) async fn claim_session(
         let (previous, subscriptions) = (None, Vec::new());
         return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
     }
-    let command = claim(shared, client, connect.clean_start, terms.expiry, will);
+    let clean_start = connect.clean_start || has_expired(shared, client_id).await;
+    let command = claim(shared, client, clean_start, terms.expiry, will);
     if let Some(will) = will {
         let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
         let _turn = if is_large { shared.large_wills.acquire().await.ok() } else { None };
@@ -72,6 +73,22 @@ pub(crate) async fn claim_session(
     let reply = worker.borrow_mut().ask_directory(command);
     // Report a dropped reply channel as `Stopping`, because only a stopping worker drops it.
     claimed(reply.await.unwrap_or(Err(ProposeError::Stopping)))
+}
+
+/// Whether the directory still lists a session whose expiry interval has passed [MQTT-4.1.0-2]. Its
+/// timer may not have fired yet, or the proposal to end it may have failed.
+async fn has_expired(shared: &Shared, client_id: &Arc<str>) -> bool {
+    let Some(known) = shared.ports.propose.session_here(client_id) else { return false };
+    if known.meta.time_left(expiry_clock_ms()).is_none_or(|left| !left.is_zero()) {
+        return false;
+    }
+    let Some(place) = shared.clients.place(client_id) else { return true };
+    // The worker decides, because the directory can list a connected client as lost.
+    let is_over = move |worker: &mut super::Worker| {
+        let now = spanmq_clock::Instant::now();
+        worker.slots.get(place.key).is_none_or(|slot| slot.ends_at.is_some_and(|at| at <= now))
+    };
+    ask(&shared.workers[usize::from(place.worker)], is_over).await == Some(true)
 }
 
 /// Claims the session again for a connection that is already established.

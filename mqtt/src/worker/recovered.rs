@@ -2,11 +2,9 @@
 //! writes them all when it starts to use its journal, and takes queues from an old journal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use spanmq_session::{
     JournalOp, MatchedOptions, ProtocolVersion, QoS, RetainFlag, Session, SessionExport,
-    SessionMeta,
 };
 use tokio::sync::oneshot;
 
@@ -14,8 +12,6 @@ use super::Worker;
 use super::clients::Place;
 use super::mail::SlotKey;
 use super::slot::Slot;
-use super::timers::Due;
-use crate::clock::{expiry_clock_ms, was_resumed};
 use crate::ports::Client;
 use crate::session_store::Update;
 
@@ -61,46 +57,18 @@ impl Worker {
         self.shared.clients.put(client_id, Place { worker: self.id, key });
     }
 
-    /// Starts the expiry timers of the recovered sessions. A session gets no timer if its offline
-    /// time is unknown, because the expiry clock did not continue from the previous run. It then
-    /// ends only when it expires in the directory ([`BrokerHandle::recovered_sessions`]).
-    ///
-    /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
+    /// Starts the timers of the recovered sessions, with the time that they have left.
     pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
         self.begin();
         if let Some(store) = self.shared.store.as_ref().filter(|_| is_journaled) {
             self.store.enable(store);
         }
-        let (now, now_ms, was_resumed) = (self.now, expiry_clock_ms(), was_resumed());
         let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();
         for key in keys {
             if self.slots.get(key).is_some_and(|slot| !slot.journaled) {
                 self.store.journal_whole(&mut self.slots, key, &[]);
             }
-            let Some(slot) = self.slots.get_mut(key) else { continue };
-            let meta = slot.session.meta();
-            let away_ms = match meta.offline_since_ms {
-                Some(since) => was_resumed.then(|| now_ms.saturating_sub(since)),
-                // Record the client as offline from now on, because it was still connected when the
-                // previous run ended.
-                None => {
-                    let meta = SessionMeta { offline_since_ms: Some(now_ms), ..meta.clone() };
-                    self.scratch.ops.push(JournalOp::Meta(meta));
-                    Some(0)
-                }
-            };
-            slot.ends_at = away_ms.and_then(|away_ms| {
-                Some(
-                    meta.expiry
-                        .ends_at(now)?
-                        .checked_sub(Duration::from_millis(away_ms))
-                        .unwrap_or(now),
-                )
-            });
-            if let Some(at) = slot.ends_at {
-                self.timers.add(at, key, Due::SessionEnd);
-            }
-            self.journal(key);
+            self.continue_timers(key);
         }
     }
 

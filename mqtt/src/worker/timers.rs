@@ -116,9 +116,11 @@ impl Worker {
         let Some(slot) = self.slots.get(key) else { return };
         match due {
             Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
+                self.publish_inherited_will(key);
                 self.publish_will(key);
             }
             Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
+                self.publish_inherited_will(key);
                 self.end_session(key);
             }
             Due::Replay => self.on_replay_timer(key),

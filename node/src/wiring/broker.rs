@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_mqtt::ports::{
-    BoxFuture, Directory, KnownSession, Propose, ProposeError, Retained, RetainedPage,
-    RetainedSource, Routes, RoutesReader, Waiter,
+    BoxFuture, Directory, KnownSession, OrphanedWill, Propose, ProposeError, Retained,
+    RetainedPage, RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
 use spanmq_state::command::{BALANCE_LEVEL, BANS_LEVEL, SessionCommand, WillAction};
 use spanmq_state::view::{Targets, ViewReader};
-use spanmq_state::{Command, NodeId, Reply};
+use spanmq_state::{Command, Epoch, Millis, NodeId, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
 use spanmq_transport::Fence;
 
@@ -55,6 +55,13 @@ impl Directory for RaftPort {
             client_id,
             state.sessions().get(client_id).filter(|it| it.owner.node == self.home)?,
         )
+    }
+
+    fn delayed_will(&self, client_id: &str, epoch: Epoch) -> Option<(Millis, OrphanedWill)> {
+        let state = self.raft.state();
+        let (_, pending) = state.sessions().wills_of(client_id).find(|(of, _)| *of == epoch)?;
+        state.sessions().get(client_id).filter(|it| it.owner.epoch == epoch)?;
+        Some((pending.due_at_ms, OrphanedWill { epoch, message: pending.will.message.clone() }))
     }
 }
 

@@ -210,6 +210,15 @@ impl Session {
         }
     }
 
+    /// Starts the expiry interval of a rebuilt session whose journal ends while its client is
+    /// connected. An interval that is already running continues.
+    pub fn start_expiry(&mut self, now_ms: u64, ops: &mut Vec<JournalOp>) {
+        if self.meta.offline_since_ms.is_none() {
+            self.meta.offline_since_ms = Some(now_ms);
+            self.log(ops, || JournalOp::Meta(self.meta.clone()));
+        }
+    }
+
     fn end_connection(&mut self) {
         self.connection = None;
         self.window.restart();

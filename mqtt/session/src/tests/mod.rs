@@ -11,6 +11,7 @@ mod export;
 mod inbound;
 mod inbox;
 mod packet_size;
+mod recovered;
 mod replay;
 mod resume;
 mod rig;
