@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{MessageId, SessionExport};
+use spanmq_session::MessageId;
 use spanmq_state::Epoch;
 
 use crate::ports::Client;
@@ -13,6 +13,7 @@ use crate::worker::clients::Claim;
 use crate::worker::directory::Claimed;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
+use crate::worker::slot::Detached;
 use crate::worker::{Worker, WorkerCell, ask};
 
 /// Where the session for a CONNECT was found.
@@ -32,7 +33,7 @@ pub(crate) struct Arrival {
     client: Arc<Client>,
     epoch: Epoch,
     buffer: Option<SlotKey>,
-    pub(crate) export: Option<Box<SessionExport>>,
+    pub(crate) export: Option<Box<Detached>>,
     seen: HashSet<MessageId>,
 }
 

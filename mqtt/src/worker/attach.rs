@@ -13,7 +13,7 @@ use super::Worker;
 use super::clients::Place;
 use super::close_reason::Close;
 use super::mail::SlotKey;
-use super::slot::{Conn, ConnStart, Slot};
+use super::slot::{Conn, ConnStart, Detached, Slot};
 use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
 use crate::routing::table::Subscriber;
@@ -25,7 +25,7 @@ pub(crate) struct Attach {
     pub(crate) will: Option<Will>,
     pub(crate) epoch: Epoch,
     /// The session to resume, if this node has it.
-    pub(crate) session: Option<Box<SessionExport>>,
+    pub(crate) session: Option<Box<Detached>>,
     /// The subscriptions recorded in the directory, used if the session state itself is lost.
     pub(crate) subscriptions: Vec<StoredSubscription>,
     pub(crate) conn: ConnStart,
@@ -41,8 +41,10 @@ impl Worker {
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
         let client_id = client.client_id.clone();
-        let messages = session.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let mut session = self.session_for(&client, &terms, epoch, session, &subscriptions);
+        let (export, replays, dropped) =
+            session.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
+        let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
+        let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
         session.connect(&terms, &mut self.scratch.ops);
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
@@ -53,7 +55,9 @@ impl Worker {
         };
         let mut slot = Slot::new(session, client);
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
+        (slot.replays, slot.dropped) = (replays, dropped);
         let key = self.adopt(slot);
+        self.resume_replays(key);
         self.shared.reconnects.lock().connected(self.now, &client_id);
         self.shared.clients.put(client_id, Place { worker: self.id, key });
         self.shared.metrics.clients.add(1);
@@ -118,11 +122,11 @@ impl Worker {
         client: &Client,
         terms: &ConnectTerms,
         epoch: Epoch,
-        session: Option<Box<SessionExport>>,
+        session: Option<SessionExport>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
         let limits = self.shared.limits.clone();
-        if let Some(session) = session.and_then(|export| self.import(*export, epoch)) {
+        if let Some(session) = session.and_then(|export| self.import(export, epoch)) {
             return session;
         }
         let meta = SessionMeta {
@@ -158,7 +162,7 @@ impl Worker {
 
     /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
     /// returns the session so that it can continue elsewhere; otherwise the session ends.
-    pub(crate) fn give_up(&mut self, client_id: &str, keep: bool) -> Option<Box<SessionExport>> {
+    pub(crate) fn give_up(&mut self, client_id: &str, keep: bool) -> Option<Box<Detached>> {
         let place = self.shared.clients.place(client_id)?;
         if place.worker != self.id {
             return None;
@@ -178,7 +182,8 @@ impl Worker {
         // Send the pending journal records now, because the worker that takes the session rewrites
         // its journal.
         self.store.send_now();
-        keep.then(|| Box::new(slot.session.export()))
+        let (replays, dropped) = (slot.replays.take(), slot.dropped);
+        keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
     }
 }
 

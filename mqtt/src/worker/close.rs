@@ -90,7 +90,7 @@ impl Worker {
             will.on_close(now, close.cause, expiry, &self.shared.limits)
         });
         self.journal(key);
-        self.end_replays(key);
+        self.pause_replays(key);
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
         self.set_online(key, false);

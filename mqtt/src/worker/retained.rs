@@ -105,14 +105,24 @@ impl Worker {
         }
     }
 
-    /// Ends the replays on disconnect. A persistent session first queues as many of the retained
-    /// messages as its memory limit allows.
-    pub(super) fn end_replays(&mut self, key: SlotKey) {
+    /// Pauses the replays on disconnect. A persistent session first queues as many of the retained
+    /// messages as its memory limit allows, because its queue also survives a crash.
+    pub(super) fn pause_replays(&mut self, key: SlotKey) {
         let Some(replays) = self.slots.replays(key) else { return };
         replays.read_inline();
         self.feed_replays(key);
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.replays = None;
+        if let Some(replays) = self.slots.replays(key) {
+            replays.pause();
+        }
+    }
+
+    /// Continues the replays that a session has brought from its previous slot.
+    pub(super) fn resume_replays(&mut self, key: SlotKey) {
+        let Some(slot) = self.slots.get_mut(key) else { return };
+        if let Some(replays) = &mut slot.replays
+            && replays.resume(&self.replayer.context(self.now, &slot.session))
+        {
+            self.timers.add(self.now, key, Due::Replay);
         }
     }
 

@@ -11,7 +11,9 @@ use std::time::Duration;
 use indexmap::IndexMap;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
+use spanmq_session::{
+    FlowId, MessageId, Publisher, Session, SessionExport, SubscriptionOptions, Will,
+};
 use spanmq_topic::{Subscription, TopicName};
 
 use super::denial_log::LoggedDenials;
@@ -51,7 +53,7 @@ pub(crate) struct Slot {
     pub(crate) denied: crate::worker::denied::Denied,
     /// Retained messages that are still to be delivered.
     pub(super) replays: Option<Box<Replays>>,
-    /// Number of messages dropped since the session came to this worker.
+    /// Number of messages dropped for this session. A crash resets it.
     pub(crate) dropped: u64,
     pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
@@ -106,6 +108,13 @@ impl Slot {
             seen: None,
         }
     }
+}
+
+/// A session on its way to the slot of its next connection.
+pub(crate) struct Detached {
+    pub(super) export: SessionExport,
+    pub(super) replays: Option<Box<Replays>>,
+    pub(super) dropped: u64,
 }
 
 /// The state of a client connection.

@@ -17,22 +17,20 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use spanmq_session::{
-    MatchedOptions, Message, MessageId, Session, SessionExpiry, SessionExport, SessionMeta,
-};
+use spanmq_session::{MatchedOptions, Message, MessageId, Session, SessionExpiry, SessionMeta};
 use spanmq_state::Epoch;
 
 use super::Worker;
 use super::clients::Place;
 use super::close_reason::Close;
 use super::mail::SlotKey;
-use super::slot::{Buffer, Residence, Slot, Subscriptions};
+use super::slot::{Buffer, Detached, Residence, Slot, Subscriptions};
 use super::timers::Due;
 use crate::ports::{BUSY, Client, Outcome};
 
 /// A session that has left its old worker.
 pub(crate) struct Transfer {
-    pub(crate) export: Box<SessionExport>,
+    pub(crate) export: Box<Detached>,
     /// IDs of the messages that the session received on its old worker during the takeover, so that
     /// the new worker can skip duplicates.
     pub(crate) seen: HashSet<MessageId>,
@@ -145,19 +143,23 @@ impl Worker {
         buffer: SlotKey,
         client: Arc<Client>,
         epoch: Epoch,
-        export: Option<Box<SessionExport>>,
+        export: Option<Box<Detached>>,
         seen: HashSet<MessageId>,
     ) -> Option<SlotKey> {
         self.begin();
+        let (export, replays, dropped) =
+            export.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let Some(session) = export.and_then(|export| self.import(*export, epoch)) else {
+        let Some(session) = export.and_then(|export| self.import(export, epoch)) else {
             self.refuse_buffered(buffer);
             return None;
         };
         let mut slot = Slot::new(session, client.clone());
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
+        (slot.replays, slot.dropped) = (replays, dropped);
         let key = self.adopt(slot);
+        self.resume_replays(key);
         self.shared.clients.put(client.client_id.clone(), Place { worker: self.id, key });
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);

@@ -150,6 +150,12 @@ impl Session {
         self.inbox.is_short(&self.limits) && !(qos.is_acknowledged() && is_window_full)
     }
 
+    /// Whether a QoS 0 message would be queued, rather than dropped because the client is offline.
+    #[must_use]
+    pub fn accepts_qos0(&self) -> bool {
+        self.is_connected() || self.limits.store_offline_qos0 && self.is_persistent()
+    }
+
     /// How many more messages fit into the inbox before it drops or spills.
     #[must_use]
     pub fn inbox_room(&self) -> usize {
@@ -203,7 +209,7 @@ impl Session {
         self.end_connection();
         self.meta.offline_since_ms = Some(now_ms);
         self.log(ops, || JournalOp::Meta(self.meta.clone()));
-        if !(self.limits.store_offline_qos0 && self.is_persistent()) {
+        if !self.accepts_qos0() {
             for _ in 0..self.inbox.clear_qos0() {
                 self.drops.add(DropReason::Offline);
             }

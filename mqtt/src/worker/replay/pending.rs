@@ -1,6 +1,8 @@
 //! One session's pending replays, and the choice of the next retained message to send to it.
 
-use std::collections::{BTreeMap, VecDeque};
+mod resume;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,7 +82,7 @@ impl DiskRead {
 
 /// The replay of retained messages for one filter of one SUBSCRIBE.
 struct Replay {
-    /// Sequence number of the SUBSCRIBE that started this replay.
+    /// Sequence number of the SUBSCRIBE that started this replay; 0 if it was resumed or postponed.
     subscribe: u64,
     /// Whether the SUBACK has been sent, so that the replay may start.
     is_due: bool,
@@ -88,10 +90,12 @@ struct Replay {
     terms: Terms,
     /// Retained messages that were read but not yet sent.
     waiting: BTreeMap<Arc<str>, Retained>,
+    /// Topics of pages before `cursor` that were not sent, and whose values must be read again.
+    stale: BTreeSet<Arc<str>>,
     /// The cursor of the next page of retained messages, or `None` after the last page.
     cursor: Option<usize>,
     /// Topics whose retained message was sent out of turn, so that it precedes a live message on
-    /// the same topic. The replay must not send it again.
+    /// the same topic, or was queued live while the client was offline. The replay skips them.
     early: HashSet<Arc<str>>,
     restarts_left: u8,
 }
@@ -115,6 +119,7 @@ impl Replay {
             filter,
             terms,
             waiting,
+            stale: BTreeSet::new(),
             cursor: Some(0),
             early,
             restarts_left,
@@ -191,6 +196,7 @@ impl Replays {
         let terms = Terms { options: matched.for_retained(), since, no_local, is_new };
         let mut replay = Replay::new(subscribe, filter.clone(), terms);
         replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
+        self.remove_resumed(filter);
         self.queue.push_back(replay);
         self.merge(context.session);
     }
@@ -299,10 +305,17 @@ impl Replays {
                 return Next::Yield;
             }
         }
+        if !context.session.accepts_qos0() && replay.is_next_qos0(context.now) {
+            return Next::Yield;
+        }
         if let Some((topic, retained)) = replay.waiting.pop_first() {
             if !replay.early.contains(&topic) {
                 let terms = replay.terms.clone();
                 return Next::Continue(self.decide(context, &retained, terms, true));
+            }
+        } else if !replay.stale.is_empty() {
+            if Instant::now() >= until || replay.read_stale(context).is_none() {
+                return Next::Yield;
             }
         } else if let Some(cursor) = replay.cursor {
             let (client_id, source) = (context.session.client_id(), context.source);
@@ -377,7 +390,11 @@ impl Replays {
         self.postponed.remove(&live.topic);
         // If the live message is itself retained, do not send the topic's stored retained message
         // first, because the live one supersedes it (see `RecentValues::judge`).
-        let compared = if live.retain { 0 } else { self.queue.len().min(COMPARED_MAX) };
+        if live.retain {
+            self.supersede(context.session, &live.topic, is_acknowledged);
+            return Some(Vec::new());
+        }
+        let compared = self.queue.len().min(COMPARED_MAX);
         Some((0..compared).filter_map(|at| self.take_early(context, at, live)).collect())
     }
 
@@ -394,7 +411,9 @@ impl Replays {
         self.early_count += 1;
         let waiting = replay.waiting.remove(live.topic.as_str());
         let unread = || {
-            let (cursor, topic) = (replay.cursor?, TopicFilter::new(live.topic.as_str()).ok()?);
+            let cursor =
+                if replay.stale.contains(live.topic.as_str()) { 0 } else { replay.cursor? };
+            let topic = TopicFilter::new(live.topic.as_str()).ok()?;
             let until = Instant::now() + LOCK_WAIT;
             loop {
                 match context.source.page_for(context.session.client_id(), &topic, cursor, 1) {
