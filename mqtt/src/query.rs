@@ -127,8 +127,8 @@ pub enum Congestion {
     Full,
 }
 
-/// A publish or subscription that was refused.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A publish or subscription that was refused. Its fields are part of the journal's format.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DeniedAction {
     /// True for a publish, false for a subscription.
     pub is_publish: bool,

@@ -20,6 +20,9 @@ const RIGHTS_END: &str = "\0rights_end_ms";
 pub struct Grant {
     source: Source,
     acl: Option<Acl>,
+    /// Whether the permissions have expired. `source` keeps their end, so that they also expire in a
+    /// deserialized copy.
+    has_expired: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,10 +71,9 @@ impl Grant {
             .get(RIGHTS_END)?
             .parse()
             .ok()
-            .filter(|end_ms: &u64| *end_ms <= now_ms)?;
-        let mut source = self.source.clone();
-        source.client_attrs.remove(RIGHTS_END);
-        Some(Self { source, acl: Acl::parse("expired token", "{deny, all}.").ok() })
+            .filter(|end_ms: &u64| *end_ms <= now_ms && !self.has_expired)?;
+        let acl = Acl::parse("expired token", "{deny, all}.").ok();
+        Some(Self { source: self.source.clone(), acl, has_expired: true })
     }
 
     pub fn client_attrs(&self) -> &BTreeMap<String, String> {
@@ -93,7 +95,11 @@ impl TryFrom<Source> for Grant {
     type Error = BadClientAcl;
 
     fn try_from(source: Source) -> Result<Self, BadClientAcl> {
-        Ok(Self { acl: source.acl_json.as_deref().map(Acl::from_json).transpose()?, source })
+        Ok(Self {
+            acl: source.acl_json.as_deref().map(Acl::from_json).transpose()?,
+            source,
+            has_expired: false,
+        })
     }
 }
 
@@ -105,7 +111,7 @@ impl From<Grant> for Source {
 
 impl PartialEq for Grant {
     fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
+        self.source == other.source && self.has_expired == other.has_expired
     }
 }
 
@@ -118,4 +124,18 @@ pub struct Accepted {
     /// The `sub` claim of a token.
     pub subject: Option<String>,
     pub grant: Grant,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_permissions_expire_again_in_a_deserialized_grant() {
+        let grant = Grant::new(&Value::Null, &Value::Null, Some(5)).unwrap().ending_rights_only();
+        let expired = grant.without_rights(5).unwrap();
+        assert_eq!(expired.without_rights(6), None);
+        let copy: Grant = serde_json::from_value(serde_json::json!(expired)).unwrap();
+        assert_eq!(copy.without_rights(6), Some(expired));
+    }
 }

@@ -279,6 +279,24 @@ impl Inbox {
         None
     }
 
+    /// Moves the spilled entries before `seq` into memory, while they fit and `find` has their
+    /// messages. Must not be called while a load from the store is pending.
+    pub(crate) fn load_before(
+        &mut self,
+        seq: u64,
+        limits: &Limits,
+        find: impl Fn(MessageId) -> Option<Arc<Message>>,
+    ) {
+        while let Some(next) = self.spilled.front().filter(|it| it.seq < seq)
+            && self.fits(self.acked.len(), next.size.into(), limits)
+            && let Some(message) = find(next.message)
+            && let Some(entry) = self.spilled.pop_front()
+        {
+            self.spilled_bytes -= u64::from(entry.size);
+            self.put(Queued { entry, message });
+        }
+    }
+
     /// Ends a load from the store. Messages that it did not return are requested again later.
     pub(crate) fn end_of_load(&mut self) {
         self.loading = 0;

@@ -10,7 +10,7 @@ use super::instance::{Instance, Starting};
 use super::standby::Standby;
 use crate::ports::Ports;
 use crate::session_store::HomeJournal;
-use crate::worker::{Close, CloseReason, Worker, ask};
+use crate::worker::{Close, CloseReason, Worker, ask, handover};
 
 impl BrokerHandle {
     /// Starts a broker instance for a home. It does not serve clients yet.
@@ -69,6 +69,9 @@ impl BrokerHandle {
         });
         instance.disconnect(close).await;
         instance.settle(planned.unwrap_or_default()).await;
+        if planned.is_some() {
+            handover::save(&instance.shared).await;
+        }
         if let Some(store) = &instance.shared.store {
             store.release().await;
         }

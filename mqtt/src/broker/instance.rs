@@ -174,6 +174,9 @@ impl Instance {
     /// Ends the instance's tasks and closes its journal.
     pub(crate) async fn end(&self, deadline: Duration) {
         let Some((stop, ended)) = self.stop.lock().take() else { return };
+        if tokio::time::timeout(deadline, worker::handover::save(&self.shared)).await.is_err() {
+            tracing::warn!("the queued QoS 0 messages of a home were not saved in time");
+        }
         drop(stop);
         if tokio::time::timeout(deadline, ended).await.is_err() {
             tracing::error!("a broker instance did not end in time");
@@ -213,8 +216,9 @@ async fn run(
             None => return,
         }
     };
-    let session_store::Opened { sessions, thread, is_written, spent } = store;
-    workers.recover(&shared, sessions, Some(is_written)).await;
+    let session_store::Opened { sessions, volatile, thread, is_written, spent } = store;
+    workers.recover(&shared, sessions, None).await;
+    workers.recover(&shared, volatile, Some(is_written)).await;
     routes.recover();
     let mut tasks = tokio::task::JoinSet::new();
     if shared.ports.identity.has_home() {

@@ -18,6 +18,11 @@ pub trait Directory {
     /// Looks up a persistent session that the directory assigns to this home.
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession>;
 
+    /// Whether every member can read a journal that ends with a hand-over.
+    fn knows_handovers(&self) -> bool {
+        false
+    }
+
     /// The unpublished will of the connection `epoch`, and when it is due. `None` if the client has
     /// connected again.
     fn delayed_will(&self, _client_id: &str, _epoch: Epoch) -> Option<(Millis, OrphanedWill)> {

@@ -32,6 +32,10 @@ const MOVES_PER_ROUND: usize = 256;
 /// How long a failing write waits for a mirror to take over, and the pause between its attempts.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(8);
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+/// A hand-over is written, and sent to the mirrors, in parts of about this size.
+const HANDOVER_PART_BYTES: usize = 256 << 10;
+/// A client ID that MQTT does not allow, for records that must change no session.
+pub(super) const UNUSED_ID: &str = "\0";
 
 pub(super) struct Journal {
     /// The queue of the store thread that writes this journal.
@@ -236,10 +240,27 @@ impl Journal {
     /// Tests whether the journal is writable again, with a harmless record: the end of a session
     /// that does not exist.
     pub(super) fn try_again(&mut self) {
-        let unused_id: Arc<str> = "\0".into();
+        let unused_id: Arc<str> = UNUSED_ID.into();
         let mut round = Round::new();
         round.forget(&unused_id);
         self.append(&mut round);
+    }
+
+    /// Appends the records of a hand-over, which must be the last ones.
+    pub(super) fn write_handover(&mut self, records: Vec<Vec<u8>>) {
+        let mut records = records.into_iter();
+        while records.len() > 0 {
+            let (mut round, mut bytes) = (Round::new(), 0);
+            while bytes < HANDOVER_PART_BYTES
+                && let Some(record) = records.next()
+            {
+                bytes += record.len();
+                round.unindexed(&record);
+            }
+            if !self.append(&mut round) {
+                return;
+            }
+        }
     }
 
     /// Marks the journal as cleanly closed, so that anything missing at the next start counts as

@@ -69,7 +69,7 @@ pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session
                 session.replay_queue(ops);
                 sessions.push(session);
             }
-            Update::Ended => {}
+            Update::Volatile(..) | Update::Ended => {}
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod bodies;
 mod error;
+pub(crate) mod handover;
 mod home;
 mod index;
 mod journal;
@@ -83,6 +84,8 @@ struct Queue {
     busy_since: Mutex<Option<Instant>>,
     /// A stop has been requested, so further requests are dropped.
     stopped: AtomicBool,
+    /// The records to write last.
+    handover: Mutex<Vec<Vec<u8>>>,
     home: Arc<HomeJournal>,
 }
 
@@ -128,6 +131,16 @@ impl StoreHandle {
         self.0.home.index.received.lock().contains(message, client_id)
     }
 
+    /// Whether the store is running and has no hand-over yet.
+    pub(crate) fn takes_handover(&self) -> bool {
+        !self.0.stopped.load(Ordering::Relaxed) && self.0.handover.lock().is_empty()
+    }
+
+    /// Sets the records that the store writes when it stops.
+    pub(crate) fn set_handover(&self, handover: handover::Writer) {
+        *self.0.handover.lock() = handover.finish();
+    }
+
     /// Writes all pending requests and releases the files. Later requests get no reply.
     pub(crate) async fn release(&self) {
         let (free, freed) = oneshot::channel();
@@ -169,6 +182,8 @@ impl StoreHandle {
 #[derive(Default)]
 pub(crate) struct Opened {
     pub(crate) sessions: Updates,
+    /// The updates from a hand-over, to apply after `sessions`.
+    pub(crate) volatile: Updates,
     /// The writer thread; `None` without a journal.
     pub(crate) thread: Option<StoreThread>,
     /// Whether the workers write their changes to the journal.
@@ -228,6 +243,13 @@ pub(crate) fn open(
     check_size(config, bytes)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
     let is_written = has_mirrors || !in_memory;
+    let volatile = found.handover_from.map(|from| read_handover(&log.reader(), from));
+    if volatile.is_some() && is_written {
+        // Invalidate the hand-over, or a crash could repeat its messages.
+        let mut records = Records::default();
+        records.forget(journal::UNUSED_ID.into());
+        handle.note(records);
+    }
     if !is_written && log.first() < log.next() {
         tracing::info!(
             sessions = sessions.len(),
@@ -250,7 +272,23 @@ pub(crate) fn open(
     });
     let thread = thread.map_err(StoreError::Thread)?;
     let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
-    Ok(Opened { sessions, thread: Some(thread), is_written, spent: Some(Box::new(found.sessions)) })
+    Ok(Opened {
+        sessions,
+        volatile: volatile.unwrap_or_default(),
+        thread: Some(thread),
+        is_written,
+        spent: Some(Box::new(found.sessions)),
+    })
+}
+
+fn read_handover(log: &spanmq_segment::SegmentReader, from: u64) -> Updates {
+    let records = log.iter_from(from).map_while(Result::ok).map(|(_, bytes)| bytes);
+    let (sessions, messages) = handover::read(records);
+    let messages = Arc::new(messages);
+    let update = |it: Box<handover::Volatile>| {
+        (it.client.client_id.clone(), Update::Volatile(it, messages.clone()))
+    };
+    sessions.into_iter().map(Box::new).map(update).collect()
 }
 
 /// Fails if messages of this total size would have to be kept in memory, and do not fit.
@@ -297,6 +335,8 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
         journal.clean();
         queue.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
+            let handover = std::mem::take(&mut *queue.handover.lock());
+            journal.write_handover(handover);
             return journal.finish();
         }
     }

@@ -7,6 +7,7 @@ use spanmq_clock::Instant;
 use spanmq_segment::SegmentReader;
 use spanmq_session::{JournalOp, Limits, Message, MessageId, Session, in_flight_messages};
 
+use super::handover::{Messages, Volatile};
 use super::index::Index;
 use super::known::Recovered;
 use super::record::{self, Read};
@@ -22,6 +23,8 @@ pub(crate) enum Update {
     /// Only the session's message queue has changed; apply these journal operations with
     /// [`Session::replay_queue`].
     Queue(Vec<JournalOp>),
+    /// The state that the previous primary has handed over.
+    Volatile(Box<Volatile>, Arc<Messages>),
     Ended,
 }
 

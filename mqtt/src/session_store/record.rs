@@ -29,11 +29,15 @@ const RECEIVED: u8 = 6;
 /// it. Only in journals that were replicated.
 const LINK_BATCH: u8 = 7;
 const LINK_DONE: u8 = 8;
+/// Record kind: a part of a hand-over, which `handover` decodes. From feature level 10.
+const HANDOVER: u8 = 9;
+pub(super) const HANDOVER_PREFIX: [u8; 2] = [VERSION, HANDOVER];
 
 /// A decoded journal record.
 #[derive(Debug)]
 pub(super) enum Read {
     Body(Box<Message>),
+    Handover,
     Received(Vec<Key>),
     LinkBatch(LinkBatch),
     LinkDone { run: u64, ends: RangeInclusive<u64> },
@@ -164,6 +168,7 @@ pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, Re
             let (client_id, rest) = take_client(rest)?;
             Ok(Read::Whole { client_id, part, ops: decode_ops(rest)? })
         }
+        HANDOVER => Ok(Read::Handover),
         RECEIVED => Ok(Read::Received(rest.as_chunks().0.to_vec())),
         LINK_BATCH => LinkBatch::decode(rest).map(Read::LinkBatch).ok_or(RecordError::Form),
         LINK_DONE => {

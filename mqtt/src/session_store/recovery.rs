@@ -77,6 +77,8 @@ pub(super) struct Recovery {
     /// Whether a session store has taken over the journal for writing, so there is nothing left to
     /// read.
     pub(super) is_finished: bool,
+    /// The first record of the hand-over with which the journal ends, if it ends with one.
+    pub(super) handover_from: Option<u64>,
     /// The records in `first..next` have been read.
     first: u64,
     next: u64,
@@ -147,7 +149,9 @@ impl Recovery {
     }
 
     fn take(&mut self, shared: &SharedIndex, sequence: u64, bytes: usize, read: Read) {
+        let handover_from = self.handover_from.take();
         match read {
+            Read::Handover => self.handover_from = handover_from.or(Some(sequence)),
             Read::Body(message) => self.index.bodies.found(message.id, sequence, bytes as u32),
             Read::Received(keys) => *shared.received.lock() = Received::read(sequence, keys),
             Read::Ops { client_id, ops } => {
@@ -251,6 +255,17 @@ mod tests {
         assert_eq!(read([ops(1), whole(true, false, 2), ops(3)]), [meta(1), meta(3)]);
         let again = [ops(1), whole(true, false, 2), ops(3), whole(false, true, 4)];
         assert_eq!(read(again), [meta(1), meta(3)]);
+    }
+
+    #[test]
+    fn handover_counts_only_at_the_end_of_the_journal() {
+        let (mut recovery, shared) = (Recovery::default(), SharedIndex::default());
+        let records = [Read::Handover, ops(1), Read::Handover, Read::Handover];
+        for ((sequence, record), from) in (0..).zip(records).zip([Some(0), None, Some(2), Some(2)])
+        {
+            recovery.take(&shared, sequence, 0, record);
+            assert_eq!(recovery.handover_from, from);
+        }
     }
 
     #[test]

@@ -188,6 +188,12 @@ impl<'a> Round<'a> {
         self.entries.push((self.place(), IndexUpdate::Settle));
     }
 
+    /// Adds an encoded record that the index does not track.
+    pub(super) fn unindexed(&mut self, record: &[u8]) {
+        self.payloads.bytes.extend_from_slice(record);
+        self.payloads.ends.push(self.payloads.bytes.len());
+    }
+
     pub(super) fn received(&mut self, keys: &[Key]) {
         record::received(keys, &mut self.payloads.bytes);
         self.end(IndexUpdate::Received);

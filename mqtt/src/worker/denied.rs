@@ -10,7 +10,7 @@ const TOPIC_BYTES_MAX: usize = 256;
 
 /// A session's denied actions, oldest first. Allocates nothing until the first denial.
 #[derive(Debug, Default)]
-pub(crate) struct Denied(Vec<DeniedAction>);
+pub(crate) struct Denied(pub(super) Vec<DeniedAction>);
 
 impl Denied {
     /// Records a denial. `reason` is called only if the action is not in the list yet.

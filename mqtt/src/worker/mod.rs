@@ -25,6 +25,7 @@ mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
 mod groups;
+pub(crate) mod handover;
 mod inherited_timers;
 mod lease_wait;
 mod link_control;

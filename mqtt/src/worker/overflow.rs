@@ -40,7 +40,11 @@ impl Worker {
         if let Some(replays) = &mut slot.replays {
             replays.note_overflow();
         }
-        if slot.full.replace(self.now).is_none() {
+        self.mark_full(key);
+    }
+
+    pub(super) fn mark_full(&mut self, key: SlotKey) {
+        if self.slots.get_mut(key).is_some_and(|slot| slot.full.replace(self.now).is_none()) {
             self.full.sessions.push(key);
         }
     }

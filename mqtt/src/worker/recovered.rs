@@ -27,6 +27,12 @@ impl Worker {
                     }
                     continue;
                 }
+                Update::Volatile(volatile, messages) => {
+                    if let Some(key) = before {
+                        self.restore(key, *volatile, &messages);
+                    }
+                    continue;
+                }
                 Update::Whole(recovered) => {
                     self.adopt_recovered(recovered.session, recovered.is_written);
                 }

@@ -22,6 +22,8 @@ const DISK_LIMIT: Duration = Duration::from_secs(5);
 /// How long a planned move of a home waits for wills to be published, and for the mirrors to
 /// confirm the last journal records.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
+/// How much longer it waits for a successor that confirms nothing.
+const HANDOVER_STALL_LIMIT: Duration = Duration::from_secs(2);
 /// With at least this many sessions, freeing the memory of a stopped broker instance keeps a core
 /// busy, so the freeing is delayed until the home has moved to its next primary.
 const MANY_SESSIONS: u64 = 10_000;
@@ -293,6 +295,15 @@ impl Serving {
             }
         };
         let _ = tokio::time::timeout(FLUSH_LIMIT, flushed).await;
+        // The hand-over can be large, so wait for the successor as long as it makes progress.
+        let (to, mut progress) = (self.steward.moving_to(), (0, Instant::now()));
+        let lagging = || self.feeds.primary(|it| it.acked_by(to?).filter(|at| *at < it.end()));
+        while let Some(acked) = lagging().filter(|_| progress.1.elapsed() < HANDOVER_STALL_LIMIT) {
+            if acked > progress.0 {
+                progress = (acked, Instant::now());
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     fn count_missing(&mut self, missing: usize) {

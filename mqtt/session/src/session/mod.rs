@@ -5,6 +5,7 @@
 //! Every method that changes durable state takes `ops`, a buffer to which a persistent session
 //! appends its [`JournalOp`]s. Other sessions append nothing.
 
+mod handover;
 mod inbound;
 mod outbound;
 mod replay;

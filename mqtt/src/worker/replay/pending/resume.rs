@@ -1,14 +1,17 @@
-//! Continues a persistent session's replays on its next connection.
+//! Continues a persistent session's replays on its next connection, or on the next primary.
 //!
 //! A paused replay keeps its position but no values, because those may change or be deleted.
 
 use hashbrown::HashSet;
 use spanmq_clock::Instant;
-use spanmq_session::Session;
+use spanmq_session::{MatchedOptions, Session};
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
-use super::{COMPARED_MAX, Context, DiskReads, PORTION, REMEMBERED_MAX, Replay, Replays, read};
+use super::{
+    COMPARED_MAX, Context, DiskReads, PORTION, REMEMBERED_MAX, Replay, Replays, Terms, read,
+};
 use crate::clock::expiry_clock_ms_at;
+use crate::session_store::handover::SavedReplay;
 
 impl Replay {
     /// Reads the current values of some stale topics. `None` if the retained store is locked.
@@ -66,6 +69,43 @@ impl Replays {
         }
         self.early_count = self.queue.iter().map(|it| it.early.len()).sum();
         needs_timer
+    }
+
+    /// The positions of the replays, for the next primary.
+    pub(crate) fn save(&self) -> Vec<SavedReplay> {
+        let start = |filter: &str, terms: &Terms| SavedReplay {
+            filter: filter.to_owned(),
+            qos: terms.options.qos,
+            ids: terms.options.ids.clone(),
+            no_local: terms.no_local,
+            cursor: Some(0),
+            ..SavedReplay::default()
+        };
+        let queued = self.queue.iter().map(|it| SavedReplay {
+            cursor: it.cursor,
+            unsent: it.waiting.keys().chain(&it.stale).cloned().collect(),
+            early: it.early.iter().cloned().collect(),
+            restarts_left: it.restarts_left,
+            has_lost: self.has_lost,
+            ..start(&it.filter, &it.terms)
+        });
+        self.postponed.iter().map(|(topic, terms)| start(topic, terms)).chain(queued).collect()
+    }
+
+    /// Adds a replay that the previous primary has saved. It waits for [`Self::resume`].
+    pub(crate) fn restore(&mut self, context: &Context<'_>, saved: SavedReplay) {
+        let SavedReplay { qos, ids, no_local, cursor, restarts_left, .. } = saved;
+        let Ok(filter) = TopicFilter::new(saved.filter.as_str()) else { return };
+        let options = MatchedOptions { qos, ids, ..MatchedOptions::default() }.for_retained();
+        let terms = Terms { options, since: context.since(), no_local, is_new: false };
+        self.has_lost |= saved.has_lost;
+        self.queue.push_back(Replay {
+            stale: saved.unsent.into_iter().collect(),
+            early: saved.early.into_iter().collect(),
+            cursor,
+            restarts_left,
+            ..Replay::new(0, filter, terms)
+        });
     }
 
     /// Removes the resumed replay of a filter to which the client has subscribed again.

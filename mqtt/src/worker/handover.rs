@@ -1,0 +1,96 @@
+//! Saves the session state that is only in memory before a planned move or stop, and restores it on
+//! the next primary (decision 42).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_session::DropReason;
+
+use super::denied::Denied;
+use super::mail::SlotKey;
+use super::shared::Shared;
+use super::{Worker, ask};
+use crate::clock::unix_ms;
+use crate::session_store::handover::{Messages, Volatile, Writer};
+
+/// How long a hand-over waits for sessions that are moving between workers.
+const TAKEOVERS_LIMIT: Duration = Duration::from_millis(500);
+
+/// Gives the store the hand-over of an instance whose clients are disconnected.
+pub(crate) async fn save(shared: &Shared) {
+    let store = shared.store.as_ref().filter(|store| store.takes_handover());
+    let Some(store) = store.filter(|_| shared.ports.propose.knows_handovers()) else { return };
+    let takeovers = async {
+        for mailbox in &shared.workers {
+            while ask(mailbox, |worker| worker.has_takeovers()).await == Some(true) {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        }
+    };
+    let _ = tokio::time::timeout(TAKEOVERS_LIMIT, takeovers).await;
+    let mut writer = Writer::default();
+    for mailbox in &shared.workers {
+        for page in 0.. {
+            let save = move |worker: &mut Worker| (worker.save_page(page, &mut writer), writer);
+            let Some((exists, returned)) = ask(mailbox, save).await else { return };
+            writer = returned;
+            if !exists {
+                break;
+            }
+        }
+    }
+    store.set_handover(writer);
+}
+
+impl Worker {
+    fn has_takeovers(&self) -> bool {
+        self.slots.iter().any(|(_, it)| it.residence.is_frozen() || it.residence.is_expected())
+    }
+
+    /// Adds one page of sessions to the hand-over. Returns false past the last page.
+    fn save_page(&mut self, page: usize, writer: &mut Writer) -> bool {
+        // The position of a replay is right only if the journal has what it has queued.
+        self.store.send_now();
+        let Some(slots) = self.slots.page(page).filter(|_| self.store.is_enabled()) else {
+            return false;
+        };
+        for slot in slots.filter(|it| it.session.is_persistent() && it.conn.is_none()) {
+            let (qos0, messages) = slot.session.qos0_queue();
+            let volatile = Volatile {
+                client: slot.client.clone(),
+                qos0,
+                replays: slot.replays.as_ref().map(|it| it.save()).unwrap_or_default(),
+                dropped: slot.dropped,
+                is_full: slot.full.is_some(),
+                denied: slot.denied.0.clone(),
+            };
+            for _ in 0..writer.add(volatile, &messages) {
+                self.shared.metrics.count_drop(DropReason::Moved);
+            }
+        }
+        true
+    }
+
+    /// Completes a session that was rebuilt from the journal.
+    pub(super) fn restore(&mut self, key: SlotKey, volatile: Volatile, messages: &Messages) {
+        let Volatile { mut client, qos0, replays, dropped, is_full, denied } = volatile;
+        self.begin();
+        let slot = self.slots.get_mut(key).filter(|it| it.client.principal == client.principal);
+        let Some(slot) = slot else { return };
+        if let Some(grant) = client.grant.as_ref().and_then(|it| it.without_rights(unix_ms())) {
+            Arc::make_mut(&mut client).grant = Some(grant.into());
+        }
+        (slot.client, slot.dropped, slot.denied) = (client, dropped, Denied(denied));
+        slot.session.restore_qos0(qos0, |id| messages.get(&id).cloned());
+        for saved in replays {
+            let context = self.replayer.context(self.now, &slot.session);
+            slot.replays.get_or_insert_default().restore(&context, saved);
+        }
+        let drops = slot.session.take_drops();
+        self.resume_replays(key);
+        self.count_drops(key, &drops);
+        if is_full {
+            self.mark_full(key);
+        }
+    }
+}
