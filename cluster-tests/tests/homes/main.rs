@@ -10,6 +10,8 @@ mod operations;
 mod restarts;
 mod standby;
 mod state;
+mod timers;
+mod volatile;
 
 use std::ops::Range;
 

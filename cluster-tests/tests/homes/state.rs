@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use cluster_tests::client::{Client, Connect, Property};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually, on_node};
 
 use crate::{
     PUBCOMP, PUBREC, PUBREL, collect, destroy, is_elsewhere, offline_session, publish,
-    wait_for_home,
+    wait_for_home, with,
 };
 
 const PUBACK: u8 = 4;
@@ -159,9 +159,12 @@ fn delayed_will_is_published_once(primary: &Node, other: &Node) -> Check {
     }))
 }
 
-fn survives(moved_by: fn(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let options =
-        NodeOptions { config: Some("cluster.lost_after = 5s".into()), ..NodeOptions::default() };
+pub(crate) fn drain(node: &mut Node) -> anyhow::Result<()> {
+    on_node(node, &["cluster", "drain", "--timeout", "120s"], 0).map(drop)
+}
+
+fn survives(config: &str, moved_by: fn(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let options = with(&format!("cluster.lost_after = 5s\n{config}"));
     let mut cluster = Cluster::start_with("state", 3, &options)?;
     let cases = [
         redistributed_group_message_is_not_resent,
@@ -185,10 +188,15 @@ fn survives(moved_by: fn(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<()>
 
 #[test]
 fn all_session_state_survives_the_loss_of_its_node() -> anyhow::Result<()> {
-    survives(destroy)
+    survives("", destroy)
 }
 
 #[test]
 fn all_session_state_survives_a_drain() -> anyhow::Result<()> {
-    survives(|node| on_node(node, &["cluster", "drain", "--timeout", "120s"], 0).map(drop))
+    survives("", drain)
+}
+
+#[test]
+fn all_session_state_survives_a_drain_without_a_journal() -> anyhow::Result<()> {
+    survives("durability = memory", drain)
 }
