@@ -59,6 +59,11 @@ pub enum MembershipRefusal {
          the two, and start a new node with an empty directory"
     )]
     AnswersElsewhere { name: String, addr: String },
+    #[error(
+        "node {name:?} is too old for this cluster, which needs feature level {needed}; install \
+         SpanMQ {version} on it and start it again"
+    )]
+    TooOld { name: String, needed: u32, version: String },
     #[error("no member is called {wanted}; `spanmq cluster status` lists them")]
     NoSuchMember { wanted: String },
     #[error("node {name:?} is the only member that votes; stop it instead of removing it")]
@@ -102,13 +107,16 @@ pub struct Learner {
     pub lag: Option<u64>,
     /// Whether the leader can currently reach the learner.
     pub answers: bool,
+    /// Whether the cluster has accepted the learner's announcement, and so its feature level.
+    pub is_announced: bool,
 }
 
 /// Maximum lag, in log entries, at which a learner may be promoted to voter.
 const VOTER_LAG_MAX: u64 = 100;
 
 /// Picks the learner to promote next, if there are fewer than `voters_max` voters. Unreachable
-/// learners are skipped: one that has just died still has a small lag, but could not vote.
+/// learners are skipped: one that has just died still has a small lag, but could not vote. So are
+/// unannounced ones, which exit if they turn out to be too old.
 #[must_use]
 pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Option<NodeId> {
     if voters >= voters_max {
@@ -116,7 +124,8 @@ pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Opt
     }
     let ready = learners
         .iter()
-        .filter(|learner| learner.answers && learner.lag.is_some_and(|lag| lag <= VOTER_LAG_MAX));
+        .filter(|learner| learner.answers && learner.is_announced)
+        .filter(|learner| learner.lag.is_some_and(|lag| lag <= VOTER_LAG_MAX));
     ready.min_by_key(|learner| (learner.lag, learner.id)).map(|learner| learner.id)
 }
 
@@ -185,12 +194,18 @@ mod tests {
 
     #[test]
     fn least_lagging_learner_is_promoted_while_there_are_too_few_voters() {
-        let learner = |id, lag| Learner { id, lag, answers: true };
+        let learner = |id, lag| Learner { id, lag, answers: true, is_announced: true };
         let learners =
             [learner(4, Some(101)), learner(5, Some(3)), learner(6, None), learner(7, Some(3))];
         assert_eq!(next_voter(3, 5, &learners), Some(5));
         assert_eq!(next_voter(5, 5, &learners), None);
         assert_eq!(next_voter(3, 5, &learners[..1]), None);
+    }
+
+    #[test]
+    fn learner_is_not_promoted_before_its_announcement_is_accepted() {
+        let learner = Learner { id: 2, lag: Some(0), answers: true, is_announced: false };
+        assert_eq!(next_voter(1, 5, &[learner]), None);
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod duplicate_cluster;
 mod identity;
 mod join;
 mod join_deadline;
+mod join_level;
 mod join_rules;
 mod reconfigure;
 mod restored;
@@ -24,6 +25,7 @@ pub use identity::{
 };
 pub use join::{HandshakeResult, JoinAnswer, JoinAttempt, Next};
 pub use join_deadline::{JoinDeadline, NotJoined, SeedAnswer};
+pub use join_level::{check_level, level_of_handshake};
 pub use join_rules::{
     JoinDecision, JoinRequest, Learner, MembershipRefusal, NodeInfo, admit, failures_left,
     failures_tolerated, next_voter,

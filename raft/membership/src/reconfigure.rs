@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn new_leader_completes_an_unfinished_voter_change() {
-        let learners = [Learner { id: 5, lag: Some(0), answers: true }];
+        let learners = [Learner { id: 5, lag: Some(0), answers: true, is_announced: true }];
         let promotion = member_set(&[1, 2, 3, 5], &[&[1, 2], &[1, 2, 3]]);
         let removal = member_set(&[1, 2, 3, 5], &[&[1, 2, 3], &[1, 2]]);
         let ends = [member_set(&[1, 2, 3, 5], &[&[1, 2, 3]]), member_set(&[1, 2, 5], &[&[1, 2]])];
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn every_change_waits_while_the_current_membership_is_uncommitted() {
         let uncommitted = |voters| MemberSet { is_committed: false, ..member_set(&[1, 2], voters) };
-        let learners = [Learner { id: 2, lag: Some(0), answers: true }];
+        let learners = [Learner { id: 2, lag: Some(0), answers: true, is_announced: true }];
         for members in [uncommitted(&[&[1]]), uncommitted(&[&[1], &[1, 2]])] {
             assert_eq!(due(&members, 5, &learners), None);
             for goal in [Goal::Settled, Goal::Gone(3), Goal::Member { node: 2, info: info(2) }] {
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn unreachable_learner_is_not_promoted() {
         let members = member_set(&[1, 2, 3], &[&[1]]);
-        let learner = |id, answers| Learner { id, lag: Some(id), answers };
+        let learner = |id, answers| Learner { id, lag: Some(id), answers, is_announced: true };
         let learners = [learner(2, false), learner(3, true)];
         assert_eq!(due(&members, 5, &learners), Some(Goal::Voter(3)));
         assert_eq!(

@@ -115,6 +115,7 @@ pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
         incarnation: hello.incarnation,
         purpose: hello.purpose,
         advertised: hello.additions.address,
+        feature_level: hello.additions.feature_level,
     }))
 }
 

@@ -1,7 +1,7 @@
 //! The `Hello` message that starts every connection, and the pure check that accepts or refuses a
 //! peer.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     codec,
@@ -45,6 +45,20 @@ pub struct Additions {
     /// The member that the dialling node expects to reach. Set only if that node's knowledge of the
     /// membership is up to date.
     pub seeks: Option<Sought>,
+    /// The highest feature level that the sender supports. Sent from 0.4.0 on.
+    pub feature_level: Option<u32>,
+}
+
+impl Additions {
+    /// Decodes field by field, because an older version sends only the first ones.
+    fn decode(mut bytes: &[u8]) -> Self {
+        fn next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
+            let (field, rest) = codec::decode_first::<Option<T>>(bytes).unwrap_or_default();
+            *bytes = rest;
+            field
+        }
+        Self { address: next(&mut bytes), seeks: next(&mut bytes), feature_level: next(&mut bytes) }
+    }
 }
 
 /// The first message of each side. Add new fields at the end of [`Additions`], where older versions
@@ -80,7 +94,11 @@ impl Hello {
             node_name: identity.node_name.clone(),
             instance: identity.instance,
             incarnation: identity.incarnation,
-            additions: Additions { address: Some(identity.address.clone()), seeks: None },
+            additions: Additions {
+                address: Some(identity.address.clone()),
+                seeks: None,
+                feature_level: Some(identity.feature_level),
+            },
         }
     }
 
@@ -90,7 +108,7 @@ impl Hello {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (hello, rest): (Self, _) = codec::decode_first(bytes)?;
-        Some(Self { additions: codec::decode(rest).unwrap_or_default(), ..hello })
+        Some(Self { additions: Additions::decode(rest), ..hello })
     }
 }
 
@@ -258,6 +276,7 @@ mod tests {
             instance: InstanceId([node as u8; 16]),
             incarnation: 1,
             address: format!("10.0.0.{node}:5370"),
+            feature_level: 10,
         };
         Hello::new(&identity, purpose, false)
     }
@@ -270,6 +289,14 @@ mod tests {
         let older = Hello { additions: Additions::default(), ..ours.clone() };
         assert_eq!(Hello::decode(&codec::encode(&ours)), Some(older.clone()));
         assert_eq!(codec::decode::<Hello>(&ours.encode()), Some(older));
+    }
+
+    #[test]
+    fn hello_without_a_feature_level_keeps_its_other_additions() {
+        let mut older = hello(1, Some(7), Purpose::Raft);
+        older.additions.feature_level = None;
+        let bytes = codec::encode(&(&older, &older.additions.address, &older.additions.seeks));
+        assert_eq!(Hello::decode(&bytes), Some(older));
     }
 
     fn both(a: &Hello, b: &Hello) -> (Result<u16, Refusal>, Result<u16, Refusal>) {

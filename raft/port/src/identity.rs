@@ -60,6 +60,8 @@ pub struct Identity {
     pub incarnation: u64,
     /// `host:port` at which other nodes dial this node's cluster port; empty before it listens.
     pub address: String,
+    /// The highest feature level that this node supports.
+    pub feature_level: u32,
 }
 
 /// The membership status of a node ID. It is looked up at every handshake.

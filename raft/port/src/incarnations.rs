@@ -95,6 +95,7 @@ mod tests {
             instance: InstanceId([3; 16]),
             incarnation: run,
             address: address.into(),
+            feature_level: 10,
         };
         Hello::new(&identity, purpose, false)
     }

@@ -50,6 +50,8 @@ pub struct PeerInfo {
     pub purpose: Purpose,
     /// The address at which members reach the peer. Older versions do not send it.
     pub advertised: Option<String>,
+    /// The highest feature level that the peer supports. Releases up to 0.3.0 do not send it.
+    pub feature_level: Option<u32>,
 }
 
 /// A cheap handle to [`PeerInfo`].

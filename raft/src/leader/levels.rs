@@ -8,6 +8,7 @@ use spanmq_state::{Batch, Cluster, Command, Event, command::ClusterCommand};
 
 use super::Leadership;
 use crate::identity::Identity;
+use crate::types::NodeId;
 
 /// Longest pause between checks whether the feature level can be raised.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ impl Leadership {
                 continue;
             }
             let id = identity.cluster_id().map(u128::from_be_bytes);
-            let due = due(self.consensus.state().cluster(), id);
+            let due = due(self.consensus.state().cluster(), self.consensus.me(), id);
             let Some(command) = due else { continue };
             tracing::info!(?command, "proposing a command that all members support");
             if let Err(error) = self.write(Batch::from(Command::Cluster(command))).await {
@@ -37,7 +38,9 @@ impl Leadership {
 
 /// The command to propose next, if any: raise the feature level, or update the cluster ID in the
 /// state. `id` is the cluster ID in this node's identity.
-fn due(cluster: &Cluster, id: Option<u128>) -> Option<ClusterCommand> {
+fn due(cluster: &Cluster, leader: NodeId, id: Option<u128>) -> Option<ClusterCommand> {
+    // In a new cluster, a newer node may announce its level before the founder does.
+    cluster.member(leader)?;
     let level = cluster.members().map(|member| member.features).min()?;
     if level > cluster.features() {
         return Some(ClusterCommand::RaiseFeatures { level });
@@ -76,19 +79,27 @@ mod tests {
     }
 
     #[test]
+    fn feature_level_does_not_rise_before_the_founder_has_announced_its_own() {
+        let mut state = State::default();
+        apply(&mut state, 1, ClusterCommand::Found { cluster_id: 7, name: "east".into() });
+        apply(&mut state, 2, member(2, 5));
+        assert_eq!(due(state.cluster(), 1, Some(7)), None);
+    }
+
+    #[test]
     fn feature_level_rises_only_after_the_oldest_member_is_upgraded() {
         let mut state = State::default();
         apply(&mut state, 1, ClusterCommand::Found { cluster_id: 7, name: "east".into() });
         apply(&mut state, 2, member(1, 1));
         apply(&mut state, 3, member(2, 0));
-        assert_eq!(due(state.cluster(), Some(8)), None);
+        assert_eq!(due(state.cluster(), 1, Some(8)), None);
         apply(&mut state, 4, member(2, 1));
         let raise = ClusterCommand::RaiseFeatures { level: 1 };
-        assert_eq!(due(state.cluster(), Some(8)), Some(raise.clone()));
+        assert_eq!(due(state.cluster(), 1, Some(8)), Some(raise.clone()));
         apply(&mut state, 5, raise);
         let refound = ClusterCommand::Refound { cluster_id: 8 };
-        assert_eq!(due(state.cluster(), Some(8)), Some(refound.clone()));
+        assert_eq!(due(state.cluster(), 1, Some(8)), Some(refound.clone()));
         apply(&mut state, 6, refound);
-        assert_eq!(due(state.cluster(), Some(8)), None);
+        assert_eq!(due(state.cluster(), 1, Some(8)), None);
     }
 }

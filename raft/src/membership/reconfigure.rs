@@ -93,7 +93,8 @@ impl Reconfigurer {
         let learner = |id| {
             let matched = replication.get(&id).copied().flatten();
             let lag = matched.map(|matched| last.saturating_sub(matched.index));
-            Learner { id, lag, answers: self.port.is_reachable(id) }
+            let is_announced = self.consensus.state().cluster().member(id).is_some();
+            Learner { id, lag, answers: self.port.is_reachable(id), is_announced }
         };
         let learners: Vec<_> =
             metrics.membership_config.membership().learner_ids().map(learner).collect();

@@ -184,6 +184,7 @@ fn context(
         instance: InstanceId(identity.instance),
         incarnation: identity.incarnation,
         address: String::new(),
+        feature_level: options.announcement.features,
     };
     let security = match &options.security {
         PortSecurity::Given(credentials) => Security::Tls(credentials.clone()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use spanmq_port::RequestError;
+use spanmq_state::{Applied, Reply, command::ClusterReply};
 
 use super::{LeaderAnswer, LeaderRequest};
 use crate::consensus::Consensus;
@@ -48,7 +49,9 @@ impl LeaderService {
         }
         match request {
             LeaderRequest::Propose(batch) => {
-                return self.leadership.write(batch).await.map(LeaderAnswer::Applied);
+                let applied = self.leadership.write(batch).await?;
+                self.report_old_member(&applied);
+                return Ok(LeaderAnswer::Applied(applied));
             }
             LeaderRequest::ReadIndex => {
                 return self.leadership.read_index().await.map(LeaderAnswer::Index);
@@ -63,6 +66,21 @@ impl LeaderService {
             LeaderRequest::Transfer { to } => self.leadership.transfer(to).await?,
         }
         Ok(LeaderAnswer::Done)
+    }
+
+    /// Logs why a member is about to exit, if `applied` rejects its announcement as too old.
+    fn report_old_member(&self, applied: &Applied) {
+        if let Some(Reply::Cluster(ClusterReply::MemberTooOld { id, features })) =
+            applied.replies.first()
+        {
+            let node = self.consensus.members().remove(id).unwrap_or_default().name;
+            tracing::warn!(
+                %node,
+                feature_level = features,
+                needed = self.consensus.level(),
+                "a member is too old for this cluster; upgrade it, or run `spanmq cluster remove`"
+            );
+        }
     }
 
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), RequestError> {

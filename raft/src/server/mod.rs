@@ -2,6 +2,7 @@
 //! dispatched to the handlers that other crates register.
 
 mod handshake;
+mod join_level;
 
 use std::{
     sync::{Arc, Weak},
@@ -233,6 +234,7 @@ impl RequestHandler for Joins {
         match kind {
             kinds::JOIN => {
                 let request = LeaderRequest::Admit(own_request(&from, &body)?);
+                server.check_level_of(&from).await?;
                 server.ask_leader(request, server.options.propose_timeout).await
             }
             kinds::MOVED => server.moved(&from, &body).await,

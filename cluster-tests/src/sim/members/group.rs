@@ -48,7 +48,7 @@ impl Group {
         let learners = self.members.keys().filter(|id| !self.voters.contains(id));
         let learner = |id: &NodeId| {
             let answers = caught_up(*id);
-            Learner { id: *id, lag: answers.then_some(0), answers }
+            Learner { id: *id, lag: answers.then_some(0), answers, is_announced: true }
         };
         let learners: Vec<_> = learners.map(learner).collect();
         self.voters.extend(spanmq_membership::next_voter(self.voters.len(), VOTERS_MAX, &learners));

@@ -107,6 +107,7 @@ impl Node {
             instance: InstanceId(self.disk.instance),
             incarnation: self.run,
             address: self.info().addr,
+            feature_level: spanmq_state::command::FEATURES,
         };
         Hello::new(&identity, purpose, false)
     }

@@ -105,6 +105,7 @@ pub fn identity(node: u64) -> Identity {
         instance: InstanceId([node as u8; 16]),
         incarnation: 1,
         address: String::new(),
+        feature_level: 10,
     }
 }
 
