@@ -217,6 +217,11 @@ fn tls_servers(config: &Config) -> Vec<(KeyPath, &ServerTls)> {
     .collect()
 }
 
+/// Whether any TLS server fetches revocation lists, and so uses `crl_cache`.
+pub(crate) fn fetches_crls(config: &Config) -> bool {
+    tls_servers(config).iter().any(|(_, tls)| tls.enable_crl_check)
+}
+
 fn server_tls(at: &KeyPath, tls: &ServerTls, origin: &Origins<'_>, findings: &mut Findings) {
     let nearest = || match origin(at) {
         Origin::Default => at.parent().map_or(Origin::Default, |parent| origin(&parent)),

@@ -89,27 +89,13 @@ pub fn load(
     inputs.flags.overlay(&mut tree);
 
     let base = inputs.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
-    let mut reader = Reader::new(base, &variables);
-    let mut config = Config::read(
-        Some(&tree),
-        Config::defaults(wants_dev(&tree)),
-        &KeyPath::root(),
-        &mut reader,
-    );
-    reader
-        .errors
-        .retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
-    findings.errors.append(&mut reader.errors);
-    findings.warnings.append(&mut reader.warnings);
-    let mut effective = reader.effective;
-    crate::api_listeners::close(&mut config, &mut effective, &tree, &read, &mut findings);
-    let origin = |key: &KeyPath| {
-        tree.get(key.segments())
-            .map_or_else(|| origin_of(&effective, key), |node| node.origin.clone())
-    };
-    check::rules(&config, &origin, &mut findings);
-    check_links::links(&mut config, base, &read, &origin, &mut findings);
-    check::files(&mut config, base, &read, &origin, &mut findings);
+    let (mut config, mut effective, mut found) = evaluate(&tree, base, &variables, &read);
+    let unset = legacy::unset_unused(&mut tree, &found.errors, check::fetches_crls(&config));
+    if !unset.is_empty() {
+        (config, effective, found) = evaluate(&tree, base, &variables, &read);
+    }
+    findings.errors.extend(found.errors);
+    findings.warnings.extend(found.warnings.into_iter().chain(unset));
     let Findings { errors, mut warnings } = findings;
     let mut errors = sorted(errors);
     warnings.sort_by_cached_key(|warning| match warning {
@@ -121,6 +107,32 @@ pub fn load(
         true => Ok(Loaded { config, warnings, effective }),
         false => Err(ConfigErrors { errors, warnings }),
     }
+}
+
+/// Reads the settings from the merged sources, and checks them.
+fn evaluate(
+    tree: &Node,
+    base: &Path,
+    variables: &Variables,
+    read: &impl Fn(&Path) -> io::Result<String>,
+) -> (Config, Vec<Effective>, Findings) {
+    let mut reader = Reader::new(base, variables);
+    let mut config =
+        Config::read(Some(tree), Config::defaults(wants_dev(tree)), &KeyPath::root(), &mut reader);
+    reader
+        .errors
+        .retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
+    let mut findings = Findings { errors: reader.errors, warnings: reader.warnings };
+    let mut effective = reader.effective;
+    crate::api_listeners::close(&mut config, &mut effective, tree, read, &mut findings);
+    let origin = |key: &KeyPath| {
+        tree.get(key.segments())
+            .map_or_else(|| origin_of(&effective, key), |node| node.origin.clone())
+    };
+    check::rules(&config, &origin, &mut findings);
+    check_links::links(&mut config, base, read, &origin, &mut findings);
+    check::files(&mut config, base, read, &origin, &mut findings);
+    (config, effective, findings)
 }
 
 /// JSON Schema of the configuration file.

@@ -2,6 +2,7 @@
 //! unsupported features.
 
 mod keys;
+mod unused;
 
 use std::collections::HashMap;
 
@@ -10,6 +11,8 @@ use serde_json::Value;
 use crate::error::{ConfigError, Problem, Warning, text};
 use crate::origin::{KeyPath, Node, NodeValue};
 use keys::KEYS;
+
+pub(crate) use unused::unset_unused;
 
 /// How SpanMQ treats an EMQX key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,3 +9,4 @@ mod guide;
 mod reference;
 mod robust;
 mod sources;
+mod switched_off;
