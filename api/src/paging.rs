@@ -27,14 +27,8 @@ pub(crate) struct Paging {
 impl Paging {
     pub(crate) fn of(query: &PageQuery) -> ApiResult<Self> {
         let cursor = query.cursor.clone().filter(|cursor| !cursor.is_empty());
-        let number = match (query.page, &cursor) {
-            (Some(0), _) => return Err(ApiError::bad_request("page: the first page is 1")),
-            (Some(2..), Some(_)) => {
-                return Err(ApiError::bad_request("page: use either page or cursor"));
-            }
-            (_, Some(_)) => None,
-            (number, None) => number.or(Some(1)),
-        };
+        // 0.2.0 accepted `page=0`, and any page number beside a cursor.
+        let number = cursor.is_none().then(|| query.page.unwrap_or(1).max(1));
         Ok(Self { limit: limit_of(query.limit)?, number, cursor })
     }
 

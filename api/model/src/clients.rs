@@ -18,14 +18,19 @@ pub struct ClientsQuery {
     /// Only clients in this state: `connected` or `disconnected`.
     pub conn_state: Option<String>,
     /// Only clients that are connected from this address.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub ip_address: Option<String>,
     /// Only connected clients of this protocol version: 3, 4 or 5.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub proto_ver: Option<u8>,
     /// Only connected clients whose clean start flag has this value.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub clean_start: Option<bool>,
     /// Only clients that connected at or after this time, in RFC 3339 or milliseconds since 1970.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub gte_connected_at: Option<String>,
     /// Only clients that connected at or before this time, in RFC 3339 or milliseconds since 1970.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub lte_connected_at: Option<String>,
     /// True: only connections of cluster links; false: only other clients. Default: both.
     pub links: Option<bool>,
@@ -34,6 +39,7 @@ pub struct ClientsQuery {
     /// Lists the clients with the most `messages`, `bytes`, `drops` or `reconnects` first. The
     /// result is a single page.
     #[param(inline)]
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub sort: Option<ClientSort>,
     /// Only clients of this node.
     pub node: Option<String>,
@@ -51,6 +57,14 @@ pub enum ClientSort {
     Drops,
     /// Reconnects in the last five to ten minutes.
     Reconnects,
+}
+
+impl std::str::FromStr for ClientSort {
+    type Err = serde::de::value::Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::deserialize(serde::de::value::StrDeserializer::new(text))
+    }
 }
 
 impl ClientSort {
@@ -180,8 +194,10 @@ pub struct SubscriptionsQuery {
     /// Only filters that match this topic name.
     pub match_topic: Option<String>,
     /// Only subscriptions with this QoS.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub qos: Option<u8>,
     /// Only subscriptions of this shared group.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub share_group: Option<String>,
     /// True: only subscriptions of cluster links; false: only those of other clients. Default:
     /// both.

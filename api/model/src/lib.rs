@@ -13,6 +13,7 @@ mod links;
 mod listeners;
 mod messages;
 mod operations;
+mod parameter;
 mod secret;
 mod sites;
 mod web;
@@ -66,8 +67,9 @@ impl<T> Page<T> {
 pub struct PageQuery {
     /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
-    /// Page number, starting at 1. Pages shift when rows are added or removed; `cursor` avoids
-    /// that.
+    /// Page number, starting at 1; 0 also selects the first page. Pages shift when rows are added
+    /// or removed; `cursor` avoids that, and takes precedence.
+    #[serde(default, deserialize_with = "crate::parameter::unless_empty")]
     pub page: Option<usize>,
     /// The `meta.cursor` of the previous page.
     pub cursor: Option<String>,

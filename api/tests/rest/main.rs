@@ -13,6 +13,7 @@ mod links;
 mod links_errors;
 mod messages;
 mod operations;
+mod parameters;
 mod refusals;
 mod rig;
 mod rig_ports;

@@ -60,7 +60,7 @@ fn paging_by_number_returns_each_row_once_and_terminates() -> Result<()> {
                 "{path}"
             );
         }
-        rest.get(&format!("{path}?page=0"))?.expect(400)?;
+        assert_eq!(column(&rest, &format!("{path}?page=0"), field)?, column(&rest, path, field)?);
     }
     Ok(())
 }
