@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Starts a spanmq binary on copies of the data folders of released versions and checks that nothing is lost.
 
-The archives use fixed loopback ports: 32300 to 32311 for 0.1.0, 27300 to 27317 for later releases. Archives with
-different ports run side by side. Two runs of this script cannot share a machine.
+The archives use fixed loopback ports: 32300 to 32311 for 0.1.0, 27300 to 27317 for 0.2.0, and 22300 to 22326 for
+0.3.0. Archives with different ports run side by side. Two runs of this script cannot share a machine.
 
 Exit status: 0 if all checks pass, 1 if a check fails, 2 for wrong arguments or a port in use.
 """
@@ -21,6 +21,7 @@ from checks import first_release
 from checks.common import Record
 from checks.later_releases import LaterReleaseChecks
 from checks.report import Report, print_line
+from checks.third_release import ThirdReleaseChecks
 from harness import processes
 from harness.nodes import NodeError, Nodes, Ports, require_free
 from harness.waiting import concurrently
@@ -41,7 +42,9 @@ def read_archive(path: Path) -> Archive:
             if os.path.normpath(member.name) == "expected.json":
                 expected = json.load(tar.extractfile(member))
                 ports = expected.get("ports")
-                return Archive(path, expected, Ports(ports["base"], ports["nodes"]) if ports else first_release.PORTS)
+                if not ports:
+                    return Archive(path, expected, first_release.PORTS)
+                return Archive(path, expected, Ports(ports["base"], ports["nodes"], ports.get("others", ())))
     raise ValueError("it has no expected.json")
 
 
@@ -52,11 +55,17 @@ def unpack(archive: Path, folder: Path) -> None:
         tar.extractall(folder)
 
 
+def checks_for(expected: Record) -> type[LaterReleaseChecks | first_release.FirstReleaseChecks]:
+    if "bans" in expected:
+        return ThirdReleaseChecks
+    return LaterReleaseChecks if "copies" in expected else first_release.FirstReleaseChecks
+
+
 def check_archive(archive: Archive, options: argparse.Namespace) -> bool:
     """Runs all checks of one archive and prints its summary. Returns whether they passed."""
     report = Report(archive.path.name, options.verbose)
     folder = processes.temporary_folder("spanmq-compat-", options.keep)
-    checks = LaterReleaseChecks if "copies" in archive.expected else first_release.FirstReleaseChecks
+    checks = checks_for(archive.expected)
     try:
         unpack(archive.path, folder)
         require_free(archive.ports.all())

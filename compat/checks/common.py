@@ -24,6 +24,12 @@ def matches(expected: Any, found: Any) -> bool:
     )
 
 
+def login_options(login: Record) -> Record:
+    """The options of `Nodes.connect` for a recorded login."""
+    names = {"user": "username", "pw": "password"}
+    return {names.get(name, name): value for name, value in login.items()}
+
+
 def describe_difference(found: Sequence[str], expected: Sequence[str]) -> str:
     """Summarises how two lists of fingerprint keys differ."""
     missing = sorted(set(expected) - set(found))

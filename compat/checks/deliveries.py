@@ -4,7 +4,7 @@ import time
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from checks.common import ArchiveChecks, Record, describe_difference, repeat_qos2_publish
+from checks.common import ArchiveChecks, Record, describe_difference, login_options, repeat_qos2_publish
 from harness import packets
 from harness.client import Client, receive_shared
 from harness.load import load_payload, load_qos
@@ -19,10 +19,8 @@ Published = Sequence[list[Any]]
 class DeliveryChecks(ArchiveChecks):
     def resume(self, node: str, session: Record, wanted: Published = ()) -> Client:
         """Resumes a recorded session, waits for the wanted messages and disconnects."""
-        options = {"version": session.get("v", 5)}
-        if "login" in session:
-            options.update(username=session["login"]["user"], password=session["login"]["pw"])
-        client = self.nodes.connect(node, session["id"], **options)
+        options = login_options(session.get("login", {}))
+        client = self.nodes.connect(node, session["id"], version=session.get("v", 5), **options)
         if client.resumed:
             client.receive_all(fingerprint_key(message) for _, message in wanted)
         client.disconnect()
@@ -35,14 +33,14 @@ class DeliveryChecks(ArchiveChecks):
         wanted: Published,
         *,
         allow_duplicates: bool = False,
-        unacknowledged: Sequence[Fingerprint] = (),
+        optional: Sequence[Fingerprint] = (),
     ) -> None:
         """Checks that exactly the wanted messages arrived, in each publisher's order.
 
-        The `unacknowledged` messages were sent without an acknowledgement, so they may or may not arrive.
+        The `optional` messages, such as those that were never acknowledged, may or may not arrive.
         """
-        optional = set(map(fingerprint_key, unacknowledged))
-        received = [key for key in client.message_keys() if key not in optional]
+        optional_keys = set(map(fingerprint_key, optional))
+        received = [key for key in client.message_keys() if key not in optional_keys]
         distinct = dict.fromkeys(received)
         publisher_of = {fingerprint_key(message): publisher for publisher, message in wanted}
         duplicates = len(received) - len(distinct)
@@ -80,7 +78,10 @@ class DeliveryChecks(ArchiveChecks):
 
         # One new message per session shows that the recorded subscriptions still route.
         publisher = self.nodes.connect(members[0], "check-publisher", clean=True)
-        codes = {session["id"]: publisher.publish(session["probe"][0], b"probe") for session in sessions}
+        codes = {
+            session["id"]: publisher.publish(session.get("mountpoint", "") + session["probe"][0], b"probe")
+            for session in sessions
+        }
         publisher.disconnect()
         refused = {client_id: code for client_id, code in codes.items() if code != 0}
         self.report.check(not refused, "new messages for recorded sessions are accepted", refused)
@@ -143,7 +144,7 @@ class DeliveryChecks(ArchiveChecks):
             in_flight = [self._load_fingerprint(reader, publisher, count) for publisher, count in acknowledged.items()]
             client = self.resume(self.members[-1], reader, wanted)
             name = f"{reader['id']}, load at the kill"
-            self.check_delivery(name, client, wanted, allow_duplicates=True, unacknowledged=in_flight)
+            self.check_delivery(name, client, wanted, allow_duplicates=True, optional=in_flight)
             qos2 = [(message.topic, message.payload) for message in client.messages if message.qos == 2]
             self.report.equal(len(qos2), len(set(qos2)), f"{reader['id']}: QoS 2 messages arrive once")
 

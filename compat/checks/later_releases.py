@@ -8,6 +8,7 @@ import time
 
 from checks.common import matches
 from checks.deliveries import DeliveryChecks
+from harness.packets import fingerprint_key
 from harness.rest import Response, quote
 from harness.waiting import concurrently, poll
 
@@ -22,6 +23,7 @@ class LaterReleaseChecks(DeliveryChecks):
 
         self._start(*self.members)
         self.report.progress("started")
+        self.check_first_start()
         # After a restart the leader publishes wills with a delay of about 15 s, so they are checked last.
         early_wills = self.trigger_delayed_wills()
         self.check_replicated_state(self.members)
@@ -43,13 +45,19 @@ class LaterReleaseChecks(DeliveryChecks):
         self.check_queues([1] if can_lose_member else [1, 2], self.members)
         self.check_queues_are_empty(emptied_sessions)
         self._check_new_data()
-        self._check_link_buffers()
-        self._check_retained_sync()
-        self._check_invitation()
+        self.check_with_remotes()
         self.report.progress("links checked")
 
         if can_lose_member:
             self._check_failover()
+
+    def check_first_start(self) -> None:
+        """Further checks of a subclass, before anything is read or written."""
+
+    def check_with_remotes(self) -> None:
+        self._check_link_buffers()
+        self._check_retained_sync()
+        self._check_invitation()
 
     def _start(self, *names: str) -> None:
         self.nodes.start(*names)
@@ -111,7 +119,13 @@ class LaterReleaseChecks(DeliveryChecks):
             lambda sink: self.resume(self._node_or_member(sink["at"]), sink, sink["messages"]), sinks
         )
         for sink, client in zip(sinks, clients, strict=True):
-            self.check_delivery(sink["what"], client, sink["messages"], allow_duplicates=True)
+            # After a kill, a value that a class with `latest` had replaced may return.
+            replaced = sink.get("replaced", ()) if "load" in self.expected else ()
+            self.check_delivery(sink["what"], client, sink["messages"], allow_duplicates=True, optional=replaced)
+            if "replaced" in sink:
+                last = {message.topic: message.key for message in client.messages}
+                newest = {message[0]: fingerprint_key(message) for _, message in sink["messages"]}
+                self.report.equal(last, newest, f"{sink['what']}: the newest value of each topic arrives last")
 
     def _check_retained_sync(self) -> None:
         """Both sides changed retained values while the link was down. The later write must win."""

@@ -39,6 +39,7 @@ class Client:
         session_expiry: int = NEVER_EXPIRES,
         will: Will | None = None,
         manual_acks: bool = False,
+        source: str | None = None,
     ) -> None:
         """Connects and reads the CONNACK. `version` is the protocol level: 4 for MQTT 3.1.1, or 5."""
         self.version = version
@@ -61,7 +62,7 @@ class Client:
             body += self._properties(will.properties) + encode_string(will.topic) + encode_string(will.payload)
         body += encode_string(username) + encode_string(password)
 
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
+        self._socket = socket.create_connection(("127.0.0.1", port), TIMEOUT, (source, 0) if source else None)
         try:
             self.send_packet(packets.CONNECT, body)
             connack = self.expect_packet(packets.CONNACK)

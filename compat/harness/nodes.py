@@ -5,7 +5,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,10 +26,11 @@ class NodeError(Exception):
 
 @dataclass
 class Ports:
-    """Consecutive ports from `base` on: the MQTT ports of all nodes, then the REST ports, then the cluster ports."""
+    """Consecutive ports from `base` on: the MQTT ports of all nodes, their REST and cluster ports, then `others`."""
 
     base: int
     nodes: list[str]
+    others: Sequence[str] = ()
 
     def mqtt(self, node: str) -> int:
         return self.base + self.nodes.index(node)
@@ -40,8 +41,11 @@ class Ports:
     def cluster(self, node: str) -> int:
         return self.mqtt(node) + 2 * len(self.nodes)
 
+    def other(self, name: str) -> int:
+        return self.base + 3 * len(self.nodes) + self.others.index(name)
+
     def all(self) -> range:
-        return range(self.base, self.base + 3 * len(self.nodes))
+        return range(self.base, self.base + 3 * len(self.nodes) + len(self.others))
 
 
 def require_free(ports: Iterable[int]) -> None:
@@ -65,6 +69,8 @@ class Nodes:
         self.binary = binary
         self.folder = folder
         self.ports = ports
+        # Environment variables for the nodes.
+        self.variables: dict[str, str] = {}
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> "Nodes":
@@ -73,11 +79,16 @@ class Nodes:
     def __exit__(self, *_exception: object) -> None:
         self.kill(*self._running)
 
+    def spawn(self, name: str) -> subprocess.Popen[bytes]:
+        """Starts a node without waiting for it."""
+        command = [self.binary, "start", "--config", f"{name}.conf"]
+        self._running[name] = processes.spawn(command, self.folder, self._log(name), **self.variables)
+        return self._running[name]
+
     def start(self, *names: str) -> None:
         """Starts the nodes together and waits until all are ready."""
         for name in names:
-            command = [self.binary, "start", "--config", f"{name}.conf"]
-            self._running[name] = processes.spawn(command, self.folder, self._log(name))
+            self.spawn(name)
         for name in names:
             self._wait_until_ready(name)
 
@@ -117,13 +128,14 @@ class Nodes:
             lambda response: response.status not in transient,
         )
 
-    def connect(self, node: str, client_id: str, **options: Any) -> Client:
+    def connect(self, node: str, client_id: str, *, listener: str | None = None, **options: Any) -> Client:
         """Connects a client with the options of `Client`. Retries while the node is busy."""
+        port = self.ports.other(f"{listener}-{node}") if listener else self.ports.mqtt(node)
         deadline = time.monotonic() + TIMEOUT
         while True:
             self._require_alive(node)
             try:
-                client = Client(self.ports.mqtt(node), client_id, **options)
+                client = Client(port, client_id, **options)
             except (EOFError, OSError):
                 if time.monotonic() > deadline:
                     raise

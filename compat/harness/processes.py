@@ -7,6 +7,7 @@ import signal
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -28,6 +29,22 @@ def environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("SPANMQ_", "EMQX_"))}
 
 
+def clock_variables(binary: Path, start: int) -> dict[str, str] | None:
+    """The variables that start the wall clock of `binary` at a Unix time, or `None` if libfaketime cannot do that."""
+    folders = ("lib/*", "lib64", "lib", "local/lib")
+    libraries = [path for folder in folders for path in Path("/usr").glob(f"{folder}/faketime/libfaketimeMT.so.1")]
+    with binary.open("rb") as file:
+        is_dynamic = b"/ld-linux" in file.read(4096)
+    if not libraries or not is_dynamic:
+        return None
+    return {
+        "LD_PRELOAD": str(libraries[0]),
+        "FAKETIME": time.strftime("@%F %T", time.gmtime(start)),
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "TZ": "UTC",
+    }
+
+
 def output_of(*command: str | Path) -> str:
     """Runs a short command and returns its standard output. Raises if the command fails."""
     result = subprocess.run(command, capture_output=True, encoding="utf-8", env=environment())
@@ -36,10 +53,10 @@ def output_of(*command: str | Path) -> str:
     return result.stdout
 
 
-def spawn(command: Sequence[str | Path], folder: Path, log: Path) -> subprocess.Popen[bytes]:
-    """Starts a process in `folder` and appends its output to `log`."""
+def spawn(command: Sequence[str | Path], folder: Path, log: Path, **variables: str) -> subprocess.Popen[bytes]:
+    """Starts a process in `folder`, with additional environment variables, and appends its output to `log`."""
     with _lock, log.open("ab") as output:
-        child = subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, env=environment())
+        child = subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, env=environment() | variables)
         _children.append(child)
     return child
 

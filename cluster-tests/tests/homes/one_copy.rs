@@ -228,12 +228,15 @@ fn survivor_of_two_nodes_keeps_serving_its_persistent_clients() -> anyhow::Resul
 fn cluster_without_copies_keeps_its_queues_if_its_nodes_are_replaced_in_turn() -> anyhow::Result<()>
 {
     let mut cluster = Cluster::start_with("mixed", 3, &NodeOptions::without_copies())?;
+    // 0.2.0 also reports itself as 0.1.0.
+    let nodes = cluster.nodes[0].rest().get("/nodes")?.expect(200)?;
+    let needs_full_stop = nodes[0]["version"] == "0.1.0";
     ["s", "away"].iter().try_for_each(|name| offline_session(&cluster.nodes[0], name))?;
     ["s", "away"].iter().try_for_each(|name| publish(&cluster.nodes[1], name, 0..5))?;
     cluster.nodes[0].stop()?;
     publish(&cluster.nodes[1], "s", 5..10)?;
     cluster.nodes[0].spawn()?;
-    if std::env::var_os("SPANMQ_BIN_BEFORE").is_some() {
+    if needs_full_stop {
         let rest = cluster.nodes[0].rest();
         eventually(WAIT_TIMEOUT, || rest.get("/readyz")?.expect_text(503, "stop all nodes"))?;
         // The older node takes the session over without its queue.
