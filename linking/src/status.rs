@@ -80,7 +80,7 @@ pub struct StatusView {
     pub backlog: BacklogFinding,
 }
 
-/// Message latency from append to acknowledgement, in microseconds.
+/// Message latency from sending to acknowledgement, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LatencyView {
     /// The 50th, 95th and 99th latency percentiles, in microseconds.

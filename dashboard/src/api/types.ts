@@ -126,7 +126,7 @@ export interface Forwarding {
   dropped_other?: number;
   late_reply?: number;
   bytes?: number;
-  /** Time from entering the buffer to the remote's acknowledgement, in microseconds. */
+  /** Time from sending to the remote's acknowledgement, in microseconds. */
   latency_us?: Latency;
   /** Like `latency_us`, but for the last 10 s only. */
   latency_recent_us?: Latency;

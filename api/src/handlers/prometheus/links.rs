@@ -57,7 +57,7 @@ fn latency(text: &mut Text, link: &str, view: &LatencyView) {
     let counts = view.buckets.map(|(micros, count)| (micros as f64 / 1e6, count));
     let (sum, count) = (view.sum_us as f64 / 1e6, view.count);
     let name = "cluster_link_forward_latency_seconds";
-    let help = "Time from buffering a message to the remote's acknowledgement.";
+    let help = "Time from sending a message to the remote's acknowledgement, without its wait in the buffer.";
     text.histogram(name, help, &[("link", link)], &Buckets { counts: &counts, sum, count });
 }
 

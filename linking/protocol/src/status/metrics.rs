@@ -41,7 +41,7 @@ pub struct ForwardingMetrics {
     pub bytes: u64,
     /// Failed messages by reason code.
     pub failed_reasons: BTreeMap<String, u64>,
-    /// Latency from entering the buffer to the acknowledgement, since the start or the last reset.
+    /// Latency from sending to the acknowledgement, since the start or the last reset.
     pub latency_us: LatencyMetrics,
     /// Like `latency_us`, but for the last 10 s sample only.
     pub latency_recent_us: LatencyMetrics,

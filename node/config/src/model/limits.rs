@@ -72,9 +72,10 @@ settings! {
         /// Percentage of `memory_bytes` above which the node refuses new connections and publishes.
         /// Lower it if the node runs out of memory before this protection acts.
         "memory_high_percent" => memory_high_percent: u8 = 75 => 1..=100,
-        /// Maximum bytes queued for an unreachable member, in memory and, for QoS 1 and 2, on disk.
-        /// Beyond it, `session_overflow` applies, starting with the sessions that have the largest
-        /// backlog. Raise it if sessions without copies must survive longer node outages.
+        /// Maximum bytes that this node queues for each unreachable session home, in memory and,
+        /// for QoS 1 and 2, on disk. A member can serve several homes. Beyond it,
+        /// `session_overflow` applies, starting with the sessions that have the largest backlog.
+        /// Raise it if sessions without copies must survive longer node outages.
         "peer_spool_bytes" => peer_spool: ByteSize = ByteSize(64 << 20)
             => ByteSize(1 << 20)..=ByteSize(64 << 30),
     }

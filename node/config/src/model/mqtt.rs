@@ -99,8 +99,9 @@ settings! {
         /// that were offline.
         "message_expiry_interval" => message_expiry_interval: OrInfinity<Duration> =
             OrInfinity::Infinity,
-        /// Maximum keep-alive in seconds for MQTT 5 clients; it replaces a longer one or none. Set
-        /// it to detect dead clients sooner.
+        /// Maximum keep-alive in seconds for all clients; it replaces a longer one or none. Only
+        /// MQTT 5 clients are told, so an idle older client with a longer keep-alive is
+        /// disconnected. Set it to detect dead clients sooner.
         "server_keepalive" => server_keepalive_s: OrDisabled<u16> = OrDisabled::Disabled,
         /// A client is disconnected after being silent for its keep-alive times this factor. Raise
         /// it for devices that ping late.

@@ -88,13 +88,13 @@ alarm_kinds! {
             catch up, raise `mqtt.max_mqueue_len` or `limits.session_stored_*`.",
     }
     PeerSessionsFull = "peer_sessions_full" {
-        meaning: "The spool for an unreachable member whose sessions have no copies has reached \
+        meaning: "The spool for an unreachable home whose sessions have no copies has reached \
             `limits.peer_spool_bytes`. The sessions with the largest backlog lose their oldest \
             messages. The alarm clears when the spool has room again.",
         remedy: "Bring the member back, or raise `limits.peer_spool_bytes`.",
     }
     PeerQueueFull = "peer_queue_full" {
-        meaning: "A message for another member was refused, because the queue for it is full.",
+        meaning: "A message for another member was refused, because its home's queue is full.",
         remedy: "Bring the member back or remove it, or raise `limits.peer_spool_bytes`.",
     }
     RetainedFull = "retained_full" {
