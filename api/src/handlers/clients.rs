@@ -412,7 +412,7 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
         RouteGroup { group: group.group.to_string(), nodes }
     };
     let nodes = node_names(state, entry.nodes().iter().copied());
-    Route { topic: filter.to_owned(), nodes, groups: entry.groups().iter().map(group).collect() }
+    Route { topic: filter.to_owned(), nodes, groups: entry.whole_groups().map(group).collect() }
 }
 
 /// The names of the members that serve these homes, sorted and each once.

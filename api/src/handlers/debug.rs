@@ -44,7 +44,7 @@ async fn routes(shared: web::Data<Shared>) -> impl Responder {
                 json!(node_names(&routes.state, entry.nodes().iter().copied())),
             );
         }
-        for group in entry.groups() {
+        for group in entry.whole_groups() {
             let members = json!(node_names(&routes.state, group.members.iter().map(|it| it.0)));
             table.insert(format!("$share/{}/{filter}", group.group), members);
         }

@@ -91,7 +91,7 @@ async fn topics(
         let (table, mut rows) = (RouteTable::of(&*node), Vec::new());
         for (filter, entry) in table.iter() {
             let plain = entry.nodes().iter().map(|id| (filter.to_owned(), *id));
-            let groups = entry.groups().iter();
+            let groups = entry.whole_groups();
             let shared = groups.flat_map(|it| {
                 it.members.iter().map(|(id, _)| (format!("$share/{}/{filter}", it.group), *id))
             });

@@ -226,7 +226,7 @@ fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
     for _ in 0..rounds {
-        black_box(balancer.node(black_box(&nodes), 1, &message));
+        black_box(balancer.node(black_box(&nodes), &message));
         black_box(balancer.worker(black_box(&workers), &message));
     }
 }

@@ -2,6 +2,7 @@
 
 mod balancing;
 mod failures;
+mod groups;
 mod growth;
 mod links;
 mod moves;

@@ -118,15 +118,11 @@ impl SharedBalancer {
         Self { strategy, next: seed, next_inside: seed, sticky_node: None, sticky_worker: None }
     }
 
-    /// Picks a node; `None` if the group is empty. `nodes` must be sorted by number, and `here` is
-    /// the publisher's node.
-    pub fn node(&mut self, nodes: &[Share], here: u64, message: &Message) -> Option<u64> {
-        let only_here = [here];
-        let local = self.strategy == SharedStrategy::Local
-            && nodes.iter().any(|(node, members)| *node == here && *members > 0);
-        let nodes = nodes.iter().copied().filter(|(node, _)| !local || only_here.contains(node));
-        let salt = 1;
-        choose(self.strategy, nodes, message, salt, &mut self.next, &mut self.sticky_node)
+    /// Picks a node; `None` if the group is empty. `nodes` must be sorted by number. For `local`,
+    /// the caller passes only the members that it prefers.
+    pub fn node(&mut self, nodes: &[Share], message: &Message) -> Option<u64> {
+        let (next, sticky) = (&mut self.next, &mut self.sticky_node);
+        choose(self.strategy, nodes.iter().copied(), message, 1, next, sticky)
     }
 
     /// Picks a worker among those of one home.

@@ -28,10 +28,6 @@ impl GroupBalancers {
         Self { strategy, seed, balancers: Mutex::default() }
     }
 
-    pub(crate) fn prefers_local(&self) -> bool {
-        self.strategy == SharedStrategy::Local
-    }
-
     /// Returns the balancer of a group, creating it if needed. Workers cache the result.
     pub(crate) fn of(&self, filter: &Arc<SharedFilter>) -> GroupBalancer {
         let mut balancers = self.balancers.lock();

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use spanmq_session::{Message, SharedPicker, SubscriptionOptions};
+use spanmq_state::subgroup;
 use spanmq_topic::SharedFilter;
 
 use super::node_routes::RouteOp;
@@ -17,7 +18,15 @@ pub(super) struct Group {
     pub(super) members: Vec<Member>,
     /// The [`Self::candidates`] for a first attempt, so that a pick costs the same in any group.
     preferred: Vec<usize>,
+    subgroups: Vec<Subgroup>,
     picker: SharedPicker,
+}
+
+/// The members that are connected to one node.
+struct Subgroup {
+    node: Arc<str>,
+    filter: Arc<SharedFilter>,
+    positions: Vec<usize>,
 }
 
 pub(super) struct Member {
@@ -25,11 +34,29 @@ pub(super) struct Member {
     pub(super) options: SubscriptionOptions,
     pub(super) online: bool,
     pub(super) is_transient: bool,
+    /// The node in whose subgroup the member is while online. Set only for the strategy `local`.
+    pub(super) node: Option<Arc<str>>,
+}
+
+/// The whole group, if `filter` is that of a subgroup.
+pub(crate) fn whole_group(filter: &SharedFilter) -> Option<SharedFilter> {
+    subgroup::node_of(&filter.group)?;
+    Some(SharedFilter {
+        group: subgroup::group_of(&filter.group).into(),
+        filter: filter.filter.clone(),
+    })
 }
 
 impl Group {
     pub(super) fn new(filter: Arc<SharedFilter>, batch: u64, picker: SharedPicker) -> Self {
-        Self { filter, batch, members: Vec::new(), preferred: Vec::new(), picker }
+        Self {
+            filter,
+            batch,
+            members: Vec::new(),
+            preferred: Vec::new(),
+            subgroups: Vec::new(),
+            picker,
+        }
     }
 
     /// Takes note of a change of the members, and returns the route change to report.
@@ -40,7 +67,30 @@ impl Group {
         let online = self.members.iter().filter(|member| member.online).count();
         let has_transient = self.members.iter().any(|member| member.is_transient);
         let (members, online) = (count(self.members.len()), count(online));
-        RouteOp::Shared { filter, members, online, has_transient }
+        self.update_subgroups();
+        let subgroups = self
+            .subgroups
+            .iter()
+            .map(|it| (it.filter.clone(), count(it.positions.len())))
+            .collect();
+        RouteOp::Shared { filter, members, online, has_transient, subgroups }
+    }
+
+    /// Sorts the online members into subgroups. One that has become empty stays until the next call,
+    /// so that it is reported once.
+    fn update_subgroups(&mut self) {
+        self.subgroups.retain(|it| !it.positions.is_empty());
+        self.subgroups.iter_mut().for_each(|it| it.positions.clear());
+        for (at, member) in self.members.iter().enumerate() {
+            let Some(node) = member.node.as_ref().filter(|_| member.online) else { continue };
+            if let Some(known) = self.subgroups.iter_mut().find(|it| it.node == *node) {
+                known.positions.push(at);
+            } else {
+                let group = subgroup::name(&self.filter.group, node);
+                let filter = Arc::new(SharedFilter { group, filter: self.filter.filter.clone() });
+                self.subgroups.push(Subgroup { node: node.clone(), filter, positions: vec![at] });
+            }
+        }
     }
 
     /// The positions of the members whose slots are not in `tried`. Offline ones are left out,
@@ -63,6 +113,22 @@ impl Group {
         let at = self.picker.pick(&candidates, |at| self.members[*at].slot.into(), message)?;
         self.members.get(*at)
     }
+
+    /// Like [`Self::pick`], among the members that are connected to `node`.
+    pub(super) fn pick_on(
+        &mut self,
+        node: &str,
+        message: &Message,
+        tried: &[u64],
+    ) -> Option<&Member> {
+        let slot = |at: &usize| u64::from(self.members[*at].slot);
+        let subgroup = self.subgroups.iter().find(|it| *it.node == *node)?;
+        let mut candidates = Cow::Borrowed(&subgroup.positions[..]);
+        if !tried.is_empty() {
+            candidates.to_mut().retain(|at| !tried.contains(&slot(at)));
+        }
+        self.members.get(*self.picker.pick(&candidates, slot, message)?)
+    }
 }
 
 #[cfg(test)]
@@ -76,7 +142,7 @@ mod tests {
         let mut group = Group::new(filter, 1, SharedPicker::new(strategy, 0));
         for (slot, online) in (0..).zip(online) {
             let options = SubscriptionOptions::default();
-            group.members.push(Member { slot, options, online, is_transient: false });
+            group.members.push(Member { slot, options, online, is_transient: false, node: None });
         }
         group.changed();
         group
@@ -109,5 +175,21 @@ mod tests {
             }
             assert_eq!((tried.len(), tried[2]), (3, 1));
         }
+    }
+
+    #[test]
+    fn subgroups_count_online_members_and_are_reported_empty_once() {
+        let counts = |group: &mut Group| match group.changed() {
+            RouteOp::Shared { subgroups, .. } => Vec::from_iter(subgroups.iter().map(|it| it.1)),
+            other => panic!("{other:?}"),
+        };
+        let mut group = group(SharedStrategy::Local, [true; 3]);
+        for (member, node) in group.members.iter_mut().zip(["n1", "n2", "n1"]) {
+            member.node = Some(node.into());
+        }
+        assert_eq!(counts(&mut group), [2, 1]);
+        group.members[1].online = false;
+        assert_eq!(counts(&mut group), [2, 0]);
+        assert_eq!(counts(&mut group), [2]);
     }
 }

@@ -4,7 +4,7 @@
 pub(crate) mod announce;
 pub(crate) mod balancers;
 mod gather;
-mod group;
+pub(crate) mod group;
 pub(crate) mod interest;
 pub(crate) mod node_routes;
 pub(crate) mod table;

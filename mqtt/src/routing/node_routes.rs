@@ -45,6 +45,8 @@ pub(crate) enum RouteOp {
         online: u32,
         /// Whether any member's session ends with its connection.
         has_transient: bool,
+        /// The group's subgroups, each with its number of members.
+        subgroups: Vec<(Arc<SharedFilter>, u32)>,
     },
 }
 
@@ -188,9 +190,15 @@ impl NodeRoutes {
                     let before = std::mem::replace(workers, with(*workers, worker, by));
                     sums.plain(filter, before, *workers, &mut effects);
                 }
-                RouteOp::Shared { filter, members, online, has_transient } => {
+                RouteOp::Shared { filter, members, online, has_transient, subgroups } => {
                     let members = Members { worker, members, online, has_transient };
                     sums.shared(filter, members, &mut effects);
+                    for (filter, online) in subgroups {
+                        // Without `has_transient`, links do not learn of the subgroup.
+                        let members =
+                            Members { worker, members: online, online, has_transient: false };
+                        sums.shared(filter, members, &mut effects);
+                    }
                 }
             }
         }

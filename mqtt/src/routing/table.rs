@@ -5,17 +5,20 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
+use spanmq_state::subgroup;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
 
-use super::group::{Group, Member};
+use super::group::{Group, Member, whole_group};
 use super::node_routes::{RouteOp, WantedBy};
 
 /// A subscribing session, identified by its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Subscriber {
+pub(crate) struct Subscriber<'a> {
     pub(crate) slot: u32,
     /// Whether the session ends with its connection.
     pub(crate) is_transient: bool,
+    /// The name of the node to which its client is connected.
+    pub(crate) node: Option<&'a Arc<str>>,
 }
 
 /// The subscribers of one filter whose subscriptions are not shared.
@@ -64,7 +67,7 @@ impl Table {
     /// changes in which the caller will send the returned change.
     pub(crate) fn add(
         &mut self,
-        subscriber: Subscriber,
+        subscriber: Subscriber<'_>,
         filter: &Subscription,
         options: SubscriptionOptions,
         online: bool,
@@ -80,7 +83,7 @@ impl Table {
 
     fn add_plain(
         &mut self,
-        subscriber: Subscriber,
+        subscriber: Subscriber<'_>,
         filter: &TopicFilter,
         options: SubscriptionOptions,
         batch: u64,
@@ -104,7 +107,7 @@ impl Table {
 
     fn add_shared(
         &mut self,
-        Subscriber { slot, is_transient }: Subscriber,
+        Subscriber { slot, is_transient, node }: Subscriber<'_>,
         shared: &SharedFilter,
         options: SubscriptionOptions,
         online: bool,
@@ -122,7 +125,8 @@ impl Table {
             let op = changed.then(|| group.changed());
             return Added { batch: group.batch, op };
         }
-        group.members.push(Member { slot, options, online, is_transient });
+        let node = node.filter(|_| self.strategy == SharedStrategy::Local).cloned();
+        group.members.push(Member { slot, options, online, is_transient, node });
         group.batch = batch;
         Added { batch, op: Some(group.changed()) }
     }
@@ -130,7 +134,7 @@ impl Table {
     /// Removes a subscription. Returns the route change to report, if any.
     pub(crate) fn remove(
         &mut self,
-        subscriber: Subscriber,
+        subscriber: Subscriber<'_>,
         filter: &Subscription,
     ) -> Option<RouteOp> {
         let slot = subscriber.slot;
@@ -239,15 +243,30 @@ impl Table {
         }
     }
 
-    /// Picks the member of a group that gets the message.
+    /// Picks the member of a group or subgroup that gets the message.
     pub(crate) fn pick(
         &mut self,
         filter: &Arc<SharedFilter>,
         message: &Message,
         tried: &[u64],
     ) -> Option<(u32, MatchedOptions)> {
-        let group = self.shared.get_mut(filter)?;
+        let Some(group) = self.shared.get_mut(filter) else {
+            return self.pick_in_subgroup(filter, message, tried);
+        };
         let &Member { slot, options, .. } = group.pick(message, tried)?;
+        Some((slot, options.matched(false)?.for_shared(group.filter.clone())))
+    }
+
+    /// The options name the whole group, so no session stores a subgroup.
+    fn pick_in_subgroup(
+        &mut self,
+        filter: &SharedFilter,
+        message: &Message,
+        tried: &[u64],
+    ) -> Option<(u32, MatchedOptions)> {
+        let (node, whole) = (subgroup::node_of(&filter.group)?, whole_group(filter)?);
+        let group = self.shared.get_mut(&whole)?;
+        let &Member { slot, options, .. } = group.pick_on(node, message, tried)?;
         Some((slot, options.matched(false)?.for_shared(group.filter.clone())))
     }
 }
@@ -272,8 +291,8 @@ mod tests {
         filter.parse().unwrap()
     }
 
-    fn clean(slot: u32) -> Subscriber {
-        Subscriber { slot, is_transient: true }
+    fn clean(slot: u32) -> Subscriber<'static> {
+        Subscriber { slot, is_transient: true, node: None }
     }
 
     #[test]
@@ -297,7 +316,7 @@ mod tests {
             Some(RouteOp::Plain { by, .. }) => (by.transient, by.persistent),
             other => panic!("{other:?}"),
         };
-        let persistent = Subscriber { slot: 2, is_transient: false };
+        let persistent = Subscriber { slot: 2, is_transient: false, node: None };
         assert_eq!(by(table.add(clean(1), &filter, options, true, 7).op), (true, false));
         let added = table.add(persistent, &filter, options, true, 8);
         assert_eq!((by(added.op), added.batch), ((true, true), 8));

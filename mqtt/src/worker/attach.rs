@@ -54,6 +54,7 @@ impl Worker {
             ..Conn::new(conn, self.now)
         };
         let mut slot = Slot::new(session, client);
+        slot.node = Some(conn.via.as_ref().unwrap_or(&self.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         (slot.replays, slot.dropped) = (replays, dropped);
         let key = self.adopt(slot);
@@ -101,9 +102,9 @@ impl Worker {
             .subscriptions()
             .map(|(filter, options)| (filter.clone(), *options))
             .collect();
-        let is_transient = slot.transient;
+        let (is_transient, node) = (slot.transient, slot.node.clone());
         let key = self.slots.insert(slot);
-        let subscriber = Subscriber { slot: key.index, is_transient };
+        let subscriber = Subscriber { slot: key.index, is_transient, node: node.as_ref() };
         for (filter, options) in &filters {
             let added =
                 self.table.add(subscriber, filter, *options, online, self.outbox.route_batch());

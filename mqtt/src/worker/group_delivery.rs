@@ -7,15 +7,16 @@
 use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{DropReason, Message};
-use spanmq_state::NodeId;
+use spanmq_session::{DropReason, Message, SharedStrategy};
+use spanmq_state::{NodeId, SharedGroup, subgroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
-use super::Worker;
-use super::groups::{Attempt, Chosen, Dispatch, Next};
+use super::groups::{Attempt, Chosen, Dispatch, Next, Preferred, preferred};
 use super::mail::{Delivery, TicketAddress};
 use super::ticket::{Matched, Owner};
+use super::{Worker, siblings};
 use crate::ports::{Done, Forward, Outcome, Outcomes, members_of};
+use crate::routing::group::whole_group;
 
 /// The result of offering a message to a group's members on this worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,47 @@ enum Offered {
 }
 
 impl Worker {
+    /// Routes the message to one member of each group that matches its topic.
+    pub(super) fn route_groups(
+        &mut self,
+        message: &Arc<Message>,
+        matched: &[Arc<SharedGroup>],
+        lane: u64,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let mut met = Matched::Nobody;
+        for (group, subgroups) in subgroup::by_group(matched) {
+            if self.shared.config.shared_strategy == SharedStrategy::Local
+                && let Some((filter, to)) = self.choose_local(message, group, subgroups)
+            {
+                met = met.max(self.send_to_chosen(message, &filter, to, true, lane, ticket));
+            } else if let Some(filter) = self.groups.chooser.filter_of(group) {
+                met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
+            }
+        }
+        met
+    }
+
+    /// Chooses among the members on the publisher's node. `None` leaves the choice to the whole group.
+    fn choose_local(
+        &mut self,
+        message: &Message,
+        group: &Arc<SharedGroup>,
+        subgroups: &[Arc<SharedGroup>],
+    ) -> Option<(Arc<SharedFilter>, Chosen)> {
+        let node = self.outbox.publisher.and_then(|key| self.slots.get(key)?.node.as_ref());
+        let node = node.unwrap_or(&self.shared.ports.identity.name);
+        let preferred = preferred(group, subgroups, node, siblings::is_local);
+        let (group, members) = match &preferred {
+            Preferred::All => return None,
+            Preferred::Subgroup(subgroup) => (*subgroup, &subgroup.members[..]),
+            Preferred::Homes(homes) => (group, &homes[..]),
+        };
+        let filter = self.groups.chooser.filter_of(group)?;
+        let chosen = self.groups.chooser.choose(&self.view, message, &filter, members)?;
+        Some((filter, chosen))
+    }
+
     /// Routes the message to one group member in the cluster. `replicated` has the member counts
     /// per node.
     pub(super) fn route_group(
@@ -39,17 +81,32 @@ impl Worker {
         let chosen = self.groups.chooser.choose(&self.view, message, filter, replicated);
         let me = self.shared.ports.identity.node;
         let elsewhere = replicated.iter().any(|(node, _)| *node != me);
-        match (chosen, ticket.filter(|_| elsewhere)) {
-            (None, _) => Matched::Nobody,
-            (Some(chosen), Some(ticket)) => {
+        chosen.map_or(Matched::Nobody, |to| {
+            self.send_to_chosen(message, filter, to, elsewhere, lane, ticket)
+        })
+    }
+
+    /// With `has_others`, an acknowledged message that `chosen` does not take goes to other members.
+    #[inline]
+    fn send_to_chosen(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        chosen: Chosen,
+        has_others: bool,
+        lane: u64,
+        ticket: Option<u32>,
+    ) -> Matched {
+        match (chosen, ticket.filter(|_| has_others)) {
+            (chosen, Some(ticket)) => {
                 self.dispatch(Dispatch::new(message, filter, lane, ticket, Vec::new()), chosen);
                 Matched::Asked
             }
-            (Some(Chosen::Node(node)), None) => {
+            (Chosen::Node(node), None) => {
                 self.outbox.peer(node).push(forward(message.clone(), filter, lane, false), None);
                 Matched::Asked
             }
-            (Some(Chosen::Worker(worker)), None) => {
+            (Chosen::Worker(worker), None) => {
                 self.dispatch_to_worker(worker, message, filter, ticket)
             }
         }
@@ -63,6 +120,13 @@ impl Worker {
         ticket: Option<u32>,
     ) -> Matched {
         let chosen = self.groups.chooser.choose_worker(&self.view, message, filter);
+        // The subgroup's members have disconnected, and the peer does not choose again for QoS 0.
+        if chosen.is_none()
+            && !message.qos.is_acknowledged()
+            && let Some(whole) = whole_group(filter)
+        {
+            return self.route_group_here(message, &Arc::new(whole), ticket);
+        }
         chosen.map_or(Matched::Nobody, |it| self.dispatch_to_worker(it, message, filter, ticket))
     }
 
@@ -77,6 +141,7 @@ impl Worker {
             self.routes.targets(&message.topic, &mut targets);
             for (group, filter) in groups {
                 let Ok(filter) = TopicFilter::new(filter) else { continue };
+                let group = subgroup::group_of(&group).into();
                 let filter = Arc::new(SharedFilter { group, filter });
                 let (chooser, members) = (&mut self.groups.chooser, members_of(&targets, &filter));
                 if let Some(to) = chooser.choose(&self.view, &message, &filter, members) {
@@ -220,7 +285,8 @@ impl Worker {
             (self.scratch.targets.get_or_insert_default(), self.shared.ports.identity.node);
         self.routes.targets(&message.topic, targets);
         let is_alone = members_of(targets, filter).iter().all(|(node, _)| *node == me);
-        if is_alone || !message.qos.is_acknowledged() {
+        let is_subgroup = subgroup::node_of(&filter.group).is_some();
+        if (is_alone && !is_subgroup) || !message.qos.is_acknowledged() {
             self.count_group_drop(filter);
         }
     }

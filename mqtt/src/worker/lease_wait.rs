@@ -10,6 +10,7 @@ use spanmq_clock::Instant;
 use spanmq_session::Message;
 
 use super::Worker;
+use super::mail::SlotKey;
 use crate::config::Minority;
 use crate::ports::{NO_MAJORITY, Outcome};
 
@@ -24,6 +25,7 @@ pub(super) struct AwaitingLease {
     message: Arc<Message>,
     lane: u64,
     ticket: u32,
+    publisher: Option<SlotKey>,
     since: Instant,
     /// True if the message may go to peers only after the journal has recorded its QoS 2 packet ID;
     /// false if it may go at once.
@@ -68,6 +70,7 @@ impl Worker {
             message: message.clone(),
             lane,
             ticket,
+            publisher: self.outbox.publisher,
             since: self.now,
             only_when_stored: self.outbox.only_when_stored,
         });
@@ -83,16 +86,17 @@ impl Worker {
             if next == Next::Wait {
                 return;
             }
-            let Some(AwaitingLease { message, lane, ticket, only_when_stored, .. }) =
+            let Some(AwaitingLease { message, lane, ticket, publisher, only_when_stored, .. }) =
                 self.awaiting_lease.pop_front()
             else {
                 return;
             };
             tracing::debug!(from = ?message.from, id = ?message.id, worker = self.id, has_lease, "the wait for the lease ended");
             if next == Next::Route {
-                self.outbox.only_when_stored = only_when_stored;
+                (self.outbox.only_when_stored, self.outbox.publisher) =
+                    (only_when_stored, publisher);
                 self.route_and_release(&message, lane, Some(ticket));
-                self.outbox.only_when_stored = false;
+                (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
             } else {
                 self.release(ticket, Outcome::Refused(NO_MAJORITY));
             }

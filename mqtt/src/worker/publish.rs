@@ -71,10 +71,8 @@ impl Worker {
             self.release(ticket, Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR));
         }
         let mut met = Matched::of(self.route_local(message, ticket));
-        for group in &targets.groups {
-            if let Some(filter) = self.groups.chooser.filter_of(group) {
-                met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
-            }
+        if !targets.groups.is_empty() {
+            met = met.max(self.route_groups(message, &targets.groups, lane, ticket));
         }
         let me = self.shared.ports.identity.node;
         for &node in targets.nodes.iter().filter(|node| **node != me) {

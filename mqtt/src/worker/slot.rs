@@ -36,6 +36,9 @@ pub(crate) struct Slot {
     pub(crate) session: Session,
     pub(crate) client: Arc<Client>,
     pub(crate) conn: Option<Conn>,
+    /// The name of the node to which the client is or was last connected: the relaying node, if there
+    /// is one. `None` until the client connects to this slot.
+    pub(crate) node: Option<Arc<str>>,
     /// The will of the current connection, or the delayed will of the previous one.
     pub(crate) will: Option<Box<Will>>,
     pub(crate) will_due: Option<Instant>,
@@ -70,8 +73,8 @@ pub(crate) struct Slot {
 
 impl Slot {
     /// The session's identity in the subscription table.
-    pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber {
-        Subscriber { slot: key.index, is_transient: self.transient }
+    pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber<'_> {
+        Subscriber { slot: key.index, is_transient: self.transient, node: self.node.as_ref() }
     }
 
     /// Whether the replay of retained messages to this session can continue now. If the client is
@@ -93,6 +96,7 @@ impl Slot {
             session,
             client,
             conn: None,
+            node: None,
             will: None,
             will_due: None,
             ends_at: None,

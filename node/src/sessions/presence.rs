@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{Holder, SessionCommand, WillAction};
+use spanmq_state::command::{Holder, PLANNED_MOVES_LEVEL, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, Incarnation, NodeId};
 use spanmq_supervisor::ticker;
 use tokio::task::coop::consume_budget;
@@ -53,8 +53,13 @@ pub(crate) async fn follow(
     let (lease, mut checks) = (raft.lease(), ticker(CHECK_INTERVAL));
     let (mut lapses, mut was_alone) = (lease.lapses(), raft.is_alone());
     let mut synced_at = None::<Instant>;
+    let mut omits_subgroups = raft.level() < PLANNED_MOVES_LEVEL;
     loop {
         checks.tick().await;
+        if omits_subgroups && raft.level() >= PLANNED_MOVES_LEVEL {
+            omits_subgroups = false;
+            broker.announce_routes();
+        }
         let has_lapsed = std::mem::replace(&mut lapses, lease.lapses()) != lapses;
         if has_lapsed {
             tracing::info!("the lease is back: announcing this node's routes and clients again");

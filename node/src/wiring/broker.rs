@@ -8,7 +8,9 @@ use spanmq_mqtt::ports::{
     RetainedPage, RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
-use spanmq_state::command::{BALANCE_LEVEL, BANS_LEVEL, SessionCommand, WillAction};
+use spanmq_state::command::{
+    BALANCE_LEVEL, BANS_LEVEL, PLANNED_MOVES_LEVEL, SessionCommand, WillAction,
+};
 use spanmq_state::view::{Targets, ViewReader};
 use spanmq_state::{Command, Epoch, Millis, NodeId, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
@@ -76,6 +78,11 @@ impl Propose for RaftPort {
         }
         let raft = self.raft.clone();
         let level = raft.level();
+        for command in commands.iter_mut().take_while(|_| level < PLANNED_MOVES_LEVEL) {
+            if let Command::Route(routes) = command {
+                routes.omit_subgroups();
+            }
+        }
         for command in commands.iter_mut().take_while(|_| level < BALANCE_LEVEL) {
             match command {
                 Command::Route(routes) if level < BANS_LEVEL => routes.omit_offline_counts(),

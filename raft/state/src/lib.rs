@@ -37,6 +37,7 @@ mod shards;
 mod slots;
 mod snapshot;
 mod state;
+pub mod subgroup;
 mod types;
 pub mod view;
 

@@ -33,7 +33,7 @@ impl RouteEntry {
         &self.nodes
     }
 
-    /// Shared groups, by name.
+    /// Shared groups and their subgroups, by name.
     #[must_use]
     pub fn groups(&self) -> &[Arc<SharedGroup>] {
         &self.groups

@@ -130,7 +130,7 @@ fn sent(
             let nodes = node_names(state, entry.nodes().iter().copied());
             sources.push((filter.to_string(), nodes));
         }
-        for group in entry.groups() {
+        for group in entry.whole_groups() {
             let nodes = node_names(state, group.members.iter().map(|(home, _)| *home));
             sources.push((format!("$share/{}/{filter}", group.group), nodes));
         }

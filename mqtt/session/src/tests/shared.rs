@@ -99,9 +99,9 @@ fn unacked_shared_messages_return_to_their_group_except_in_flight_qos_2() {
 
 const NODES: [(u64, u32); 3] = [(1, 1), (2, 3), (5, 2)];
 
-fn nodes_of(strategy: SharedStrategy, here: u64, from: impl Fn(u8) -> Message) -> Vec<u64> {
+fn nodes_of(strategy: SharedStrategy, from: impl Fn(u8) -> Message) -> Vec<u64> {
     let mut balancer = SharedBalancer::new(strategy, 0);
-    (0..60).map(|i| balancer.node(&NODES, here, &from(i)).unwrap()).collect()
+    (0..60).map(|i| balancer.node(&NODES, &from(i)).unwrap()).collect()
 }
 
 fn count(picked: &[u64], node: u64) -> usize {
@@ -111,19 +111,17 @@ fn count(picked: &[u64], node: u64) -> usize {
 #[test]
 fn round_robin_across_nodes_picks_each_member_once_per_round() {
     let mut balancer = SharedBalancer::new(SharedStrategy::RoundRobin, 0);
-    let round: Vec<_> =
-        (0..7).map(|_| balancer.node(&NODES, 1, &message(1, QOS0)).unwrap()).collect();
+    let round: Vec<_> = (0..7).map(|_| balancer.node(&NODES, &message(1, QOS0)).unwrap()).collect();
     assert_eq!(round, [1, 2, 2, 2, 5, 5, 1]);
     let workers = [(); 3].map(|()| balancer.worker(&[(0, 1), (3, 2)], &message(1, QOS0)));
     assert_eq!(workers, [Some(0), Some(3), Some(3)]);
-    assert_eq!(balancer.node(&[], 1, &message(1, QOS0)), None);
-    assert_eq!(balancer.node(&[(1, 0)], 1, &message(1, QOS0)), None);
+    assert_eq!(balancer.node(&[], &message(1, QOS0)), None);
+    assert_eq!(balancer.node(&[(1, 0)], &message(1, QOS0)), None);
 }
 
 #[test]
-fn local_strategy_picks_another_node_only_without_local_members() {
-    assert_eq!(nodes_of(SharedStrategy::Local, 5, |_| message(1, QOS0)), [5; 60]);
-    let picked = nodes_of(SharedStrategy::Local, 9, |_| message(1, QOS0));
+fn local_strategy_spreads_over_the_members_that_it_is_given() {
+    let picked = nodes_of(SharedStrategy::Local, |_| message(1, QOS0));
     assert!(NODES.iter().all(|(node, _)| count(&picked, *node) > 0), "{picked:?}");
 }
 
@@ -131,25 +129,28 @@ fn local_strategy_picks_another_node_only_without_local_members() {
 fn random_and_hash_strategies_pick_nodes_in_proportion_to_their_members() {
     let by_topic = |i: u8| Message { topic: topic(&format!("t/{i}")), ..message(1, QOS0) };
     for strategy in [SharedStrategy::Random, SharedStrategy::HashTopic] {
-        let picked = nodes_of(strategy, 1, by_topic);
+        let picked = nodes_of(strategy, by_topic);
         // Of 60 picks, the three nodes should get about 10, 30 and 20: they have 1, 3 and 2
         // members.
         assert!((3..20).contains(&count(&picked, 1)), "{strategy:?} {picked:?}");
         assert!((20..42).contains(&count(&picked, 2)), "{strategy:?} {picked:?}");
     }
-    let hashed = |here| nodes_of(SharedStrategy::HashTopic, here, by_topic);
+    let hashed = |seed| {
+        let mut balancer = SharedBalancer::new(SharedStrategy::HashTopic, seed);
+        Vec::from_iter((0..60).map(|i| balancer.node(&NODES, &by_topic(i))))
+    };
     assert_eq!(hashed(1), hashed(5));
     let by_client = |i: u8| Message { from: format!("c{i}").into(), ..message(1, QOS0) };
     assert_eq!(
-        nodes_of(SharedStrategy::HashTopic, 1, by_client).iter().min(),
-        nodes_of(SharedStrategy::HashTopic, 1, by_client).iter().max()
+        nodes_of(SharedStrategy::HashTopic, by_client).iter().min(),
+        nodes_of(SharedStrategy::HashTopic, by_client).iter().max()
     );
 }
 
 #[test]
 fn sticky_strategy_picks_the_same_node_while_that_node_has_group_members() {
     let mut balancer = SharedBalancer::new(SharedStrategy::Sticky, 3);
-    let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap();
+    let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, &message(1, QOS0)).unwrap();
     let first = pick(&NODES);
     assert_eq!([pick(&NODES), pick(&NODES)], [first; 2]);
     let others: Vec<_> = NODES.iter().copied().filter(|(node, _)| *node != first).collect();

@@ -11,7 +11,13 @@ fn op(filter: &str, by: WantedBy) -> RouteOp {
 
 fn group(filter: &str, members: u32) -> RouteOp {
     let filter = Arc::new(SharedFilter { group: "g".into(), filter: filter.parse().unwrap() });
-    RouteOp::Shared { filter, members, online: members, has_transient: members > 0 }
+    RouteOp::Shared {
+        filter,
+        members,
+        online: members,
+        has_transient: members > 0,
+        subgroups: Vec::new(),
+    }
 }
 
 /// Reports `ops` for a worker, and returns the changes that would be proposed to the cluster.

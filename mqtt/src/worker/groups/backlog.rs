@@ -11,6 +11,7 @@ use spanmq_clock::Instant;
 use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 
+use crate::routing::group::whole_group;
 use crate::worker::full_queues::FullQueues;
 
 /// How long a message waits for a member with queue space. After that it goes to another node, is
@@ -120,7 +121,9 @@ impl Backlog {
         let is_past = |at: Instant| now.saturating_duration_since(at) >= STUCK_RESET;
         self.stuck.retain(|_, (since, lost)| !is_past(lost.unwrap_or(*since)));
         let lose = self.stuck.iter().filter(|(_, (_, lost))| lost.is_some());
-        lose.for_each(|(filter, _)| queues.add(filter.to_string().into()));
+        for (filter, _) in lose {
+            queues.add(whole_group(filter).as_ref().unwrap_or(filter).to_string().into());
+        }
     }
 }
 

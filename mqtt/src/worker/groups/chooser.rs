@@ -9,7 +9,6 @@ use spanmq_topic::{SharedFilter, TopicFilter};
 
 use crate::routing::balancers::{GroupBalancer, GroupBalancers};
 use crate::routing::view::ViewReader;
-use crate::worker::siblings;
 
 /// Maximum number of shared groups for which a worker caches the parsed filter and the
 /// load-balancing state.
@@ -128,16 +127,11 @@ impl Chooser {
             );
             here = if any_online && !is_online_here { 0 } else { here };
         }
-        // To the user, `local` means any home of this node.
-        let is_near = |(home, members): &Share| *members > 0 && siblings::is_local(*home);
-        if self.balancers.all.prefers_local() && here == 0 && nodes.iter().any(is_near) {
-            nodes.retain(is_near);
-        }
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
         // All homes of this node take turns together, unless only this one has members.
         let turns = if nodes.len() > 1 { &mut self.among_homes } else { &mut self.balancers };
         let mut balancer = turns.of(filter).lock();
-        let node = balancer.node(nodes, me, message)?;
+        let node = balancer.node(nodes, message)?;
         if node != me {
             return Some(Chosen::Node(node));
         }

@@ -10,6 +10,7 @@ use spanmq_topic::SharedFilter;
 
 use super::chooser::Chosen;
 use crate::ports::{BUSY, Outcome, UNREACHABLE};
+use crate::routing::group::whole_group;
 use crate::worker::ticket::Tickets;
 
 /// A message in transit to a member of a shared subscription that spans several nodes. The
@@ -109,7 +110,7 @@ impl Dispatches {
         &mut self,
         index: u32,
         outcome: Outcome,
-        choose: impl FnOnce(&Message, &Arc<SharedFilter>, &[NodeId]) -> Option<Chosen>,
+        mut choose: impl FnMut(&Message, &Arc<SharedFilter>, &[NodeId]) -> Option<Chosen>,
     ) -> Option<Next> {
         let dispatch = self.open.get_mut(index as usize)?;
         match outcome {
@@ -134,6 +135,13 @@ impl Dispatches {
             && let Some(to) = choose(&dispatch.message, &dispatch.filter, &dispatch.tried)
         {
             return Some(Next::Try(dispatch.attempt(index, to, self.node)));
+        }
+        // No member on the publisher's node accepts the message, so start again with all members.
+        if let Some(whole) = whole_group(&dispatch.filter) {
+            (dispatch.filter, dispatch.tried) = (Arc::new(whole), Vec::new());
+            if let Some(to) = choose(&dispatch.message, &dispatch.filter, &[]) {
+                return Some(Next::Try(dispatch.attempt(index, to, self.node)));
+            }
         }
         // No reachable member accepts the message, so queue it for an unreachable one.
         if let Some(node) = dispatch.unreachable.take() {
@@ -190,5 +198,22 @@ mod tests {
         let busy = Outcome::Refused(BUSY);
         let next = after(busy, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
         assert!(matches!(next, Some(Next::End { outcome, dropped: None, .. }) if outcome == busy));
+    }
+
+    #[test]
+    fn message_that_no_member_of_a_subgroup_takes_goes_to_the_whole_group() {
+        let ((message, whole), mut dispatches) = (sample(), Dispatches::new(1));
+        let group = spanmq_state::subgroup::name(&whole.group, "n1");
+        let local = Arc::new(SharedFilter { group, filter: whole.filter.clone() });
+        let dispatch = Dispatch::new(&message, &local, 0, 7, Vec::new());
+        let mut tickets = Tickets::new(spanmq_session::Overflow::DropOldest);
+        let index = dispatches.begin(dispatch, Chosen::Node(2), &mut tickets).index;
+        let mut refuse = || {
+            dispatches.on_outcome(index, Outcome::NoSubscribers, |_, _, tried| {
+                tried.is_empty().then_some(Chosen::Node(2))
+            })
+        };
+        assert!(matches!(refuse(), Some(Next::Try(Attempt { filter, .. })) if filter == whole));
+        assert!(matches!(refuse(), Some(Next::End { ticket: 7, .. })));
     }
 }

@@ -5,6 +5,7 @@ mod backlog;
 mod chooser;
 mod dispatches;
 mod leftovers;
+mod local;
 mod redeliveries;
 
 use self::backlog::Backlog;
@@ -16,6 +17,7 @@ use crate::worker::shared::Shared;
 
 pub(super) use chooser::Chosen;
 pub(super) use dispatches::{Attempt, Dispatch, Next};
+pub(super) use local::{Preferred, preferred};
 
 /// A worker's state for shared subscriptions. Each field is a stage that a message can pass
 /// through, in that order.

@@ -70,13 +70,14 @@ impl Sessions {
     /// Returns the index of a shared group, adding it if needed. When choosing whose messages to
     /// evict, the whole group counts as one session.
     fn group(&mut self, group: &(String, String)) -> u32 {
-        if let Some(place) = self.groups.get(group) {
+        let group = (spanmq_state::subgroup::group_of(&group.0).to_owned(), group.1.clone());
+        if let Some(place) = self.groups.get(&group) {
             return *place;
         }
         let number = self.name(format!("$share/{}/{}", group.0, group.1).into());
         self.of.push(vec![number]);
         let place = self.of.len() as u32 - 1;
-        self.groups.insert(group.clone(), place);
+        self.groups.insert(group, place);
         place
     }
 
