@@ -90,3 +90,41 @@ fn local_uses_other_nodes_when_its_members_are_full() -> Result<()> {
     ensure!(shares[1] > 0 && shares[0] + shares[1] == 2 * JOBS, "{shares:?}");
     Ok(())
 }
+
+#[test]
+fn sticky_keeps_its_member_when_others_join_in_other_homes() -> Result<()> {
+    let cluster = start(1, "sticky")?;
+    let node = &cluster.nodes[0];
+    let mut members = vec![member(node, "first")?];
+    let mut publisher = Client::simple(node.mqtt_port(), "")?;
+    assert_eq!(receivers(&mut publisher, &mut members, 1)?, [0]);
+    for number in 0..11 {
+        members.push(member(node, &format!("m{number}"))?);
+    }
+    assert_eq!(receivers(&mut publisher, &mut members, 1)?, [0]);
+    assert_eq!(receivers(&mut connect(node, "late")?, &mut members, 1)?, [0]);
+    Ok(())
+}
+
+#[test]
+fn unacknowledged_job_does_not_pass_to_an_offline_member_of_another_home() -> Result<()> {
+    let cluster = start(1, "round_robin")?;
+    let node = &cluster.nodes[0];
+    let leave = |client: Client, name: &str| {
+        client.disconnect()?;
+        eventually(WAIT_TIMEOUT, || {
+            let shown = node.rest().get(&format!("/clients/{name}"))?.expect(200)?;
+            ensure!(shown["connected"] == false, "{shown}");
+            Ok(())
+        })
+    };
+    leave(member(node, "abandoned")?, "abandoned")?;
+    // Its SUBACK follows the earlier route changes of the first home, which it fills.
+    offline_session(node, "device")?;
+    let mut worker = member(node, "worker")?;
+    Client::simple(node.mqtt_port(), "")?.publish("job", b"job", 1)?;
+    worker.received()?;
+    leave(worker, "worker")?;
+    assert_eq!(connect(node, "worker")?.payloads_until_silence()?, [b"job"]);
+    Ok(())
+}

@@ -28,6 +28,10 @@ impl GroupBalancers {
         Self { strategy, seed, balancers: Mutex::default() }
     }
 
+    pub(crate) fn is_sticky(&self) -> bool {
+        self.strategy == SharedStrategy::Sticky
+    }
+
     /// Returns the balancer of a group, creating it if needed. Workers cache the result.
     pub(crate) fn of(&self, filter: &Arc<SharedFilter>) -> GroupBalancer {
         let mut balancers = self.balancers.lock();

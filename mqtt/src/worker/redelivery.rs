@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use spanmq_session::{DropReason, Message, QoS, Redispatch};
+use spanmq_state::MemberCount;
 use spanmq_topic::SharedFilter;
 
 use super::groups::{Chosen, Dispatch};
@@ -57,7 +58,8 @@ impl Worker {
             }
             view.has_online_besides(filter, here) || {
                 routes.targets(&message.topic, &mut targets);
-                members_of(&targets, filter).iter().any(|(node, _)| *node != me)
+                let mut homes = members_of(&targets, filter).iter();
+                homes.any(|(home, count)| *home != me && MemberCount::from(*count).online > 0)
             }
         };
         let mut back = Vec::new();
@@ -72,7 +74,8 @@ impl Worker {
         let (message, filter) = (back.message.clone(), back.filter.clone());
         let index = self.groups.redeliveries.begin(key, back);
         let ticket = self.tickets.open(Owner::Redelivery { index });
-        if !self.pass_on(&message, &filter, Some(ticket), 0) {
+        let is_online_here = self.view.has_online_besides(&filter, self.id.into());
+        if !(is_online_here && self.pass_on(&message, &filter, Some(ticket), 0)) {
             let targets = self.scratch.targets.get_or_insert_default();
             self.routes.targets(&message.topic, targets);
             let members = members_of(targets, &filter);

@@ -128,14 +128,16 @@ impl Chooser {
             here = if any_online && !is_online_here { 0 } else { here };
         }
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
-        // All homes of this node take turns together, unless only this one has members.
-        let turns = if nodes.len() > 1 { &mut self.among_homes } else { &mut self.balancers };
+        // All homes of this node take turns together, unless only this one has members. Even
+        // then `sticky` must record its home, to keep it when a member joins in another.
+        let is_joint = nodes.len() > 1 || self.balancers.all.is_sticky();
+        let turns = if is_joint { &mut self.among_homes } else { &mut self.balancers };
         let mut balancer = turns.of(filter).lock();
         let node = balancer.node(nodes, message)?;
         if node != me {
             return Some(Chosen::Node(node));
         }
-        if nodes.len() > 1 {
+        if is_joint {
             drop(balancer);
             balancer = self.balancers.of(filter).lock();
         }
