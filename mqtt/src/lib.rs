@@ -44,3 +44,4 @@ pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
 pub use session_store::{BufferId, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError};
 pub use worker::full_queues::FullQueues;
 pub use worker::presence::Countdown;
+pub use worker::sys_topics::SysValues;

@@ -21,6 +21,7 @@ mod seed;
 mod sessions;
 mod settings;
 mod start;
+mod sys_topics;
 mod systemd;
 mod unreachable;
 mod validate;

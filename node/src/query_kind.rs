@@ -17,6 +17,9 @@ pub(crate) enum QueryKind {
     OldQueue = APPLICATION_KINDS + 6,
     /// Asks whether the session expiry and will delay timers of clients are still running.
     Countdown = APPLICATION_KINDS + 7,
+    /// Asks for a node's `$SYS` values. The request is the version that the sender has, as JSON. The
+    /// response is `null` if that is the latest.
+    SysValues = APPLICATION_KINDS + 12,
     /// Asks for the status of a copy of a home. The request is the home ID, as JSON.
     HomeReport = APPLICATION_KINDS + 16,
     /// Stores a batch of a link buffer in the home of the requesting node. The response says
@@ -53,6 +56,7 @@ mod tests {
             (QueryKind::Heartbeats, 259),
             (QueryKind::OldQueue, 262),
             (QueryKind::Countdown, 263),
+            (QueryKind::SysValues, 268),
             (QueryKind::HomeReport, 272),
             (QueryKind::KeepLinkBatch, 273),
             (QueryKind::LinkProgress, 274),

@@ -35,8 +35,8 @@ use crate::wiring::links::durable::DurableHub;
 use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{LinkPort, LinkingPorts, LinkingSlot};
 use crate::{
-    alarms, bootstrap, housekeeping, link_topics, preflight, revocation, systemd, unreachable,
-    watch,
+    alarms, bootstrap, housekeeping, link_topics, preflight, revocation, sys_topics, systemd,
+    unreachable, watch,
 };
 
 /// How long shutdown waits for clients to be disconnected cleanly.
@@ -185,6 +185,7 @@ impl Node {
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.get_or_init(|| broker.clone());
+        sys_topics::start(&raft, &broker, &supervisor);
         reload.on_hangup(ReloadTargets::new(&raft, &access, &broker, https.clone()));
         access.follow(&raft, &broker, &supervisor);
 

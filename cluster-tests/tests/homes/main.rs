@@ -5,6 +5,7 @@ mod failures;
 mod groups;
 mod growth;
 mod links;
+mod monitoring;
 mod moves;
 mod one_copy;
 mod operations;

@@ -224,9 +224,6 @@ async fn run(
     if shared.ports.identity.has_home() {
         tasks.spawn_local(Critical::of("the route announcer", routes.run()));
     }
-    if !shared.config.sys_interval.is_zero() {
-        tasks.spawn_local(crate::broker::sys::publish(shared.clone()));
-    }
     // Notify the thread that started the instance. A send error means it no longer waits.
     let _ = started.send(());
     tokio::task::spawn_local(async move {

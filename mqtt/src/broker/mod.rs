@@ -108,7 +108,7 @@ impl Broker {
         let journal = config.store.dir.as_deref().map(HomeJournal::open).transpose()?;
         let threads =
             Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
-        let node = NodeWide::new(&config, ports.identity.node);
+        let node = NodeWide::new(&config, &ports.identity);
         let resources = NodeResources { config, node, threads };
         let front = Starting::new(&resources, ports, journal).run(false)?;
         for Listening { state, socket, .. } in sockets {

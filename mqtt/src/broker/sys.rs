@@ -1,15 +1,14 @@
-//! Publishes this node's statistics under `$SYS`, to its own clients only.
+//! Publishes this node's statistics under `$SYS`, to the clients that are connected to it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_topic::TopicName;
+use spanmq_session::Message;
 
 use super::BrokerHandle;
-use crate::ports::{Done, PeerMessage};
 use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
-use crate::worker::sys_topics::message;
+use crate::worker::sys_topics::SysValues;
 
 /// A topic below `$SYS/brokers/NODE/`, as `docs/sys-topics.md` lists it.
 #[derive(Debug, Clone, Copy)]
@@ -68,15 +67,6 @@ const STATISTICS: [Statistic; 7] = [
     ),
 ];
 
-/// Publishes the `$SYS` statistics periodically until the runtime stops.
-pub(crate) async fn publish(shared: Arc<Shared>) {
-    let mut interval = tokio::time::interval(shared.config.sys_interval);
-    loop {
-        interval.tick().await;
-        send(&shared, statistics(&shared));
-    }
-}
-
 impl BrokerHandle {
     /// How long this broker has been running.
     #[must_use]
@@ -93,31 +83,66 @@ impl BrokerHandle {
     /// Publishes values below `$SYS/brokers/NODE/` to the clients of this node. An empty value
     /// clears the topic's stored value.
     pub fn publish_sys(&self, values: Vec<(String, String)>) {
-        if !self.sys_interval().is_zero() {
-            self.each().iter().for_each(|it| send(&it.shared(), values.clone()));
+        let shared = self.shared();
+        if shared.config.sys_interval.is_zero() {
+            return;
+        }
+        // On a single node, even a session whose client has not returned yet belongs to this node.
+        let (node, is_alone) = (&shared.ports.identity.name, shared.ports.propose.is_alone());
+        let mut sys = shared.sys.lock();
+        let (messages, is_for_all) = (sys.publish(values), is_alone || sys.peers.is_none());
+        drop(sys);
+        self.send_sys(&messages, (!is_for_all).then_some(node));
+    }
+
+    /// Publishes the current statistics. Call it every [`Self::sys_interval`].
+    pub fn publish_statistics(&self) {
+        let shared = self.shared();
+        self.publish_sys(
+            STATISTICS.map(|(topic, value)| (topic.name.to_owned(), value(&shared))).into(),
+        );
+    }
+
+    /// This node's values for a peer, unless they still have the version `known`.
+    #[must_use]
+    pub fn sys_values(&self, known: Option<u64>) -> Option<SysValues> {
+        let shared = self.shared();
+        let own = &shared.sys.lock().own.values;
+        (Some(own.version) != known).then(|| own.clone())
+    }
+
+    /// The version of the values that this node has of a peer.
+    #[must_use]
+    pub fn sys_version_of(&self, peer: &str) -> Option<u64> {
+        Some(self.shared().sys.lock().peers.as_ref()?.get(peer)?.values.version)
+    }
+
+    /// Stores a peer's values, and publishes the new ones to the clients that it relays here.
+    pub fn publish_sys_of(&self, peer: &Arc<str>, values: SysValues) {
+        let messages = self.shared().sys.lock().publish_of(peer, values);
+        self.send_sys(&messages, Some(peer));
+    }
+
+    /// Forgets the values of all peers but these. `None` says that the peers cannot report theirs, so
+    /// that relayed clients get this node's.
+    pub fn set_sys_peers(&self, names: Option<&[Arc<str>]>) {
+        let shared = self.shared();
+        let peers = &mut shared.sys.lock().peers;
+        match names {
+            Some(names) => peers.get_or_insert_default().retain(|name, _| names.contains(name)),
+            None => *peers = None,
         }
     }
-}
 
-fn send(shared: &Shared, values: Vec<(String, String)>) {
-    let node = &shared.ports.identity.name;
-    let messages = values.into_iter().filter_map(|(name, value)| {
-        let topic = TopicName::new(format!("$SYS/brokers/{node}/{name}")).ok()?;
-        let message = Arc::new(message(topic, value, &mut shared.sys.ids.lock()));
-        shared.sys.keep(&message);
-        PeerMessage::plain(&message, 0)
-    });
-    let batch: Vec<PeerMessage> = messages.collect();
-    let bytes = batch.iter().map(|it| it.record.len()).sum();
-    // Pass the messages to a worker as if they came from a peer, so that they reach only this
-    // node's sessions and are not routed to other nodes.
-    if let Some(worker) = shared.workers.first()
-        && worker.reserve(batch.len(), bytes)
-    {
-        worker.send(Mail::FromPeer { batch, done: Done::ignore() });
+    /// A worker whose mailbox is full misses the values.
+    fn send_sys(&self, messages: &Arc<[Arc<Message>]>, node: Option<&Arc<str>>) {
+        let bytes = messages.iter().map(|it| it.payload.len()).sum();
+        for mailbox in self.all_workers().iter().filter(|it| it.reserve(messages.len(), bytes)) {
+            let (messages, node) = (messages.clone(), node.cloned());
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                worker.mailbox().release(messages.len(), bytes);
+                worker.deliver_sys(&messages, node.as_ref());
+            })));
+        }
     }
-}
-
-fn statistics(shared: &Shared) -> Vec<(String, String)> {
-    STATISTICS.iter().map(|(topic, value)| (topic.name.to_owned(), value(shared))).collect()
 }

@@ -85,6 +85,25 @@ impl Worker {
         matched
     }
 
+    /// Delivers `$SYS` values to the subscribers whose client is connected to `node`, or to all.
+    pub(crate) fn deliver_sys(&mut self, messages: &[Arc<Message>], node: Option<&Arc<str>>) {
+        for message in messages {
+            let matches = self.plain_matches(message);
+            if !matches.is_empty() {
+                self.replayer.note_live(self.now, message);
+            }
+            for (index, options) in &matches {
+                if node.is_none()
+                    || self.slots.at_mut(*index).is_some_and(|it| it.node.as_ref() == node)
+                {
+                    self.deliver_one(*index, message, options, None);
+                }
+            }
+            self.scratch.matches = matches;
+            self.count_mail(1, message.payload.len());
+        }
+    }
+
     /// Records on the ticket that one destination refused the message (0x97).
     pub(super) fn refuse_ticket(&mut self, ticket: Option<u32>) {
         if let Some(ticket) = ticket {

@@ -209,7 +209,7 @@ impl Worker {
         }))
     }
 
-    fn mailbox(&self) -> &Mailbox<Mail> {
+    pub(crate) fn mailbox(&self) -> &Mailbox<Mail> {
         &self.shared.workers[usize::from(self.id)]
     }
 

@@ -1,6 +1,6 @@
 //! The state shared by all workers of a broker instance.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, MessageId};
-use spanmq_state::{Epoch, NodeId};
-use spanmq_topic::TopicLimits;
+use spanmq_state::Epoch;
+use spanmq_topic::{TopicFilter, TopicLimits};
 use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
@@ -22,7 +22,7 @@ use crate::log_limit::LogLimit;
 use crate::mailbox::{Mailbox, Recipient};
 use crate::metrics::Metrics;
 use crate::net::relay_handshake::RemoteListeners;
-use crate::ports::Ports;
+use crate::ports::{Identity, Ports, Retained};
 use crate::reconnects::Reconnects;
 use crate::routing::balancers::GroupBalancers;
 use crate::routing::interest::InterestHub;
@@ -38,7 +38,7 @@ pub(crate) struct NodeWide {
     metrics: Arc<Metrics>,
     interest: Arc<InterestHub>,
     drain: Arc<Drain>,
-    sys: Arc<SysTopics>,
+    sys: Arc<Mutex<SysTopics>>,
     reconnects: Arc<Mutex<Reconnects>>,
     connections: Arc<AtomicU64>,
     retained_in_flight: Arc<AtomicU64>,
@@ -47,16 +47,16 @@ pub(crate) struct NodeWide {
 }
 
 impl NodeWide {
-    pub(crate) fn new(config: &BrokerConfig, node: NodeId) -> Self {
+    pub(crate) fn new(config: &BrokerConfig, front: &Identity) -> Self {
         Self {
             metrics: Arc::default(),
             interest: Arc::default(),
             drain: Arc::default(),
-            sys: Arc::default(),
+            sys: Arc::new(Mutex::new(SysTopics::new(front.name.clone()))),
             reconnects: Arc::default(),
             connections: Arc::new(AtomicU64::new(1)),
             retained_in_flight: Arc::default(),
-            home_balancers: Arc::new(GroupBalancers::new(config.shared_strategy, node)),
+            home_balancers: Arc::new(GroupBalancers::new(config.shared_strategy, front.node)),
             started: Instant::now(),
         }
     }
@@ -78,7 +78,7 @@ pub(crate) struct Shared {
     pub(crate) balancers: Arc<GroupBalancers>,
     /// The balancers that choose among homes, for all publishers on this node.
     pub(crate) home_balancers: Arc<GroupBalancers>,
-    pub(crate) sys: Arc<SysTopics>,
+    pub(crate) sys: Arc<Mutex<SysTopics>>,
     pub(crate) log_limit: LogLimit,
     pub(crate) drain: Arc<Drain>,
     pub(crate) remote_listeners: RemoteListeners,
@@ -151,6 +151,19 @@ impl Shared {
     /// Returns a sender for each worker's mailbox, which converts values with `wrap`.
     pub(crate) fn recipients<T: 'static>(&self, wrap: fn(T) -> Mail) -> Vec<Recipient<T>> {
         self.workers.iter().map(|mailbox| mailbox.recipient(wrap)).collect()
+    }
+
+    /// The stored `$SYS` values for a new subscription by a client that is connected to `node`.
+    pub(crate) fn sys_retained(
+        &self,
+        node: Option<&Arc<str>>,
+        filter: &TopicFilter,
+    ) -> VecDeque<Retained> {
+        if filter.starts_with("$SYS/") {
+            self.sys.lock().retained(node, filter)
+        } else {
+            VecDeque::new()
+        }
     }
 
     /// Allocates a connection number that is unique in this run of the node.

@@ -195,8 +195,10 @@ impl Worker {
         }
         if subscribed.wants_retained && self.shared.config.rules.retainer.keeps {
             let context = self.replayer.context(self.now, &slot.session);
-            let (is_new, local) =
-                (subscribed.before.is_none(), self.shared.sys.retained(filter.filter()));
+            let (is_new, local) = (
+                subscribed.before.is_none(),
+                self.shared.sys_retained(slot.node.as_ref(), filter.filter()),
+            );
             let replays = slot.replays.get_or_insert_default();
             replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
         }

@@ -1,0 +1,63 @@
+//! `$SYS` topics and metrics describe nodes, whichever homes those serve.
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::{Client, Connect, Received};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
+
+use crate::{offline_session, wait_for_home, with};
+
+const VERSIONS: &str = "$SYS/brokers/+/version";
+
+fn connect(node: &Node, name: &str) -> Result<Client> {
+    let connect = Connect::new(name).persistent();
+    Ok(eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), &connect))?.0)
+}
+
+fn fill_first_home(node: &Node) -> Result<()> {
+    ["a", "b"].into_iter().try_for_each(|name| offline_session(node, name))
+}
+
+/// Reads messages, which must all come from `node`, up to one with the given retain flag.
+fn expect_version(monitor: &mut Client, node: &Node, is_retained: bool) -> Result<()> {
+    for _ in 0..1_000 {
+        let message = monitor.received()?;
+        ensure!(message.topic == VERSIONS.replace('+', &node.options.name), "{message:?}");
+        if message.retain == is_retained {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("no message has the retain flag {is_retained}")
+}
+
+#[test]
+fn sys_monitor_keeps_the_topics_of_its_node_after_a_move() -> Result<()> {
+    let options =
+        with("session { home_size = 2, balance_delay = 1s }, sys_topics.sys_msg_interval = 1s");
+    let mut cluster = Cluster::start_with("monitor", 1, &options)?;
+    // Each of four homes gets a monitor and a neighbour.
+    for home in 1..=4 {
+        connect(&cluster.nodes[0], &format!("monitor{home}"))?.subscribe(VERSIONS, 0)?;
+        offline_session(&cluster.nodes[0], &format!("neighbour{home}"))?;
+    }
+    cluster.add(&options)?;
+    let (n1, n2) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let moved = wait_for_home(n1, "n1", |home| home["server"] == *n2.options.name)?;
+    let home = moved["name"].as_str().and_then(|name| name.rsplit('/').next()).unwrap_or_default();
+    // A session of the same home gets the second node's values, and none is queued for the monitor.
+    let mut neighbour = connect(n2, &format!("neighbour{home}"))?;
+    neighbour.subscribe(VERSIONS, 0)?;
+    expect_version(&mut neighbour, n2, false)?;
+    let mut monitor = connect(n1, &format!("monitor{home}"))?;
+    ensure!(n1.rest().get(&format!("/clients/monitor{home}"))?.expect(200)?["via"].is_string());
+    // Read what was queued, and then wait for new values.
+    monitor.send_packet(0xc0, &[])?;
+    while let Ok(message) = Received::try_from(monitor.answer(|_| true)?) {
+        ensure!(message.topic.contains(&n1.options.name), "{message:?}");
+    }
+    for _ in 0..2 {
+        expect_version(&mut monitor, n1, false)?;
+        expect_version(&mut neighbour, n2, false)?;
+    }
+    monitor.subscribe(VERSIONS, 0)?;
+    expect_version(&mut monitor, n1, true)
+}
