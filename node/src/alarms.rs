@@ -65,8 +65,11 @@ impl Sources {
     }
 
     fn full_peers(&self) -> Full {
-        let full = self.peers.full().into_iter();
-        full.map(|(node, queues)| (self.name_of(node), queues)).collect()
+        let mut by_node = std::collections::BTreeMap::<_, FullQueues>::new();
+        for (home, queues) in self.peers.full() {
+            by_node.entry(self.name_of(home)).or_default().join(&queues);
+        }
+        by_node.into_iter().collect()
     }
 }
 

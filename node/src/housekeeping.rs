@@ -171,7 +171,7 @@ impl Housekeeping {
         loop {
             let (last, commands) = self.detachments(&members, &absent, after.as_deref());
             for commands in portions(commands) {
-                if !lost_clients::detach(&self.raft, &self.broker, commands).await {
+                if !lost_clients::detach(&self.raft, &self.broker, commands, None).await {
                     // Retry in the next round.
                     return;
                 }

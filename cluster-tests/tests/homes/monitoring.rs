@@ -1,10 +1,12 @@
 //! `$SYS` topics and metrics describe nodes, whichever homes those serve.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Received};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 
-use crate::{offline_session, wait_for_home, with};
+use crate::{offline_session, publish, wait_for_home, with};
 
 const VERSIONS: &str = "$SYS/brokers/+/version";
 
@@ -60,4 +62,49 @@ fn sys_monitor_keeps_the_topics_of_its_node_after_a_move() -> Result<()> {
     }
     monitor.subscribe(VERSIONS, 0)?;
     expect_version(&mut monitor, n1, true)
+}
+
+#[test]
+fn single_node_counts_no_messages_from_or_to_peers() -> Result<()> {
+    let cluster = Cluster::start_with("alone", 1, &with("session.home_size = 2"))?;
+    let node = &cluster.nodes[0];
+    for name in ["a", "b", "c", "d", "e"] {
+        offline_session(node, name)?;
+        publish(node, name, 0..3)?;
+    }
+    assert_eq!(node.metric("spanmq_messages_from_peers_total")?, 0.0);
+    assert_eq!(node.metric("spanmq_messages_forwarded_total")?, 0.0);
+    Ok(())
+}
+
+#[test]
+fn homes_of_a_node_share_its_limit_of_log_lines() -> Result<()> {
+    let mut cluster = Cluster::start_with("log", 1, &with("session.home_size = 2"))?;
+    let node = &mut cluster.nodes[0];
+    let clients = (0..40).map(|number| connect(node, &format!("c{number}")));
+    let (mut clients, began) = (clients.collect::<Result<Vec<_>>>()?, Instant::now());
+    for client in &mut clients {
+        ensure!(client.publish("$SYS/denied", b"", 1)? == 0x87);
+    }
+    // Ten lines at once, and ten more each second.
+    let allowed = 11 + began.elapsed().as_millis() / 100;
+    node.stop()?;
+    let lines = node.log().lines().filter(|line| line.contains("$SYS/denied")).count();
+    ensure!((1..=allowed).contains(&(lines as u128)), "{lines} lines");
+    Ok(())
+}
+
+#[test]
+fn node_down_event_names_the_dead_node_for_a_client_of_a_further_home() -> Result<()> {
+    let options = with("session { home_size = 2, balance = false }, cluster.lost_after = 2s");
+    let mut cluster = Cluster::start_with("down", 3, &options)?;
+    fill_first_home(&cluster.nodes[2])?;
+    let _device = connect(&cluster.nodes[2], "device")?;
+    let mut monitor = Client::simple(cluster.nodes[0].mqtt_port(), "monitor")?;
+    monitor.subscribe("$SYS/brokers/+/clients/device/disconnected", 0)?;
+    cluster.wait_for_copies()?;
+    cluster.nodes[2].kill();
+    let event = eventually(WAIT_TIMEOUT, || monitor.received())?;
+    assert_eq!(event.topic, "$SYS/brokers/n3@127.0.0.1/clients/device/disconnected");
+    Ok(())
 }

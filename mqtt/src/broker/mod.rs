@@ -295,13 +295,12 @@ impl BrokerHandle {
         }
     }
 
-    /// Delivers messages forwarded by another node to local sessions. Order is kept per lane.
+    /// Delivers messages forwarded by another home to local sessions. Order is kept per lane.
     pub fn receive_peer(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let Some(first) = batch.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
         };
         let lane = first.lane;
-        self.metrics().messages_from_peers.add(PeerMessage::measure(&batch).0 as u64);
         if batch.iter().all(|forward| forward.lane == lane) || self.shared().workers.len() == 1 {
             self.receive_in(lane, batch, done);
         } else {

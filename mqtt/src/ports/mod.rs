@@ -260,6 +260,11 @@ pub trait Peers: Send + Sync + 'static {
     /// held by that home's sessions or by a spool.
     fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
 
+    /// Whether messages for `home` leave this node.
+    fn is_on_peer(&self, _home: NodeId) -> bool {
+        true
+    }
+
     /// Chooses the home for a connecting client: that of its session, if it has one and `resumes`
     /// it, and otherwise one for a new session.
     fn place(&self, _client_id: &str, _resumes: bool, _is_persistent: bool) -> Placement {

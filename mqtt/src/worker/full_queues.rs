@@ -31,7 +31,8 @@ impl FullQueues {
         }
     }
 
-    pub(crate) fn join(&mut self, other: &Self) {
+    /// Adds the queues of another summary.
+    pub fn join(&mut self, other: &Self) {
         self.count += other.count;
         other.names.iter().for_each(|name| self.name(name.clone()));
     }

@@ -322,7 +322,7 @@ impl Outbox {
 
     pub(super) fn forward(&self, shared: &Shared, batches: Vec<PeerBatch>) {
         for PeerBatch { node, forwards, tickets } in batches {
-            if !super::siblings::is_local(node) {
+            if shared.ports.peers.is_on_peer(node) {
                 shared.metrics.messages_forwarded.add(tickets.len() as u64);
             }
             let done = self.external(shared, tickets);

@@ -43,6 +43,8 @@ pub(crate) struct NodeWide {
     connections: Arc<AtomicU64>,
     retained_in_flight: Arc<AtomicU64>,
     home_balancers: Arc<GroupBalancers>,
+    log_limit: Arc<LogLimit>,
+    large_wills: Arc<Semaphore>,
     started: Instant,
 }
 
@@ -57,6 +59,8 @@ impl NodeWide {
             connections: Arc::new(AtomicU64::new(1)),
             retained_in_flight: Arc::default(),
             home_balancers: Arc::new(GroupBalancers::new(config.shared_strategy, front.node)),
+            log_limit: Arc::default(),
+            large_wills: Arc::new(Semaphore::new(LARGE_WILLS_MAX)),
             started: Instant::now(),
         }
     }
@@ -79,7 +83,7 @@ pub(crate) struct Shared {
     /// The balancers that choose among homes, for all publishers on this node.
     pub(crate) home_balancers: Arc<GroupBalancers>,
     pub(crate) sys: Arc<Mutex<SysTopics>>,
-    pub(crate) log_limit: LogLimit,
+    pub(crate) log_limit: Arc<LogLimit>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) remote_listeners: RemoteListeners,
     pub(crate) full: FullQueuesByWorker,
@@ -89,7 +93,7 @@ pub(crate) struct Shared {
     pub(crate) serves_since_ms: AtomicU64,
     pub(crate) reconnects: Arc<Mutex<Reconnects>>,
     /// Limits concurrent claims with a large will, so that they cannot fill Raft's proposal queue.
-    pub(crate) large_wills: Semaphore,
+    pub(crate) large_wills: Arc<Semaphore>,
     /// Number of retained messages that were routed but are not yet in the replicated state.
     pub(crate) retained_in_flight: Arc<AtomicU64>,
     connections: Arc<AtomicU64>,
@@ -133,7 +137,7 @@ impl Shared {
             balancers,
             home_balancers: node.home_balancers,
             sys,
-            log_limit: LogLimit::default(),
+            log_limit: node.log_limit,
             drain,
             remote_listeners: RemoteListeners::default(),
             full: FullQueuesByWorker::default(),
@@ -141,7 +145,7 @@ impl Shared {
             started,
             serves_since_ms: AtomicU64::new(0),
             reconnects,
-            large_wills: Semaphore::new(LARGE_WILLS_MAX),
+            large_wills: node.large_wills,
             retained_in_flight: node.retained_in_flight,
             connections,
             stopping: watch::Sender::new(None),

@@ -3,12 +3,18 @@
 use spanmq_mqtt::{BrokerHandle, LostClient};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{SessionCommand, SessionReply};
-use spanmq_state::{Command, Reply};
+use spanmq_state::{Command, NodeId, Reply};
 
 /// Proposes `Detached` commands, which mark sessions as disconnected in the directory, and
 /// publishes a `disconnected` event for each that took effect. Returns false without a quorum.
-pub(crate) async fn detach(raft: &RaftNode, broker: &BrokerHandle, commands: Vec<Command>) -> bool {
-    let clients: Vec<_> = commands.iter().map(|command| client_of(raft, command)).collect();
+/// `former` is the node that served the connections, if their home has a new primary.
+pub(crate) async fn detach(
+    raft: &RaftNode,
+    broker: &BrokerHandle,
+    commands: Vec<Command>,
+    former: Option<NodeId>,
+) -> bool {
+    let clients: Vec<_> = commands.iter().map(|command| client_of(raft, command, former)).collect();
     let Ok(replies) = raft.propose(commands).await else { return false };
     let is_done = |reply| matches!(reply, Reply::Session(SessionReply::Done));
     let lost = clients
@@ -19,15 +25,16 @@ pub(crate) async fn detach(raft: &RaftNode, broker: &BrokerHandle, commands: Vec
     true
 }
 
-fn client_of(raft: &RaftNode, command: &Command) -> Option<LostClient> {
+fn client_of(raft: &RaftNode, command: &Command, former: Option<NodeId>) -> Option<LostClient> {
     let Command::Session(SessionCommand::Detached { client_id, .. }) = command else { return None };
     let state = raft.state();
     let session =
         state.sessions().get(client_id).filter(|session| session.detached_at_ms.is_none())?;
     // A removed member's name is unknown, so fall back to this node's name.
     let (cluster, home) = (state.cluster(), session.owner.node);
-    let node = [home, cluster.primary_of(home), raft.id()]
+    let node = former
         .into_iter()
+        .chain([home, cluster.primary_of(home), raft.id()])
         .find_map(|it| cluster.member(it))?;
     Some(LostClient {
         node: node.name.clone(),

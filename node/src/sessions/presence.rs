@@ -73,15 +73,20 @@ pub(crate) async fn follow(
             Some(at) => has_lapsed || has_company || at.elapsed() >= SYNC_INTERVAL,
         };
         if is_due {
-            sync_presence(&raft, home, &broker, synced_at.is_none()).await;
+            sync_presence(&raft, home, &broker, synced_at.is_none().then_some(former)).await;
             synced_at = Some(Instant::now());
         }
     }
 }
 
 /// Runs one presence sync: registers open connections that the directory lacks, and detaches those
-/// that it lists but that have closed.
-async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: bool) {
+/// that it lists but that have closed. `former` is set for the first sync of a primary.
+async fn sync_presence(
+    raft: &RaftNode,
+    me: NodeId,
+    broker: &BrokerHandle,
+    former: Option<FormerPrimary>,
+) {
     let here: HashMap<Arc<str>, Epoch> = broker.connected().await.into_iter().collect();
     let alone = raft.is_alone();
     let is_forgotten = |client_id: &str, epoch: Epoch| {
@@ -121,8 +126,8 @@ async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after
     for portion in spanmq_state::portions(ended) {
         // Mark the closed connections as ended in the directory. If that fails for lack of a
         // quorum, the next sync tries again.
-        if after_start {
-            super::lost_clients::detach(raft, broker, portion).await;
+        if let Some(FormerPrimary { run, .. }) = former {
+            super::lost_clients::detach(raft, broker, portion, run.map(|(node, _)| node)).await;
         } else {
             // Only update the directory, because the workers have already published the
             // `disconnected` events of these clients.

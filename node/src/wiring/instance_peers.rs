@@ -35,6 +35,10 @@ impl Peers for InstancePeers {
         self.port.forward(worker, home, batch, done);
     }
 
+    fn is_on_peer(&self, home: NodeId) -> bool {
+        self.router.is_on_peer(home)
+    }
+
     fn place(&self, client_id: &str, resumes: bool, is_persistent: bool) -> Placement {
         self.placer.place(client_id, resumes, is_persistent)
     }

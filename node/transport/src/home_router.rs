@@ -154,6 +154,13 @@ impl HomeRouter {
         location(&self.registers.borrow(), home)
     }
 
+    /// Whether another member is the home's primary. False for a home that has ended.
+    pub fn is_on_peer(&self, home: NodeId) -> bool {
+        let primary = self.registers.borrow().get(&home).map(|it| it.server);
+        // The first home of an older node may have no register.
+        primary.map_or_else(|| self.raft.peers().state(home).is_some(), |it| it != self.raft.id())
+    }
+
     pub(crate) fn is_here(&self, location: Location) -> bool {
         location.primary == self.raft.id()
     }
@@ -204,7 +211,8 @@ impl HomeRouter {
         }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
-            return fence.guard(inbox::receive(broker, from, inbox, wire)).await;
+            let is_local = from == self.raft.id();
+            return fence.guard(inbox::receive(broker, from, is_local, inbox, wire)).await;
         }
         let mut serving = std::pin::pin!(accept_relayed(broker, name, wire));
         tokio::select! {

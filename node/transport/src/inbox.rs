@@ -117,10 +117,12 @@ impl Inbox {
     }
 }
 
-/// Receives a peer's messages from a wire until it closes.
+/// Receives a peer's messages from a wire until it closes. A wire between two homes of this node
+/// `is_local`.
 pub(super) async fn receive(
     broker: BrokerHandle,
     from: NodeId,
+    is_local: bool,
     inbox: Arc<Mutex<Inbox>>,
     mut wire: WireInbound,
 ) {
@@ -144,6 +146,11 @@ pub(super) async fn receive(
                 if !received.answers.is_empty() {
                     let frame = Frame::Answers { stream, outcomes: received.answers };
                     answers.give(0, &frame, Urgency::Now);
+                }
+                if !is_local {
+                    let counts =
+                        received.deliver.iter().map(Item::sequences).map(|it| it.end - it.start);
+                    broker.metrics().messages_from_peers.add(counts.sum());
                 }
                 let items = (received.deliver, received.again);
                 deliver(&broker, &inbox, stream, items, answers.clone());
