@@ -128,3 +128,20 @@ fn unacknowledged_job_does_not_pass_to_an_offline_member_of_another_home() -> Re
     assert_eq!(connect(node, "worker")?.payloads_until_silence()?, [b"job"]);
     Ok(())
 }
+
+#[test]
+fn qos_0_skips_a_full_member_for_one_in_another_home() -> Result<()> {
+    let cluster = start(1, "round_robin")?;
+    let node = &cluster.nodes[0];
+    let mut stuck = Client::simple(node.mqtt_port(), "stuck")?;
+    stuck.subscribe_with(&[(GROUP, 1), ("filler", 1)], &[])?;
+    let mut near = connect(node, "near")?;
+    for _ in 0..2 * JOBS {
+        near.publish("filler", b"", 1)?;
+    }
+    offline_session(node, "device")?;
+    let mut members = [member(node, "worker")?];
+    assert_eq!(receivers(&mut near, &mut members, 0)?, [0]);
+    assert_eq!(receivers(&mut connect(node, "far")?, &mut members, 0)?, [0]);
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! Routes a shared-subscription message to one member of its group, as `groups` decides.
 //!
 //! A member with a full queue is skipped. If all on one worker are full, the message passes to
-//! another worker. If all on this node are full, it waits in the group's backlog, a queue on the
+//! another worker. If all in this home are full, it waits in the group's backlog, a queue on the
 //! worker, until a member has space.
 
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use spanmq_state::{NodeId, SharedGroup, subgroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::groups::{Attempt, Chosen, Dispatch, Next, Preferred, preferred};
-use super::mail::{Delivery, TicketAddress};
+use super::mail::{Delivery, Mail, TicketAddress};
 use super::ticket::{Matched, Owner};
 use super::{Worker, siblings};
+use crate::mailbox::Mailbox;
 use crate::ports::{Done, Forward, Outcome, Outcomes, members_of};
 use crate::routing::group::whole_group;
 
@@ -229,6 +230,12 @@ impl Worker {
         if offered == Offered::NoMembers {
             return Matched::Nobody;
         }
+        // Nobody chooses again for QoS 0, so try the rest of this node from here.
+        if !message.qos.is_acknowledged()
+            && Self::pass_to_siblings(message, filter, siblings::with_members(filter))
+        {
+            return Matched::Taken;
+        }
         if self.groups.backlog.push(message, filter, ticket, self.now) {
             self.tickets.hold(ticket);
         } else {
@@ -236,6 +243,31 @@ impl Worker {
             self.refuse_ticket(ticket);
         }
         Matched::Asked
+    }
+
+    /// Passes a QoS 0 message to the last of `workers`, which belong to other homes of this node and
+    /// try their members in turn. Returns false if none is left.
+    fn pass_to_siblings(
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        mut workers: Vec<Mailbox<Mail>>,
+    ) -> bool {
+        let bytes = message.payload.len();
+        let Some(next) = std::iter::from_fn(|| workers.pop()).find(|it| it.reserve(1, bytes))
+        else {
+            return false;
+        };
+        let (message, filter) = (message.clone(), filter.clone());
+        next.send(Mail::Task(Box::new(move |worker| {
+            worker.mailbox().release(1, bytes);
+            let is_taken = !worker.groups.backlog.has_queue(&filter)
+                && worker.offer_group(&message, &filter, None) == Offered::Taken;
+            if !is_taken && !Self::pass_to_siblings(&message, &filter, workers) {
+                worker.count_group_drop(&filter);
+            }
+            worker.count_mail(1, bytes);
+        })));
+        true
     }
 
     /// Offers the message to this worker's members in turn.

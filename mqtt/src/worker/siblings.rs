@@ -4,9 +4,13 @@
 use std::cell::RefCell;
 
 use hashbrown::HashMap;
+use rand::seq::SliceRandom as _;
 use spanmq_state::NodeId;
+use spanmq_topic::SharedFilter;
 
 use super::WorkerCell;
+use super::mail::Mail;
+use crate::mailbox::Mailbox;
 
 thread_local! {
     static WORKERS: RefCell<HashMap<NodeId, WorkerCell>> = RefCell::default();
@@ -37,4 +41,21 @@ pub(crate) fn of(home: NodeId) -> Option<WorkerCell> {
 /// Whether this node serves the home.
 pub(super) fn is_local(home: NodeId) -> bool {
     WORKERS.with_borrow(|all| all.contains_key(&home))
+}
+
+/// The workers of this node's other homes that have online members of a group, in random order.
+#[cold]
+pub(super) fn with_members(filter: &SharedFilter) -> Vec<Mailbox<Mail>> {
+    let (mut found, mut shares) = (Vec::new(), Vec::new());
+    WORKERS.with_borrow(|all| {
+        // Only the calling worker is borrowed.
+        let others = all.values().filter_map(|it| it.try_borrow().ok());
+        for other in others.filter(|it| it.view.has_online_besides(filter, u64::MAX)) {
+            other.view.members(filter, &mut shares);
+            let online = shares.iter().filter(|(_, members)| *members > 0);
+            found.extend(online.map(|(worker, _)| other.shared.workers[*worker as usize].clone()));
+        }
+    });
+    found.shuffle(&mut rand::rng());
+    found
 }
