@@ -8,6 +8,7 @@ use crate::{offline_session, with};
 
 const GROUP: &str = "$share/g/job";
 const JOBS: usize = 64;
+const WINDOW: usize = 16;
 
 fn start(size: usize, strategy: &str) -> Result<Cluster> {
     let config = format!(
@@ -29,8 +30,10 @@ fn member(node: &Node, name: &str) -> Result<Client> {
 
 /// Publishes [`JOBS`] messages, checks that each arrives once, and returns the members that got any.
 fn receivers(publisher: &mut Client, members: &mut [Client], qos: u8) -> Result<Vec<usize>> {
-    for _ in 0..JOBS {
-        ensure!(publisher.publish("job", b"", qos)? == 0);
+    for _ in 0..JOBS / WINDOW {
+        for id in [(); WINDOW].map(|()| publisher.send_publish("job", b"", qos, false, &[])) {
+            ensure!(publisher.finish_publish(id?, qos)? == 0);
+        }
     }
     let mut shares = vec![0; members.len()];
     eventually(WAIT_TIMEOUT, || {

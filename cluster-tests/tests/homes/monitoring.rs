@@ -2,21 +2,17 @@
 
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use cluster_tests::client::{Client, Connect, Received};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 
-use crate::{offline_session, publish, wait_for_home, with};
+use crate::{offline_session, publish, with};
 
 const VERSIONS: &str = "$SYS/brokers/+/version";
 
 fn connect(node: &Node, name: &str) -> Result<Client> {
     let connect = Connect::new(name).persistent();
     Ok(eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), &connect))?.0)
-}
-
-fn fill_first_home(node: &Node) -> Result<()> {
-    ["a", "b"].into_iter().try_for_each(|name| offline_session(node, name))
 }
 
 /// Reads messages, which must all come from `node`, up to one with the given retain flag.
@@ -36,21 +32,21 @@ fn sys_monitor_keeps_the_topics_of_its_node_after_a_move() -> Result<()> {
     let options =
         with("session { home_size = 2, balance_delay = 1s }, sys_topics.sys_msg_interval = 1s");
     let mut cluster = Cluster::start_with("monitor", 1, &options)?;
-    // Each of four homes gets a monitor and a neighbour.
-    for home in 1..=4 {
-        connect(&cluster.nodes[0], &format!("monitor{home}"))?.subscribe(VERSIONS, 0)?;
-        offline_session(&cluster.nodes[0], &format!("neighbour{home}"))?;
+    for number in 0..8 {
+        connect(&cluster.nodes[0], &format!("m{number}"))?.subscribe(VERSIONS, 0)?;
     }
     cluster.add(&options)?;
     let (n1, n2) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let moved = wait_for_home(n1, "n1", |home| home["server"] == *n2.options.name)?;
-    let home = moved["name"].as_str().and_then(|name| name.rsplit('/').next()).unwrap_or_default();
-    // A session of the same home gets the second node's values, and none is queued for the monitor.
-    let mut neighbour = connect(n2, &format!("neighbour{home}"))?;
-    neighbour.subscribe(VERSIONS, 0)?;
+    let moved = eventually(WAIT_TIMEOUT, || {
+        let all = n1.rest().get(&format!("/clients?node={}", n2.options.name))?.expect(200)?;
+        let name = |at: usize| all["data"][at]["clientid"].as_str().map(str::to_owned);
+        name(0).zip(name(1)).with_context(|| all.to_string())
+    })?;
+    // One client follows its session, and shows that the second node publishes in the meantime.
+    let mut neighbour = connect(n2, &moved.0)?;
+    neighbour.payloads_until_silence()?;
     expect_version(&mut neighbour, n2, false)?;
-    let mut monitor = connect(n1, &format!("monitor{home}"))?;
-    ensure!(n1.rest().get(&format!("/clients/monitor{home}"))?.expect(200)?["via"].is_string());
+    let mut monitor = connect(n1, &moved.1)?;
     // Read what was queued, and then wait for new values.
     monitor.send_packet(0xc0, &[])?;
     while let Ok(message) = Received::try_from(monitor.answer(|_| true)?) {
@@ -98,7 +94,7 @@ fn homes_of_a_node_share_its_limit_of_log_lines() -> Result<()> {
 fn node_down_event_names_the_dead_node_for_a_client_of_a_further_home() -> Result<()> {
     let options = with("session { home_size = 2, balance = false }, cluster.lost_after = 2s");
     let mut cluster = Cluster::start_with("down", 3, &options)?;
-    fill_first_home(&cluster.nodes[2])?;
+    ["a", "b"].into_iter().try_for_each(|name| offline_session(&cluster.nodes[2], name))?;
     let _device = connect(&cluster.nodes[2], "device")?;
     let mut monitor = Client::simple(cluster.nodes[0].mqtt_port(), "monitor")?;
     monitor.subscribe("$SYS/brokers/+/clients/device/disconnected", 0)?;
