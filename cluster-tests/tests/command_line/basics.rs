@@ -210,7 +210,7 @@ fn link_commands_create_show_edit_and_delete_links() -> anyhow::Result<()> {
     assert_eq!(shown["clientid"], "clink-east-", "omitted fields are unchanged");
     let disabled = link(here, 0, &["disable", "west"])?;
     anyhow::ensure!(disabled.contains("disabled"), "{disabled}");
-    let waited = link(here, 5, &["show", "west", "--wait", "running", "--timeout", "1s"])?;
+    let waited = link(here, 5, &["show", "west", "--wait", "running", "--timeout", "3s"])?;
     anyhow::ensure!(waited.contains("error: link west is"), "{waited}");
     link(here, 0, &["enable", "west"])?;
     link(here, 0, &["show", "west", "--wait", "running", "--timeout", "30s"])?;

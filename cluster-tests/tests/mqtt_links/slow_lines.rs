@@ -62,12 +62,14 @@ impl Slow {
     fn warns_of_a_growing_backlog(mut self) -> Result<()> {
         let (mut publisher, mut sent) = (client(port(&self.site))?, 0);
         let rest = self.site.nodes[0].rest();
+        let began = std::time::Instant::now();
         let link = eventually(2 * SETTLE, || {
-            for _ in 0..20 {
+            // Keep up 40 messages a second, however long the REST call takes.
+            while u128::from(sent) < 20 + began.elapsed().as_millis() / 25 {
                 let payload: Vec<u8> = (0..1_000).map(|_| rand::random()).collect();
                 publisher.publish("up/t", &payload, 0)?;
+                sent += 1;
             }
-            sent += 20;
             std::thread::sleep(Duration::from_millis(500));
             let link = rest.get(&format!("/cluster/links/{HUB}"))?.expect(200)?;
             ensure!(link["warnings"].to_string().contains("backlog_not_shrinking"), "{link}");
