@@ -78,7 +78,7 @@ impl LeaderService {
                 %node,
                 feature_level = features,
                 needed = self.consensus.level(),
-                "a member is too old for this cluster; upgrade it, or run `spanmq cluster remove`"
+                "a member is too old for this cluster; upgrade it, or run `spanmq cluster remove NODE`"
             );
         }
     }
