@@ -17,7 +17,7 @@ use super::Trace;
 const DELAY: Duration = Duration::from_secs(10);
 const HOMES_PER_NODE: usize = 4;
 /// The seconds that the balancer gets after each event.
-const SETTLE: u64 = 120;
+const SETTLE: u64 = 90;
 
 /// A planted bug, to show that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

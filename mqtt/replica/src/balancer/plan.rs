@@ -57,17 +57,24 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The moves that would even out the load. No home appears twice.
+    /// The moves that would even out the load. No home appears twice, and a second plan after these
+    /// moves would be empty.
     #[must_use]
     pub fn plan(&self) -> Vec<Move> {
-        let (mut loads, mut moves) = (self.loads(), Vec::new());
-        let mut candidates: Vec<_> = self.movable().collect();
-        while let Some((at, to)) = best_move(&loads, &candidates) {
-            let (home, size) = candidates.swap_remove(at);
-            loads.entry(home.server).and_modify(|load| *load -= size);
-            loads.entry(to).and_modify(|load| *load += size);
-            moves.push(Move { home: home.id, epoch: home.epoch, from: home.server, to });
+        let (mut loads, mut moves) = (self.loads(), Vec::<Move>::new());
+        let mut homes: Vec<_> = self.movable().cloned().collect();
+        // Each step lowers the sum of the squared loads, so the loop ends.
+        while let Some((at, to)) = best_move(&loads, &homes) {
+            let (home, size) = &mut homes[at];
+            let from = std::mem::replace(&mut home.server, to);
+            loads.entry(from).and_modify(|load| *load -= *size);
+            loads.entry(to).and_modify(|load| *load += *size);
+            match moves.iter_mut().find(|it| it.home == home.id) {
+                Some(earlier) => earlier.to = to,
+                None => moves.push(Move { home: home.id, epoch: home.epoch, from, to }),
+            }
         }
+        moves.retain(|it| it.from != it.to);
         moves
     }
 
@@ -108,7 +115,7 @@ impl Layout {
 
 /// Chooses a move from a busy node to an idle one that leaves both below the busy node's load.
 /// Returns the index of the home and its next primary.
-fn best_move(loads: &BTreeMap<NodeId, u64>, homes: &[&(Home, u64)]) -> Option<(usize, NodeId)> {
+fn best_move(loads: &BTreeMap<NodeId, u64>, homes: &[(Home, u64)]) -> Option<(usize, NodeId)> {
     let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64)?;
     let options = (0..homes.len()).flat_map(|at| loads.iter().map(move |to| (at, to)));
     let ranked = options.filter_map(|(at, (&to, &to_load))| {
