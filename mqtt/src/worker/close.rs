@@ -55,9 +55,8 @@ impl Worker {
         let now = self.now;
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
         let Some(mut conn) = slot.conn.take() else { return Step::End };
-        let is_planned = close.reason == CloseReason::Planned;
-        // For a relayed client, the drain or shutdown of this node is only a move.
-        let code = close.code.filter(|_| !is_planned || conn.via.is_none());
+        // For a relayed client, the shutdown of this node is only a move.
+        let code = close.code.filter(|_| close != Close::shutdown() || conn.via.is_none());
         conn.output.close(|out| {
             if let Some(code) = code {
                 let reason = Some(close.text).filter(|text| !text.is_empty());
@@ -77,7 +76,7 @@ impl Worker {
             self.shared.ports.link_in.closed(conn.number);
         }
         let connected_at_ms = conn.connected_at_ms;
-        let is_moved = is_planned || conn.socket.is_redirected();
+        let is_moved = close.reason == CloseReason::Planned || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]
         leak_descriptor();
