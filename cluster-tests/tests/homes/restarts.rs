@@ -4,6 +4,7 @@ use anyhow::ensure;
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 
+use crate::growth::{homes, numbers};
 use crate::offline_session;
 
 const SERVER_SHUTTING_DOWN: u8 = 0x8B;
@@ -56,6 +57,16 @@ fn restart_without_copies_publishes_no_will_of_a_client_that_returns() -> anyhow
 #[test]
 fn restart_with_copies_publishes_no_will_of_a_client_that_returns() -> anyhow::Result<()> {
     restart_publishes_no_will(3)
+}
+
+#[test]
+fn restart_of_a_node_without_sessions_does_not_count_as_a_failure() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("no-failure", 3)?;
+    cluster.nodes[2].stop()?;
+    cluster.nodes[2].start()?;
+    cluster.wait_for_copies()?;
+    assert_eq!(numbers(&homes(&cluster.nodes[0])?["nodes"], "failures"), [0; 3]);
+    Ok(())
 }
 
 #[test]

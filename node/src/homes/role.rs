@@ -163,10 +163,10 @@ impl HomeRole {
             return;
         }
         homes.broker.metrics().home_takeovers.inc();
-        // If this node has restarted too, the whole cluster may have, which is no fault of one node.
-        if from != homes.raft.id()
-            && (!home.has_mirrors() || home.in_sync.contains(&self.copy.status().copy))
-        {
+        // Leave out planned restarts: that of the whole cluster, which has reopened this copy too, and
+        // that of a node whose empty first home had no reason to move.
+        let has_restarted = home.has_mirrors() && !home.in_sync.contains(&self.copy.status().copy);
+        if from != homes.raft.id() && !has_restarted && homes.sessions_in(home.id) > 0 {
             homes.spawn(homes.clone().count_failure(home.clone(), before));
         }
         match takeover {
