@@ -122,27 +122,28 @@ impl SharedBalancer {
     /// the caller passes only the members that it prefers.
     pub fn node(&mut self, nodes: &[Share], message: &Message) -> Option<u64> {
         let (next, sticky) = (&mut self.next, &mut self.sticky_node);
-        choose(self.strategy, nodes.iter().copied(), message, 1, next, sticky)
+        choose(self.strategy, nodes, message, 1, next, sticky)
     }
 
     /// Picks a worker among those of one home.
     pub fn worker(&mut self, workers: &[Share], message: &Message) -> Option<u64> {
         let (next, sticky) = (&mut self.next_inside, &mut self.sticky_worker);
-        choose(self.strategy, workers.iter().copied(), message, 2, next, sticky)
+        choose(self.strategy, workers, message, 2, next, sticky)
     }
 }
 
 /// Picks a node or worker, weighted by its number of group members. `salt` differs between the
 /// choice of node and of worker, so that the two are independent.
+#[inline(always)]
 fn choose(
     strategy: SharedStrategy,
-    shares: impl Iterator<Item = Share> + Clone,
+    shares: &[Share],
     message: &Message,
     salt: u64,
     next: &mut u64,
     sticky: &mut Option<u64>,
 ) -> Option<u64> {
-    let total: u64 = shares.clone().map(|(_, members)| u64::from(members)).sum();
+    let total: u64 = shares.iter().map(|&(_, members)| u64::from(members)).sum();
     if total == 0 {
         return None;
     }
@@ -156,15 +157,15 @@ fn choose(
     };
     *next = next.wrapping_add(1);
     let held = sticky.filter(|_| strategy == SharedStrategy::Sticky);
-    let stays = shares.clone().find(|(of, members)| Some(*of) == held && *members > 0);
-    *sticky = stays.map(|(of, _)| of).or_else(|| at(shares, place % total));
+    let stays = held.filter(|held| shares.iter().any(|(of, members)| of == held && *members > 0));
+    *sticky = stays.or_else(|| at(shares, place % total));
     *sticky
 }
 
 /// Returns the node or worker that has the member at overall index `place`.
-fn at(shares: impl Iterator<Item = Share>, place: u64) -> Option<u64> {
+fn at(shares: &[Share], place: u64) -> Option<u64> {
     let mut left = place;
-    for (of, members) in shares {
+    for &(of, members) in shares {
         match left.checked_sub(u64::from(members)) {
             Some(rest) => left = rest,
             None => return Some(of),
