@@ -262,8 +262,9 @@ fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Resul
 
     drop((keeper, listener, publisher));
     node.stop()?;
-    node.start()?;
-    let mut publisher = qos_0_flows(&node)?;
+    // Do not wait for `/readyz`, which fails as soon as the node notices its full disk.
+    node.spawn()?;
+    let mut publisher = eventually(Duration::from_secs(60), || qos_0_flows(&node))?;
 
     disk.free()?;
     let (mut keeper, present) =
