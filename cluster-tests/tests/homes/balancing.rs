@@ -60,7 +60,8 @@ fn client_that_returns_with_clean_start_is_disconnected_only_once() -> anyhow::R
     cluster.add(&options)?;
     let mut moved = Vec::new();
     eventually(SPREAD_LIMIT, || {
-        let has_ended = moves(&cluster)? >= 3;
+        let has_ended =
+            moves(&cluster)? > 0 && homes(&cluster.nodes[0])?["balancing"]["state"] != "moving";
         for (name, client) in names.iter().zip(&mut clients) {
             if client.publish("x", b"", 1).is_err() {
                 assert!(!moved.contains(&name), "{name} was disconnected twice");

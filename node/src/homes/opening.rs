@@ -36,20 +36,22 @@ impl Homes {
         }
     }
 
-    /// Proposes the first register of a home. If another has taken its number, the caller retries.
-    async fn register(&self, id: NodeId, name: Arc<str>, copy: &JournalCopy) {
+    /// Proposes the first register of a home. Returns false if that fails, for example because
+    /// another has taken its number.
+    async fn register(&self, id: NodeId, name: Arc<str>, copy: &JournalCopy) -> bool {
         // A random number, so that a wire to a home that has ended does not lead to a new one.
         let (number, own) = (rand::random_range(NUMBERS), copy.status());
         let (epoch, server) = (own.position.epoch + 1, self.raft.id());
         let home = Home { id, name, number, version: 1, epoch, server, in_sync: vec![own.copy] };
-        self.propose(ClusterCommand::PutHome(home)).await;
+        self.propose(ClusterCommand::PutHome(home)).await
     }
 
-    async fn open(self: Arc<Self>, id: NodeId, name: Arc<str>) {
+    async fn open(self: Arc<Self>, id: NodeId, name: Arc<str>) -> bool {
         self.raft.await_routes().await;
         let copy = self.watch(id, true);
-        self.register(id, name, &copy).await;
+        let is_registered = self.register(id, name, &copy).await;
         copy.wishes.lock().is_opening = false;
+        is_registered
     }
 
     /// Opens homes whenever new sessions wait for one. In a connection storm, the number of this
@@ -62,12 +64,16 @@ impl Homes {
             let (before, began) = (count(), Instant::now());
             let is_storm = opened_at.is_some_and(|at| began - at < TICK * 5);
             let names = self.names_to_open(if is_storm { before.max(1) } else { 1 });
-            let wanted = names.len();
             let opening = names
                 .into_iter()
                 .map(|name| self.clone().open(rand::random_range(LATER_IDS), name));
-            opening.collect::<JoinSet<()>>().join_all().await;
-            while count() < before + wanted && began.elapsed() < READY_LIMIT {
+            let results = opening.collect::<JoinSet<_>>().join_all().await;
+            let opened = results.iter().filter(|is_registered| **is_registered).count();
+            if opened < results.len() {
+                // Pause before the next attempt, so that waiting sessions do not flood Raft.
+                tokio::time::sleep(TICK).await;
+            }
+            while count() < before + opened && began.elapsed() < READY_LIMIT {
                 tokio::time::sleep(TICK / 20).await;
             }
             opened_at = Some(Instant::now());
