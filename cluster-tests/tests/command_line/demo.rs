@@ -13,6 +13,9 @@ use nix::unistd::Pid;
 /// Timeout for each step, long enough for a debug build on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Messages a second. Debug builds on a busy machine cannot keep up with the default rate.
+const RATE: &str = "15";
+
 /// The demo running in a terminal, with its own temporary folder.
 struct Demo {
     terminal: Terminal,
@@ -24,7 +27,7 @@ impl Demo {
         let dir = tempfile::tempdir()?;
         let folder = dir.path().display().to_string();
         let environment = [&[("TMPDIR", &*folder), ("DISPLAY", "")][..], more].concat();
-        let arguments = [&["demo"][..], arguments].concat();
+        let arguments = [&["demo", "--rate", RATE][..], arguments].concat();
         let terminal = Terminal::start(&binary()?, &arguments, &environment, (96, 28))?;
         Ok(Self { terminal, dir })
     }
@@ -192,7 +195,7 @@ fn demo_reports_unmet_system_requirements_in_one_line() -> anyhow::Result<()> {
 #[test]
 fn demo_chaos_mode_loses_no_acknowledged_message() -> anyhow::Result<()> {
     let output = Command::new(binary()?)
-        .args(["demo", "--chaos", "--seconds", "22"])
+        .args(["demo", "--chaos", "--seconds", "22", "--rate", "60"])
         .stdin(Stdio::null())
         .output()?;
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

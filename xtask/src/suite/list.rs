@@ -72,7 +72,14 @@ const ALONE: [&str; 1] = [
     "requests::every_request_over_",
 ];
 
+/// Tests that each start six nodes under steady load. Several at once starve each other's nodes.
+const HEAVY: &str = "demo::";
+
 impl Test<'_> {
+    pub(super) fn is_heavy(&self) -> bool {
+        self.name.starts_with(HEAVY)
+    }
+
     pub(super) fn runs_alone(&self) -> bool {
         ALONE.iter().any(|prefix| self.name.starts_with(prefix))
     }

@@ -44,11 +44,11 @@ impl Runner {
         println!("running {} tests, {} at a time", queue.len(), self.jobs);
         let mut report = Report::new(queue.len());
         queue.sort_by_key(|test| test.runs_alone());
-        let mut queue = queue.into_iter().enumerate().peekable();
+        let mut queue = Vec::from_iter(queue.into_iter().enumerate());
         let (mut running, mut shown) = (Vec::new(), Instant::now());
         loop {
-            let jobs = |test: &Test<'_>| if test.runs_alone() { 1 } else { self.jobs };
-            while let Some((number, test)) = queue.next_if(|(_, it)| running.len() < jobs(it)) {
+            while let Some(at) = self.next(&queue, &running) {
+                let (number, test) = queue.remove(at);
                 running.push(self.start(number, test)?);
             }
             let Some(oldest) = running.first() else { return Ok(report) };
@@ -63,6 +63,14 @@ impl Runner {
                 }
             }
         }
+    }
+
+    /// The position of the first test in `queue` that may start beside the running ones.
+    fn next(&self, queue: &[(usize, &Test<'_>)], running: &[Running<'_>]) -> Option<usize> {
+        let has_heavy = running.iter().any(|it| it.test.is_heavy());
+        let at = queue.iter().position(|(_, test)| !(has_heavy && test.is_heavy()))?;
+        let jobs = if queue[at].1.runs_alone() { 1 } else { self.jobs };
+        (running.len() < jobs).then_some(at)
     }
 
     fn start<'a>(&self, number: usize, test: &'a Test<'a>) -> anyhow::Result<Running<'a>> {
@@ -131,6 +139,7 @@ case $2 in
   meets) mkdir first 2>/dev/null || touch second; until [ -e second ]; do sleep 0.05; done ;;
   slow) touch slow; sleep 0.3; rm slow ;;
   requests::*) sleep 0.1; [ ! -e slow ] || exit 1 ;;
+  demo::*) mkdir demo || exit 1; sleep 0.2; rmdir demo ;;
   lacks_a_tool) echo "NOT TESTED: a tool is missing" >&2 ;;
 esac
 echo "test result: ok. 1 passed; 0 failed"
@@ -167,6 +176,13 @@ echo "test result: ok. 1 passed; 0 failed"
     fn a_test_that_must_run_alone_waits_for_the_others() -> anyhow::Result<()> {
         let (report, _) = run(&["requests::every_request_over_a_link", "slow"], Duration::MAX)?;
         assert!(report.summary(0).ends_with("2 passed, 0 failed, 0 skipped"));
+        Ok(())
+    }
+
+    #[test]
+    fn heavy_tests_run_one_at_a_time() -> anyhow::Result<()> {
+        let (report, _) = run(&["demo::first", "demo::second", "slow"], Duration::MAX)?;
+        assert!(report.summary(0).ends_with("3 passed, 0 failed, 0 skipped"));
         Ok(())
     }
 
