@@ -1,10 +1,11 @@
 //! State shared by all threads of a chaos run.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use super::grid::Grid;
+use super::guest::Guest;
 use super::plan::{Mode, Plan};
 use super::recorder::Recorder;
 
@@ -20,10 +21,22 @@ struct FaultActivity {
 
 /// The state that all threads of a chaos run share: fault schedule, nodes, history recorder and
 /// current phase.
+#[derive(Default)]
 pub struct Arena {
     pub plan: Plan,
     pub grid: Grid,
     pub recorder: Recorder,
+    /// The node that a growth has added, until the next shrinkage.
+    pub(super) added: Mutex<Option<Guest>>,
+    /// Set once the links run and the load phase begins.
+    loaded: AtomicBool,
+    /// How often the devices were told to crash.
+    device_crashes: AtomicU32,
+    consumers_away: AtomicBool,
+    /// Set while the publisher of large messages must send at its full rate.
+    surge: AtomicBool,
+    /// Set if the cluster needs an operator, so that the rest of the run would only time out.
+    stuck: AtomicBool,
     /// Set once all faults have ended: sessions stop moving and subscriptions stop changing.
     healed: AtomicBool,
     activity: Mutex<FaultActivity>,
@@ -36,8 +49,50 @@ pub struct Arena {
 impl Arena {
     #[must_use]
     pub fn new(plan: Plan, grid: Grid) -> Self {
-        let (healed, activity, drain, done) = Default::default();
-        Self { plan, grid, recorder: Recorder::default(), healed, activity, drain, done }
+        Self { plan, grid, ..Self::default() }
+    }
+
+    pub(super) fn set_loaded(&self) {
+        self.loaded.store(true, Ordering::Relaxed);
+    }
+
+    /// Blocks until the load phase begins, or the run ends.
+    pub(super) fn wait_for_load(&self) {
+        while !self.loaded.load(Ordering::Relaxed) && !self.done() {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    pub(super) fn crash_devices(&self) {
+        self.device_crashes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn device_crashes(&self) -> u32 {
+        self.device_crashes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_consumers_away(&self, are_away: bool) {
+        self.consumers_away.store(are_away, Ordering::Relaxed);
+    }
+
+    pub(super) fn consumers_away(&self) -> bool {
+        self.consumers_away.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_surge(&self, is_on: bool) {
+        self.surge.store(is_on, Ordering::Relaxed);
+    }
+
+    pub(super) fn surge(&self) -> bool {
+        self.surge.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_stuck(&self) {
+        self.stuck.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn stuck(&self) -> bool {
+        self.stuck.load(Ordering::Relaxed)
     }
 
     /// Records the start (`begins`) or the end of a fault.
@@ -54,9 +109,8 @@ impl Arena {
         }
     }
 
-    /// Whether the test clients may reconnect to another node now, which can move their sessions. A
-    /// move loses the messages that peers have queued for the old node (docs/guarantees.md, known
-    /// gaps), so short chaos runs allow it only between faults.
+    /// Whether the subscribers may reconnect to another node now. Short runs allow it only between
+    /// faults.
     ///
     /// # Panics
     /// See [`Arena::fault`].

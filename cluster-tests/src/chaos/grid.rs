@@ -5,20 +5,23 @@
 //! node.
 
 mod link;
+mod settings;
+mod sinks;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::link::Link;
-use super::clock;
-use super::plan::{Fault as Planned, Plan};
-use crate::harness::links::ACL;
+pub(super) use self::settings::node_options;
+use self::sinks::Sinks;
+use super::plan::{Feature, Plan, SMALL_DISK_BYTES};
+use super::small_disk::SmallDisk;
 use crate::harness::{Fault, FaultProxy, Node, NodeOptions, Rest, free_port, within};
 
 /// Timeout for a cluster to elect a leader and make all its nodes voters.
@@ -74,6 +77,10 @@ struct ManagedNode {
     api: SocketAddr,
     dir: PathBuf,
     node: Mutex<Node>,
+    /// Set once the node is gone for the rest of the run.
+    is_lost: AtomicBool,
+    // Declared after `node`, so that the process ends first.
+    _disk: Option<SmallDisk>,
 }
 
 /// Cumulative proxy counters, which show whether a fault affected any traffic.
@@ -84,14 +91,19 @@ pub struct Effect {
     pub paced: u64,
     pub resets: u64,
     pub bytes: u64,
+    pub request_bytes: u64,
 }
 
 /// All nodes of a chaos run, and the fault proxies through which their connections pass.
+#[derive(Default)]
 pub struct Grid {
     pub places: Vec<GridNode>,
     proxies: Vec<Proxied>,
     /// The link between the two clusters, if the suite has created one.
     pub(super) link: Option<Link>,
+    pub(super) sinks: Sinks,
+    /// Whether the nodes lack the `/debug` routes.
+    release_build: bool,
     /// The username and password for all clients, if the cluster requires a login.
     pub login: Option<(String, String)>,
 }
@@ -106,7 +118,7 @@ impl Grid {
         for (cluster, size) in [("a", plan.nodes), ("b", plan.remote_nodes)] {
             names.extend((1..=size).map(|number| (cluster, number)));
         }
-        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
+        let mut grid = Self { release_build: plan.release_build, ..Self::default() };
         for (index, (cluster, _)) in names.iter().enumerate() {
             let peers = (0..names.len()).filter(|to| *to != index && names[*to].0 == *cluster);
             let hops = peers.map(|to| Hop::Peer { from: index, to });
@@ -124,8 +136,9 @@ impl Grid {
         }
         grid.wait_until_formed()?;
         if plan.remote_nodes > 0 {
-            grid.link = Some(Link::start(&grid, plan.link)?);
+            grid.link = Some(Link::start(&grid, plan)?);
         }
+        grid.sinks = Sinks::start(plan, &grid.direct(0, FORMATION_LIMIT))?;
         Ok(grid)
     }
 
@@ -134,7 +147,7 @@ impl Grid {
     /// # Errors
     /// If no port is free for a proxy.
     pub fn external(nodes: &[(&str, SocketAddr)]) -> anyhow::Result<Self> {
-        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
+        let mut grid = Self::default();
         for (place, (cluster, address)) in nodes.iter().enumerate() {
             let hop = Hop::Mqtt { to: place };
             let proxy = FaultProxy::start(*address)?;
@@ -161,6 +174,9 @@ impl Grid {
             flags.extend(["--join".into(), seed.to_string()]);
         }
         (options.name, options.cluster) = (format!("n{number}@127.0.0.1"), cluster.to_owned());
+        let is_small = cluster == "a" && plan.has(Feature::SmallDisk);
+        let _disk =
+            is_small.then(|| SmallDisk::mount(&dir.join("data"), SMALL_DISK_BYTES)).transpose()?;
         let node = self.first_start(me, &dir, &options)?;
         let addresses = node.addresses().clone();
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;
@@ -171,13 +187,18 @@ impl Grid {
                 _ => {}
             }
         }
+        if let Some(devices) = addresses.mqtt.get("tcp:devices") {
+            let (hop, proxy) = (Hop::Mqtt { to: me }, FaultProxy::start(*devices)?);
+            self.proxies.push(Proxied { hop, proxy, faults: Mutex::default() });
+        }
         // If the run limits bandwidth, use a link proxy with small socket buffers, because large
         // buffers would hide the limit from the sender.
         let proxy =
             if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
         self.proxies.push(Proxied { hop: Hop::Link { to: me }, proxy, faults: Mutex::default() });
         let name = format!("{cluster}/n{number}");
-        let managed = Some(ManagedNode { api: addresses.api, dir, node: Mutex::new(node) });
+        let (node, is_lost) = (Mutex::new(node), AtomicBool::new(false));
+        let managed = Some(ManagedNode { api: addresses.api, dir, node, is_lost, _disk });
         self.places.push(GridNode { name, cluster: cluster.to_owned(), managed });
         Ok(())
     }
@@ -229,17 +250,36 @@ impl Grid {
                 let wanted = self.in_cluster(&self.places[place].cluster).len();
                 let members = state["members"].as_array().map_or(0, Vec::len);
                 anyhow::ensure!(members == wanted && !state["leader"].is_null(), "{state}");
-                anyhow::ensure!(state["role"] != "learner", "{state}");
+                anyhow::ensure!(state["role"] != "learner" && state["changing"] != true, "{state}");
                 self.node(place).wait_for_copies()?;
             }
             Ok(())
         })
     }
 
-    /// The indexes of the nodes in `cluster`.
+    /// The indexes of the nodes in `cluster` that are not lost.
     #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Vec<usize> {
-        (0..self.places.len()).filter(|at| self.places[*at].cluster == cluster).collect()
+        self.remaining().filter(|at| self.places[*at].cluster == cluster).collect()
+    }
+
+    /// The indexes of all nodes that are not lost.
+    pub(super) fn remaining(&self) -> impl Iterator<Item = usize> {
+        (0..self.places.len()).filter(|at| !self.is_lost(*at))
+    }
+
+    pub(super) fn is_lost(&self, place: usize) -> bool {
+        self.places[place].managed.as_ref().is_some_and(|it| it.is_lost.load(Ordering::Relaxed))
+    }
+
+    /// Takes a node that was killed out of the rest of the run.
+    pub(super) fn lose(&self, place: usize) {
+        self.managed(place).is_lost.store(true, Ordering::Relaxed);
+    }
+
+    /// The proxy port of the devices' listener at node `to`, which is its second MQTT proxy.
+    pub(super) fn device_port(&self, to: usize) -> u16 {
+        self.ports(|hop| hop == Hop::Mqtt { to })[1]
     }
 
     /// The listen address of the proxy for `hop`, or `None` if there is no such proxy.
@@ -297,6 +337,14 @@ impl Grid {
     /// # Errors
     /// See [`Grid::state`].
     pub fn state_within(&self, place: usize, limit: Duration) -> anyhow::Result<Value> {
+        if self.release_build {
+            let view = self.direct(place, limit).get("/cluster")?.expect(200)?;
+            let role = if view["leader"] == view["self"] { "leader" } else { "follower" };
+            return Ok(json!({
+                "leader": view["leader"], "term": view["term"], "role": role,
+                "members": view["nodes"], "changing": view["settled"] == false,
+            }));
+        }
         let answer = self.direct(place, limit).get("/debug/state")?;
         anyhow::ensure!(
             answer.status != 404,
@@ -350,6 +398,7 @@ impl Grid {
             sum.held += effects.held_pieces.load(Ordering::Relaxed);
             sum.paced += effects.paced_pieces.load(Ordering::Relaxed);
             sum.resets += effects.resets.load(Ordering::Relaxed);
+            sum.request_bytes += effects.request_bytes.load(Ordering::Relaxed);
             sum.bytes += effects.bytes.load(Ordering::Relaxed);
         }
         sum
@@ -374,58 +423,6 @@ impl Proxied {
         let merged = faults.iter().fold(Fault::default(), |sum, (_, fault)| merge(sum, *fault));
         self.proxy.set(merged);
     }
-}
-
-/// Creates the folder `dir` of the node with index `me`, and returns the options that the plan
-/// requires of every node. The caller adds the names, and how the node finds its cluster.
-pub(super) fn node_options(plan: &Plan, dir: &Path, me: usize) -> anyhow::Result<NodeOptions> {
-    std::fs::create_dir_all(dir)?;
-    std::fs::write(dir.join("acl.conf"), ACL)?;
-    let flags = "--dev --snapshot-after 100 --link-actor-ttl-ms 6000 --gc-interval-ms 500";
-    Ok(NodeOptions {
-        flags: flags.split(' ').map(str::to_owned).collect(),
-        config: Some(config(plan, dir)),
-        env: environment(plan, dir, me)?,
-        ..NodeOptions::default()
-    })
-}
-
-/// Builds a node's configuration. By default its queues can hold the whole load, so no message may
-/// be dropped.
-fn config(plan: &Plan, dir: &Path) -> String {
-    let homes =
-        if plan.small_homes { "session.home_size = 1\nsession.balance_delay = 1s\n" } else { "" };
-    format!(
-        "{homes}durability = \"{}\"\nmqtt.max_mqueue_len = {queue}\n\
-         limits.session_stored_messages = {queue}\n\
-         authorization {{ sources = [{{type = file, path = \"{}\"}}], no_match = deny }}\n",
-        plan.durability,
-        dir.join("acl.conf").display(),
-        queue = plan.queue,
-    )
-}
-
-/// The environment variables that a node needs at startup for the plan's faults and planted bug.
-fn environment(plan: &Plan, dir: &Path, me: usize) -> anyhow::Result<Vec<(String, String)>> {
-    let (mut env, mut points) = (Vec::new(), Vec::new());
-    if let Some(planted) = &plan.planted
-        && planted.on.is_none_or(|on| on == me)
-    {
-        points.push(format!("{}={}", planted.point, planted.actions));
-    }
-    if plan.steps.iter().any(|step| step.fault == Planned::PowerLoss) {
-        points.push("disk::synced=return".to_owned());
-    }
-    if !points.is_empty() {
-        env.push(("FAILPOINTS".to_owned(), points.join(";")));
-    }
-    if plan.without_copies {
-        env.extend(NodeOptions::without_copies().env);
-    }
-    if plan.sets_clocks() {
-        env.extend(clock::environment(dir)?);
-    }
-    Ok(env)
 }
 
 /// Combines two simultaneous faults on one proxy, taking the more severe value of each setting.

@@ -3,7 +3,7 @@
 //! The checkers see nothing but the history. To verify a verdict, read the history or run
 //! `cluster-tests check DIR` on it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{BufRead, Write};
 
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,10 @@ pub enum Op {
     Unsubscribe,
     Publish,
     Deliver,
+    /// A publish that its workload's own checker judges, not P1 to P4 and P13.
+    Write,
+    /// The arrival of a `Write` at a subscriber, or of any message at HTTP or Kafka.
+    Seen,
     LinkCreate,
     LinkUpdate,
     LinkDelete,
@@ -67,6 +71,64 @@ pub enum Op {
     Recovered,
     /// A node's thread count, file descriptors, memory use and logged errors.
     Health,
+    /// A [`Usage`] of `node`.
+    Usage,
+    /// Whether `node` reported itself as `ready`, and whether it `admits` a new client.
+    Readiness,
+    /// The `state` of a link's retained sync, just before the retained values were read.
+    RetainedSync,
+    /// The history is incomplete, for the reason in `key`.
+    Incomplete,
+}
+
+/// Why the connection of a device ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ending {
+    /// The node or the network closed it.
+    Closed,
+    /// The device gave up on a PINGRESP.
+    PingTimeout,
+    /// The plan made the device crash, and it returns.
+    Crashed,
+    /// The plan made the device crash, and it does not return.
+    SwitchedOff,
+}
+
+/// A sample of the resources and counters of one node process.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    pub pid: u32,
+    pub memory_bytes: u64,
+    pub threads: u64,
+    /// The cores of the machine, on which the number of threads depends.
+    pub cores: u64,
+    pub data_bytes: u64,
+    /// The part of `data_bytes` that the buffers of links take.
+    pub link_file_bytes: u64,
+    /// The bytes of the messages that wait in those buffers, if the node has answered.
+    pub link_held_bytes: Option<u64>,
+    /// The homes of the whole cluster, without spare homes.
+    pub homes: u64,
+    /// How many homes this process has handed over or taken over.
+    pub home_moves: u64,
+    /// The bytes that all nodes of cluster `a` have sent to `b`, as the proxies count them.
+    pub line_bytes: u64,
+    /// Messages that full session queues have dropped.
+    pub queue_drops: u64,
+    pub links: BTreeMap<String, LinkUsage>,
+}
+
+/// What one node reports about a link.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkUsage {
+    pub is_running: bool,
+    /// Messages that the full buffer has dropped.
+    pub overflowed: u64,
+    /// Messages that were dropped or have failed, for any reason.
+    pub given_up: u64,
 }
 
 /// One line of `history.jsonl`.
@@ -214,6 +276,13 @@ pub fn dials(history: &[Event], from_us: u64, until_us: u64) -> impl Iterator<It
             && from_us <= event.t_us
             && event.t_us.saturating_sub(event.number("within_us")) <= until_us
     })
+}
+
+/// The samples of the nodes' usage, each with its event.
+#[must_use]
+pub fn usages(history: &[Event]) -> Vec<(&Event, Usage)> {
+    let samples = history.iter().filter(|event| event.op == Op::Usage);
+    samples.filter_map(|event| Some((event, Usage::deserialize(&event.value).ok()?))).collect()
 }
 
 /// The start time of the phase `name`.

@@ -3,15 +3,14 @@
 //!
 //! `history`, `check` and `plan` are pure. The other modules do the I/O.
 
+mod abilities;
 pub mod arena;
 pub mod check;
-pub mod classes;
 pub mod clock;
 mod damage;
 pub mod grid;
 mod guest;
 pub mod history;
-pub mod lost_disk;
 pub mod mutants;
 mod nemesis;
 pub mod netns;
@@ -23,8 +22,9 @@ pub mod recorder;
 pub mod report;
 pub mod run;
 pub mod scenarios;
-pub mod sinks;
 mod slowness;
+pub mod small_disk;
 pub mod target;
+mod usage;
 mod wait;
 mod workload;

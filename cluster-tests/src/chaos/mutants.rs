@@ -7,7 +7,7 @@
 //! comes from the bug and not from the faults.
 
 use super::check::Promise;
-use super::plan::{DiskFault, Fault, LinkFault, Plan, Planted, Step, Target, Workload};
+use super::plan::{DiskFault, Fault, LinkFault, Plan, Planted, Shape, Step, Target, Workload};
 
 /// Maximum number of seeds tried before a mutant counts as undetected.
 pub const SEEDS_MAX: u64 = 20;
@@ -30,8 +30,9 @@ pub(super) enum FoundBy {
     /// A chaos run whose fault schedule is set up by the function must violate one of these
     /// guarantees.
     Plan(&'static [Promise], fn(&mut Plan)),
-    /// The hand-written chaos scenario with this name must fail when the bug is enabled.
-    Scenario(&'static str),
+    /// The scenario `name` must fail with an error that contains `symptom`. Any other failure, such
+    /// as a timeout on a busy machine, does not count.
+    Scenario { name: &'static str, symptom: &'static str },
 }
 
 impl Mutant {
@@ -58,7 +59,6 @@ impl Mutant {
             ..Plan::default()
         };
         shape(&mut plan);
-        plan.adjust_exemptions();
         // Shift the faults by a seed-dependent offset, to vary the interleaving.
         plan.steps.iter_mut().for_each(|step| step.at_ms += seed * 137 % 700);
         plan.planted = planted.then(|| self.planted());
@@ -89,7 +89,13 @@ pub static MUTANTS: [Mutant; 19] = [
         bug: "a node confirms its vote before the vote is on disk",
         on: None,
         actions: "return",
-        found_by: FoundBy::Plan(&[Promise::P9], |plan| fault(plan, 500, Fault::KillAll)),
+        found_by: FoundBy::Plan(&[Promise::P9], |plan| {
+            // Let failed elections raise the terms first. Otherwise the first election after the
+            // restart reaches the old term again, and no sample shows a lower one.
+            plan.faults_ms = 13_000;
+            fault(plan, 11_000, Fault::Partition { shape: Shape::All });
+            plan.steps.push(Step { at_ms: 10_000, for_ms: 2_000, fault: Fault::KillAll });
+        }),
     },
     Mutant {
         name: "stale-reads",
@@ -163,14 +169,19 @@ pub static MUTANTS: [Mutant; 19] = [
         bug: "sessions expire early after the wall clock is changed",
         on: None,
         actions: "return",
-        found_by: FoundBy::Scenario("R17"),
+        found_by: FoundBy::Scenario { name: "R17", symptom: "session expired" },
     },
     Mutant {
         name: "init-anew",
         bug: "`--init` creates a new cluster in a data directory that already has one",
         on: Some(0),
         actions: "return",
-        found_by: FoundBy::Plan(&[Promise::P10], |plan| fault(plan, 500, Fault::KillAll)),
+        found_by: FoundBy::Plan(&[Promise::P10], |plan| {
+            // Use a single node. One that has peers exits as soon as they reach it, which is before
+            // its second cluster ID can be sampled.
+            plan.nodes = 1;
+            fault(plan, 500, Fault::KillAll);
+        }),
     },
     Mutant {
         name: "retained-clear-skipped",
@@ -222,27 +233,27 @@ pub static MUTANTS: [Mutant; 19] = [
         bug: "a publish is acknowledged before the mirrors have it",
         on: None,
         actions: "return",
-        found_by: FoundBy::Scenario("H1"),
+        found_by: FoundBy::Scenario { name: "H1", symptom: "message is lost" },
     },
     Mutant {
         name: "old-server-answers",
         bug: "a deposed primary acknowledges messages that its mirrors have not confirmed",
         on: None,
         actions: "return",
-        found_by: FoundBy::Scenario("H1"),
+        found_by: FoundBy::Scenario { name: "H1", symptom: "message is lost" },
     },
     Mutant {
         name: "purged-early",
         bug: "old journal records are purged before their replacements are confirmed",
         on: None,
         actions: "return",
-        found_by: FoundBy::Scenario("H2"),
+        found_by: FoundBy::Scenario { name: "H2", symptom: "records were purged" },
     },
     Mutant {
         name: "lost-tail-counts",
         bug: "a reopened journal copy counts as complete",
         on: None,
         actions: "return",
-        found_by: FoundBy::Scenario("H3"),
+        found_by: FoundBy::Scenario { name: "H3", symptom: "message is lost" },
     },
 ];

@@ -11,6 +11,8 @@ use super::arena::Arena;
 use super::check;
 use super::grid::Hop;
 use super::history::{Kind, Op};
+use super::plan::{DEVICE_FILTER, Feature};
+use super::usage::{self, process_status};
 use super::workload::ping;
 use crate::client::Client;
 use crate::client::Packet;
@@ -25,6 +27,8 @@ const DIAL_SAMPLE: Duration = Duration::from_millis(20);
 const SESSIONS_SAMPLE: Duration = Duration::from_secs(1);
 /// Timeout for the list of sessions, for which a node asks all others.
 const SESSIONS_ASK: Duration = Duration::from_secs(3);
+/// How long after the queues have drained a retained value may still become right.
+const REPAIR_LIMIT: Duration = Duration::from_secs(5);
 /// What a node logs when it adopts a home (node/src/homes/role.rs).
 const ADOPTED: &str = "the only copy of a home is unreachable";
 
@@ -42,12 +46,16 @@ pub(crate) fn sample(arena: &Arena) {
                 }
             });
         }
-        for place in 0..arena.grid.places.len() {
-            if arena.plan.without_copies {
+        for place in arena.grid.remaining() {
+            let cluster = &arena.grid.places[place].cluster;
+            if cluster == "a" {
+                scope.spawn(move || usage::sample(arena, place));
+            }
+            if !arena.plan.has_copies(cluster) {
                 scope.spawn(move || adoptions(arena, place));
             }
             scope.spawn(move || {
-                while !arena.done() {
+                while !arena.done() && !arena.plan.release_build {
                     let begun = Instant::now();
                     if let Ok(state) = arena.grid.state_within(place, ASK) {
                         note(arena, Op::Raft, place, state);
@@ -81,7 +89,7 @@ fn dials(arena: &Arena) {
 
 /// Records which node serves each session of the cluster of `place`, unless that node is silent.
 fn sessions(arena: &Arena, place: usize) {
-    let answer = arena.grid.direct(place, SESSIONS_ASK).get("/clients");
+    let answer = arena.grid.direct(place, SESSIONS_ASK).get("/clients?limit=1000");
     let Ok(clients) = answer.and_then(|answer| answer.expect(200)) else { return };
     let rows = clients["data"].as_array().into_iter().flatten().filter_map(|row| {
         Some((row["clientid"].as_str()?.to_owned(), history_name(arena, place, &row["node"])))
@@ -139,7 +147,9 @@ pub(crate) fn recovery(arena: &Arena, limit: Duration) {
     thread::scope(|scope| {
         scope.spawn(|| wait("leader", &|| one_leader(arena)));
         scope.spawn(|| wait("clients", &|| clients_served(arena)));
-        scope.spawn(|| wait("routes", &|| routes_equal(arena)));
+        if !arena.plan.release_build {
+            scope.spawn(|| wait("routes", &|| routes_equal(arena)));
+        }
         if arena.plan.remote_nodes > 0 {
             scope.spawn(|| wait("link", &|| links_run(arena)));
         }
@@ -156,36 +166,47 @@ fn one_leader(arena: &Arena) -> bool {
 }
 
 fn clients_served(arena: &Arena) -> bool {
-    (0..arena.grid.places.len())
+    arena
+        .grid
+        .remaining()
         .all(|place| ping(arena.grid.mqtt_port(place), &format!("observer-{place}")))
 }
 
-/// Whether each link is reported as running on every node of the cluster that configures it.
+/// Whether each half of the link between the clusters is reported as running.
 pub(crate) fn links_run(arena: &Arena) -> bool {
-    arena.plan.link.halves().iter().all(|(cluster, link)| {
-        let Some(place) = arena.grid.in_cluster(cluster).first().copied() else { return false };
-        let nodes = arena.grid.in_cluster(cluster).len();
-        let answer = arena.grid.direct(place, ASK).get(&format!("/cluster/links/{link}"));
-        let object = answer.and_then(|answer| answer.expect(200)).unwrap_or_default();
-        object["status"] == "running"
-            && object["node_status"].as_array().map_or(0, Vec::len) == nodes
-    })
+    arena.plan.link.halves().iter().all(|link| link_runs(arena, *link))
+}
+
+/// Whether a link is reported as running on every node of the cluster that configures it.
+pub(crate) fn link_runs(arena: &Arena, link: (&str, &str)) -> bool {
+    let status = link_report(arena, link, "").unwrap_or_default();
+    let nodes = status["node_status"].as_array().into_iter().flatten();
+    nodes.filter(|node| node["status"] == "running").count() >= arena.grid.in_cluster(link.0).len()
+}
+
+/// The status of a link, or with the `suffix` `/metrics` its metrics.
+pub(crate) fn link_report(
+    arena: &Arena,
+    (cluster, link): (&str, &str),
+    suffix: &str,
+) -> anyhow::Result<Value> {
+    let rest = arena.grid.direct(arena.grid.in_cluster(cluster)[0], SESSIONS_ASK);
+    rest.get(&format!("/cluster/links/{link}{suffix}"))?.expect(200)
 }
 
 /// Records the route tables of all nodes, and returns whether they match the live subscriptions.
 fn routes_equal(arena: &Arena) -> bool {
-    if arena.plan.small_homes {
-        let asked = ["a", "b"].map(|cluster| arena.grid.in_cluster(cluster).first().copied());
-        asked.into_iter().flatten().for_each(|place| sessions(arena, place));
-    }
+    let asked = ["a", "b"].map(|cluster| arena.grid.in_cluster(cluster).first().copied());
+    asked.into_iter().flatten().for_each(|place| sessions(arena, place));
     let mut all = true;
-    for place in 0..arena.grid.places.len() {
+    for place in arena.grid.remaining() {
         match arena.grid.direct(place, ASK).get("/debug/routes").and_then(|a| a.expect(200)) {
             Ok(table) => note(arena, Op::Routes, place, named(arena, place, &table)),
             Err(_) => all = false,
         }
     }
-    all && check::routes_hold(&arena.recorder.history(), &arena.plan)
+    let is_message = |op| matches!(op, Op::Publish | Op::Deliver | Op::Write | Op::Seen);
+    all && check::routes_hold(&arena.recorder.select(|it| !is_message(it.op)), &arena.plan)
 }
 
 /// Converts a node name in the cluster of `place` to that of the history: `n1@127.0.0.1` in cluster
@@ -209,21 +230,39 @@ fn named(arena: &Arena, place: usize, table: &Value) -> Value {
         .into()
 }
 
-/// Records the final route tables and retained values of all nodes.
+/// Records the final route tables, counters and retained values of all nodes. A wrong device state
+/// is read again for a while, because a retained sync may still repair it.
 pub(crate) fn record_final_state(arena: &Arena) {
     routes_equal(arena);
-    for place in 0..arena.grid.places.len() {
-        match retained(arena.grid.mqtt_port(place)) {
-            Ok(values) => note(arena, Op::Retained, place, values),
-            Err(error) => note(arena, Op::Health, place, json!({"retained": format!("{error:#}")})),
-        }
+    arena.grid.in_cluster("a").into_iter().for_each(|it| usage::record_counters(arena, it));
+    let (begun, mut read) = (Instant::now(), record_retained(arena));
+    while begun.elapsed() < REPAIR_LIMIT
+        && (read.is_err() || !check::state_holds(&arena.recorder.history(), &arena.plan))
+    {
+        thread::sleep(SESSIONS_SAMPLE);
+        read = record_retained(arena);
     }
+    if let Err(error) = read {
+        arena.recorder.incomplete(&format!("the retained values cannot be read: {error:#}"));
+    }
+}
+
+fn record_retained(arena: &Arena) -> anyhow::Result<()> {
+    for link in arena.plan.link.halves().iter().filter(|_| arena.plan.has(Feature::RetainedSync)) {
+        let sync = link_report(arena, *link, "")?["retained_sync"].take();
+        note(arena, Op::RetainedSync, arena.grid.in_cluster(link.0)[0], sync);
+    }
+    for place in arena.grid.remaining() {
+        note(arena, Op::Retained, place, retained(arena.grid.mqtt_port(place))?);
+    }
+    Ok(())
 }
 
 /// The retained values that a new subscriber receives.
 fn retained(port: u16) -> anyhow::Result<Value> {
     let mut client = Client::simple(port, "observer-late")?;
     client.subscribe("r/#", 0)?;
+    client.subscribe(DEVICE_FILTER, 0)?;
     let mut values = Map::new();
     client.send_packet(0xc0, &[])?;
     let mut quiet = Instant::now() + Duration::from_millis(500);
@@ -238,17 +277,13 @@ fn retained(port: u16) -> anyhow::Result<Value> {
 
 /// Records the resource usage and logged errors of each node process.
 pub(crate) fn health(arena: &Arena) {
-    for place in 0..arena.grid.places.len() {
+    for place in arena.grid.remaining() {
         let node = arena.grid.node(place);
         let (pid, fatal, log) = (node.pid().unwrap_or(0), node.fatal_line(), node.log());
         drop(node);
         let errors = log.lines().filter(|line| line.contains(" ERROR ")).count();
         let minutes = f64::from(u32::try_from(arena.plan.faults_ms).unwrap_or(60_000)) / 60_000.0;
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let field = |name: &str| {
-            let line = status.lines().find(|line| line.starts_with(name));
-            line.and_then(|l| l.split_whitespace().nth(1)).and_then(|n| n.parse::<u64>().ok())
-        };
+        let field = |name| process_status(pid, name);
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
         let value = json!({
             "pid": pid, "fatal": fatal, "descriptors": descriptors,

@@ -1,7 +1,7 @@
-//! The guarantees that chaos runs check, and the violations that checkers report. A run's fault
-//! schedule may declare some violations as expected.
+//! The guarantees that chaos runs check, and the violations that checkers report.
 
 use serde::{Deserialize, Serialize};
+use strum::EnumIter;
 
 /// The guarantees that the suite checks (docs/dev/chaos.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -34,18 +34,140 @@ pub enum Promise {
     P13,
     /// No node panics, leaks resources or floods its log.
     Health,
+    /// Each device's retained status and values are true wherever they are stored or were received.
+    State,
+    /// Every disconnect and every will has a cause in the plan, and pings are answered.
+    Calm,
+    /// When the faults end, every backlog drains without an operator.
+    Recovery,
+    /// Disk, memory, threads, homes and the bytes on a capped line stay within their limits.
+    Bounds,
+    /// Messages that are given up are counted, and a status that is shown is true.
+    Honesty,
+}
+
+/// How a guarantee was violated. Shrinking and the list of known failures tell failures apart by it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Symptom {
+    /// The guarantee can only be violated in one way, or its checker does not distinguish.
+    Other,
+    Lost,
+    Duplicate,
+    Reordered,
+    /// A traffic class lost or reordered more than its options allow.
+    Classes,
+    /// A new message of a class with `live_first` waited for the backlog.
+    LiveFirst,
+    /// An older value, or none, stands in place of the newest.
+    StaleValue,
+    /// A will stands in place of the status of a connected device.
+    StaleWill,
+    /// As `StaleValue`, but only in the linked cluster.
+    RemoteStaleValue,
+    /// As `StaleWill`, but only in the linked cluster.
+    RemoteStaleWill,
+    /// A device that is gone still counts as online.
+    MissingWill,
+    Disconnected,
+    FalseWill,
+    UnansweredPing,
+    Memory,
+    Threads,
+    Homes,
+    DataFolder,
+    LinkFiles,
+    Cap,
+    UncountedLoss,
+    FalseReady,
+    FalseRunning,
+    FalseComplete,
+}
+
+/// A behaviour that docs/guarantees.md lists under "What is not promised". Nothing else excuses a
+/// violation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, EnumIter)]
+#[serde(rename_all = "kebab-case")]
+pub enum Exemption {
+    DuplicateWithoutCopies,
+    LateQueueAfterAdoption,
+    Qos1AfterCrash,
+    Qos1Resent,
+    FullQueue,
+    LinkAtLeastOnce,
+    LinkQos0Order,
+    LinkDisabled,
+}
+
+impl Exemption {
+    /// The words with which the guarantees state this exemption.
+    #[must_use]
+    pub fn line(self) -> &'static str {
+        match self {
+            Self::DuplicateWithoutCopies => {
+                "can get QoS 2 duplicates around an adoption or a restart"
+            }
+            Self::LateQueueAfterAdoption => {
+                "After an adoption, their earlier queues arrive behind newer messages"
+            }
+            Self::Qos1AfterCrash => "QoS 1 messages can be duplicated after a crash",
+            Self::Qos1Resent => {
+                "A QoS 1 message that is unconfirmed when a home moves or a disk fails is sent again"
+            }
+            Self::FullQueue => "A full queue or link buffer drops messages, and counts them",
+            Self::LinkAtLeastOnce => {
+                "Messages in flight can be duplicated when a connection breaks"
+            }
+            Self::LinkQos0Order => {
+                "QoS 0 can be reordered when a connection moves to another remote node"
+            }
+            Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
+        }
+    }
 }
 
 /// A violated guarantee, with its time in the history and a description.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Violation {
     pub promise: Promise,
+    pub symptom: Symptom,
     pub at_us: u64,
     pub text: String,
+    /// Set if the guarantees allow what happened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exemption: Option<Exemption>,
+    /// The name of the entry in `known-failures.toml` that this violation matches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub known_as: Option<&'static str>,
 }
 
 impl Violation {
     pub(crate) fn new(promise: Promise, at_us: u64, text: impl Into<String>) -> Self {
-        Self { promise, at_us, text: text.into() }
+        let (symptom, text) = (Symptom::Other, text.into());
+        Self { promise, symptom, at_us, text, exemption: None, known_as: None }
+    }
+
+    pub(crate) fn symptom(self, symptom: Symptom) -> Self {
+        Self { symptom, ..self }
+    }
+
+    pub(crate) fn exempt(self, exemption: Option<Exemption>) -> Self {
+        Self { exemption, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strum::IntoEnumIterator as _;
+
+    use super::*;
+
+    #[test]
+    fn every_exemption_quotes_a_line_of_what_is_not_promised() {
+        let page = include_str!("../../../docs/guarantees.md");
+        let (_, section) = page.split_once("## What is not promised").expect("it has the section");
+        for exemption in Exemption::iter() {
+            assert!(section.contains(exemption.line()), "{exemption:?}");
+        }
     }
 }

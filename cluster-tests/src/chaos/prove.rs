@@ -81,7 +81,7 @@ pub fn prove(
             let plan = |seed, planted| mutant.plan(*shape, seed, planted);
             by_plans(mutant, breaks, seeds, &plan, &dir, &progress)
         }
-        FoundBy::Scenario(name) => by_scenario(mutant, name, &dir, &progress),
+        FoundBy::Scenario { name, symptom } => by_scenario(mutant, name, symptom, &dir, &progress),
     }
 }
 
@@ -118,6 +118,7 @@ fn by_plans(
 fn by_scenario(
     mutant: &'static Mutant,
     name: &str,
+    symptom: &str,
     dir: &Path,
     progress: &dyn Fn(&str),
 ) -> anyhow::Result<Proof> {
@@ -126,14 +127,18 @@ fn by_scenario(
         played.pop().with_context(|| format!("there is no scenario {name}"))
     };
     progress(&format!("{name} without the bug"));
-    let mut proof = Proof::new(mutant, played(None, &dir.join("control"))?.verdict());
+    let control = played(None, &dir.join("control"))?;
+    if let Err((_, text)) = &control.result {
+        progress(&format!("the control run did not pass: {text}"));
+    }
+    let mut proof = Proof::new(mutant, control.verdict());
     proof.tried = 1;
     match played(Some(mutant.planted()), &dir.join("1"))?.result {
-        Err((Verdict::Fail, text)) => {
+        Err((Verdict::Fail, text)) if text.contains(symptom) => {
             progress(&format!("caught by {name}: {text}"));
             proof.caught_by = Some(name.to_owned());
         }
-        Err((_, text)) => progress(&text),
+        Err((_, text)) => progress(&format!("{name} ended for another reason: {text}")),
         Ok(()) => progress(&format!("not caught by {name}")),
     }
     Ok(proof)
@@ -168,9 +173,16 @@ mod tests {
     use crate::chaos::check::{Counts, Violation};
 
     fn violated(promise: Promise) -> Findings {
-        let violations = vec![Violation { promise, at_us: 0, text: "so".into() }];
+        let violations = vec![Violation::new(promise, 0, "so")];
         let (not_claimed, gaps, counts) = (Vec::new(), Vec::new(), Counts::default());
-        Findings { verdict: Verdict::Fail, violations, not_claimed, gaps, counts }
+        Findings {
+            verdict: Verdict::Fail,
+            violations,
+            not_claimed,
+            known: Vec::new(),
+            gaps,
+            counts,
+        }
     }
 
     #[test]
@@ -198,7 +210,7 @@ mod tests {
                     assert_eq!(point, Some(format!("mutant::{}", mutant.name)));
                     assert_eq!(mutant.plan(*shape, 3, false).planted, None);
                 }
-                FoundBy::Scenario(name) => {
+                FoundBy::Scenario { name, .. } => {
                     assert!(scenarios::SCENARIOS.iter().any(|scenario| scenario.name == *name));
                 }
             }

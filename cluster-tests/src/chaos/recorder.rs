@@ -3,22 +3,23 @@
 use std::sync::Mutex;
 use std::time::Instant;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::history::{Event, Kind, Op};
 
-/// Maximum number of events in a history, to bound memory use. Further events are dropped.
+/// Maximum number of events in a history, to bound memory use. A run with more is unknown.
 const EVENTS_MAX: usize = 4_000_000;
 
 /// Collects the history while a run is in progress.
 pub struct Recorder {
     begun: Instant,
+    capacity: usize,
     events: Mutex<Vec<Event>>,
 }
 
 impl Default for Recorder {
     fn default() -> Self {
-        Self { begun: Instant::now(), events: Mutex::default() }
+        Self { begun: Instant::now(), capacity: EVENTS_MAX, events: Mutex::default() }
     }
 }
 
@@ -44,8 +45,11 @@ impl Recorder {
         let mut events = self.events.lock().expect("the event lock is not poisoned");
         // Read the clock under the lock, so that events are stored in time order.
         let t_us = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-        if events.len() < EVENTS_MAX {
+        if events.len() < self.capacity {
             events.push(Event { t_us, kind, proc, op, key, value, node, rev });
+        } else if let Some(last) = events.last_mut().filter(|last| last.op != Op::Incomplete) {
+            (last.kind, last.op) = (Kind::State, Op::Incomplete);
+            last.key = format!("the recorder is full after {} events", self.capacity);
         }
     }
 
@@ -60,12 +64,47 @@ impl Recorder {
         self.events.lock().expect("the event lock is not poisoned").clone()
     }
 
-    /// Returns the number of `op` events after the first `skip` events, and the total number of
+    /// A copy of the events so far that `wanted` selects.
+    #[must_use]
+    pub fn select(&self, wanted: impl Fn(&Event) -> bool) -> Vec<Event> {
+        let events = self.events.lock().expect("the event lock is not poisoned");
+        events.iter().filter(|event| wanted(event)).cloned().collect()
+    }
+
+    /// Records that something which the checkers need could not be observed.
+    pub fn incomplete(&self, why: &str) {
+        self.add(Kind::State, "observer", Op::Incomplete, why, Value::Null, "");
+    }
+
+    /// Records the end of a wait for `what` to recover, and why it has not, if so.
+    pub fn recovered(&self, what: &str, result: &anyhow::Result<()>) {
+        let why = result.as_ref().err().map(|error| format!("{error:#}"));
+        let value = json!({"done": result.is_ok(), "why": why});
+        self.add(Kind::State, "observer", Op::Recovered, what, value, "");
+    }
+
+    /// Returns the number of `kind` events after the first `skip` events, and the total number of
     /// events.
     #[must_use]
-    pub fn count(&self, op: Op, skip: usize) -> (usize, usize) {
+    pub fn count(&self, kind: Kind, skip: usize) -> (usize, usize) {
         let events = self.events.lock().expect("the event lock is not poisoned");
-        let new = events.iter().skip(skip).filter(|event| event.op == op).count();
+        let new = events.iter().skip(skip).filter(|event| event.kind == kind).count();
         (new, events.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chaos::check::{self, Verdict};
+    use crate::chaos::plan::Plan;
+
+    #[test]
+    fn full_recorder_makes_the_run_unknown() {
+        let recorder = Recorder { capacity: 2, ..Recorder::default() };
+        ["load", "faults", "heal"].into_iter().for_each(|phase| recorder.phase(phase));
+        let findings = check::all(&recorder.history(), &Plan::default());
+        assert_eq!(findings.verdict, Verdict::Unknown);
+        assert!(findings.gaps.iter().any(|gap| gap.text.contains("the recorder is full")));
     }
 }

@@ -7,23 +7,28 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 
 use super::arena::Arena;
 use super::check;
-use super::clock;
 use super::grid::Grid;
-use super::history;
-use super::plan::{Plan, Workload};
+use super::history::{self, Kind, Op};
+use super::plan::{Fault, Feature, Plan, Workload};
 use super::report::Done;
 use super::slowness::slowness;
-use super::wait::{crossed, drained, subscribed};
-use super::workload::{Worker, workers};
-use super::{nemesis, observer, report};
+use super::wait::{crossed, drained, reconnected, subscribed, while_progressing};
+use super::workload::{Worker, read_kafka, workers};
+use super::{abilities, nemesis, observer, report};
+use crate::harness::within;
 
 /// Timeout for each wait for the clusters to recover from a fault. The recovery times that P12
 /// requires are shorter.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
+
+/// A restarted node publishes the wills of its former clients within this time.
+const LATE_WILLS: Duration = Duration::from_secs(12);
+/// Timeout for the will of a device that is gone. It is above the default `cluster.lost_after`.
+const WILL_LIMIT: Duration = Duration::from_secs(75);
 
 /// Performs the chaos run that `plan` describes, and writes all output to `dir`, which is emptied
 /// first.
@@ -37,13 +42,8 @@ pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyh
     }
     fs::create_dir_all(dir)?;
     plan.slowness = plan.slowness.max(slowness());
-    if plan.sets_clocks() && clock::library().is_none() {
-        plan.skip_clock_faults("libfaketime is not installed (`apt-get install libfaketime`)");
-    }
-    if plan.small_homes && !can_balance(&dir.join("probe"))? {
-        progress("the binary does not balance homes; each node has one");
-        plan.skip_balancing();
-    }
+    progress(&Vec::from_iter(plan.labels()).join(" "));
+    abilities::adapt(&mut plan, &dir.join("probe"))?;
     plan.left_out.iter().for_each(|text| progress(&format!("left out: {text}")));
     fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
     progress(&format!("starting the clusters; time limits are scaled by {:.1}", plan.slowness));
@@ -60,17 +60,6 @@ pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyh
     let done = Done { plan, findings, dir: dir.to_owned(), took: begun.elapsed() };
     report::write(&done, &history)?;
     Ok(done)
-}
-
-/// Whether the nodes know the settings for several homes. A binary that the environment names may
-/// be older, so one node is started in `dir` to find out.
-fn can_balance(dir: &Path) -> anyhow::Result<bool> {
-    if ["SPANMQ_BIN", "SPANMQ_BIN_BEFORE"].iter().all(|name| std::env::var_os(name).is_none()) {
-        return Ok(true);
-    }
-    let grid = Grid::start(&Plan { nodes: 1, remote_nodes: 0, ..Plan::default() }, dir)?;
-    let answer = grid.direct(0, RECOVERY_LIMIT).get("/cluster/homes")?;
-    Ok(answer.json().is_ok_and(|homes| homes["balance"].is_boolean()))
 }
 
 fn perform(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
@@ -109,16 +98,20 @@ pub(super) fn under_load(
 }
 
 fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
-    if arena.plan.workloads.contains(&Workload::Link) && arena.plan.remote_nodes > 0 {
-        crossed(arena, 0, || observer::links_run(arena))?;
-    }
+    prepare(arena)?;
     progress("load");
     arena.recorder.phase("load");
+    arena.set_loaded();
     observer::health(arena);
     thread::sleep(Duration::from_millis(arena.plan.warm_ms));
     arena.recorder.phase("faults");
     let faults = Instant::now();
     nemesis::run(arena, progress);
+    if arena.stuck() {
+        progress("the cluster does not recover; the run ends here");
+        observer::health(arena);
+        return Ok(());
+    }
     let least = Duration::from_millis(arena.plan.faults_ms);
     thread::sleep(least.saturating_sub(faults.elapsed()));
     progress("faults ended; waiting for recovery");
@@ -131,9 +124,57 @@ fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()>
     arena.recorder.phase("drain");
     arena.set_drain();
     progress("draining");
+    if arena.plan.workloads.contains(&Workload::Devices) {
+        if arena.plan.faults().any(Fault::stops_nodes) {
+            thread::sleep(LATE_WILLS.saturating_sub(heal.elapsed()));
+        }
+        // The state check reports a will that does not come.
+        let _ = within(WILL_LIMIT, || {
+            let history =
+                arena.recorder.select(|it| it.op == Op::Disconnect || it.value["will"].is_u64());
+            check::wills_have_arrived(&history).then_some(()).context("a will is missing")
+        });
+    }
+    arena.recorder.recovered("the backlog of the links", &links_drained(arena));
+    arena.recorder.recovered("a subscriber", &reconnected(arena));
     drained(arena);
+    read_kafka(arena);
     observer::record_final_state(arena);
     observer::health(arena);
     arena.recorder.phase("done");
     Ok(())
+}
+
+/// Waits until the links carry messages, and the balancer has reacted to the forming of the cluster.
+fn prepare(arena: &Arena) -> anyhow::Result<()> {
+    let (plan, begun) = (&arena.plan, Instant::now());
+    if plan.workloads.contains(&Workload::Link) && plan.remote_nodes > 0 {
+        crossed(arena, 0, || observer::links_run(arena))?;
+    }
+    for sink in plan.sinks() {
+        within(RECOVERY_LIMIT, || {
+            ensure!(observer::link_runs(arena, ("a", sink)), "the link {sink} does not run");
+            Ok(())
+        })?;
+    }
+    if plan.workloads.contains(&Workload::Devices) && plan.nodes > 1 {
+        // Two seconds more than `session.balance_delay`. Other plans have no home to move.
+        let seconds =
+            if plan.has(Feature::Defaults) { 12 } else { 3 * u64::from(plan.small_homes) };
+        thread::sleep(Duration::from_secs(seconds).saturating_sub(begun.elapsed()));
+    }
+    Ok(())
+}
+
+fn links_drained(arena: &Arena) -> anyhow::Result<()> {
+    let is_empty = |link: (&str, &str)| {
+        let report = observer::link_report(arena, link, "/metrics")?;
+        let waiting = &report["metrics"]["buffer"]["messages"];
+        ensure!(*waiting == 0, "the link from {} to {} holds {waiting} messages", link.0, link.1);
+        Ok(())
+    };
+    while_progressing(
+        || arena.recorder.count(Kind::Recv, 0).0,
+        || arena.plan.links().try_for_each(is_empty),
+    )
 }

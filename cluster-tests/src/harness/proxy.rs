@@ -65,6 +65,8 @@ pub struct Effects {
     pub resets: AtomicU64,
     pub held_pieces: AtomicU64,
     pub bytes: AtomicU64,
+    /// The part of `bytes` that went to the target.
+    pub request_bytes: AtomicU64,
     /// The number of chunks that were delayed by the bandwidth limit.
     pub paced_pieces: AtomicU64,
     /// When the rate-limited line is next idle, for each direction (requests, replies).
@@ -280,6 +282,9 @@ async fn pipe(
             break;
         }
         effects.bytes.fetch_add(count as u64, Ordering::Relaxed);
+        if matches!(direction, Direction::Requests) {
+            effects.request_bytes.fetch_add(count as u64, Ordering::Relaxed);
+        }
         if to.write_all(&buffer[..count]).await.is_err() {
             break;
         }

@@ -84,6 +84,12 @@ impl Receiver {
         self.state().requests.clone()
     }
 
+    /// Removes the recorded requests and returns them.
+    #[must_use]
+    pub fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut self.state().requests)
+    }
+
     /// Waits until at least `count` requests have been accepted, and returns all accepted requests.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ mod subscriber;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 
@@ -15,6 +16,25 @@ pub use self::load::Load;
 pub use self::publisher::Publisher;
 use self::subscriber::Deliveries;
 pub use self::subscriber::Subscriber;
+use crate::client::Version;
+
+/// Builds publishers that cover both MQTT versions and QoS 1 and 2. Each has one online and one
+/// offline subscriber.
+#[must_use]
+pub fn clients(publishers: usize) -> (Vec<Publisher>, Vec<Subscriber>) {
+    let mut all = (Vec::new(), Vec::new());
+    for number in 0..publishers {
+        let (version, topic) =
+            ([Version::V5, Version::V311][number / 2 % 2], format!("n/{number:03}"));
+        all.0.push(
+            Publisher::new(version, 1 + (number % 2) as u8)
+                .steady(&topic, Duration::from_millis(50)),
+        );
+        all.1.push(Subscriber::new(&format!("here-{number}"), version, &topic, 2));
+        all.1.push(Subscriber::new(&format!("away-{number}"), version, &topic, 2).absent());
+    }
+    all
+}
 
 /// The messages that the broker acknowledged to the publishers, and those that the subscribers
 /// received.

@@ -18,7 +18,6 @@ mod volatile;
 use std::ops::Range;
 
 use anyhow::{Context, ensure};
-use cluster_tests::chaos::lost_disk;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 use cluster_tests::streams::{self, Load};
@@ -91,7 +90,7 @@ fn under_load(
     faults: impl FnOnce(&mut Cluster, &Load) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let load = Load::new(cluster.nodes.iter().map(Node::mqtt_port).collect());
-    let (publishers, subscribers) = lost_disk::clients(8);
+    let (publishers, subscribers) = streams::clients(8);
     streams::run(&load, publishers, subscribers, || {
         load.wait_running()?;
         faults(cluster, &load)

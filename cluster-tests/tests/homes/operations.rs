@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use cluster_tests::chaos::lost_disk;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use cluster_tests::streams::{self, Load};
@@ -169,7 +168,7 @@ fn messages_queued_before_a_rolling_restart_survive_a_later_loss_of_their_node()
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
     let load = Load::new(cluster.nodes.iter().map(Node::mqtt_port).collect());
-    let (publishers, subscribers) = lost_disk::clients(4);
+    let (publishers, subscribers) = streams::clients(4);
     let restart = |node: &mut Node| {
         load.wait_running()?;
         on_node(node, &["cluster", "drain", "--timeout", "120s"], 0)?;

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::chaos::history::build::event;
     use crate::chaos::history::{Kind, Op};
-    use crate::chaos::plan::Fault;
+    use crate::chaos::plan::{Fault, Plan};
 
     fn fault(key: &str, fault: &Fault, from: u64, until: u64) -> [Event; 2] {
         let value = json!({"fault": fault.to_string()});
@@ -123,6 +123,9 @@ mod tests {
     fn checker_reports_a_duplicate_even_under_a_bandwidth_limit() {
         let mut history = slow_line();
         history.push(delivery(9_200));
-        assert_eq!(crate::chaos::check::delivery::check(&history).0.len(), 1);
+        assert_eq!(
+            crate::chaos::check::delivery::check(&history, &Plan::default()).0[0].exemption,
+            None
+        );
     }
 }

@@ -6,17 +6,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
-use super::{Promise, Violation};
+use super::{Gap, Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, operations};
 
-/// Maximum number of operations per link name in the linearization search. The workloads make
-/// fewer.
-const SEARCHED_MAX: usize = 300;
-/// Maximum number of states that the search visits before it gives up without reporting a
-/// violation.
+/// Maximum number of states that the search visits. If it needs more, the run is unknown.
 const STATES_MAX: usize = 200_000;
 
-pub(super) fn check(history: &[Event]) -> Vec<Violation> {
+/// Returns the violations, and a gap for each search that did not finish.
+pub(super) fn check(history: &[Event]) -> (Vec<Violation>, Vec<Gap>) {
     let mut by_name: BTreeMap<(&str, &str), Vec<Operation<'_>>> = BTreeMap::new();
     for operation in operations(history) {
         if matches!(
@@ -27,12 +24,15 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
             by_name.entry(id).or_default().push(operation);
         }
     }
-    let mut found = Vec::new();
+    let (mut found, mut gaps) = (Vec::new(), Vec::new());
     for ((_, name), operations) in &by_name {
         found.extend(revisions(name, operations));
-        found.extend(search(name, operations));
+        match search(name, operations, STATES_MAX) {
+            Ok(violation) => found.extend(violation),
+            Err(gap) => gaps.push(gap),
+        }
     }
-    found
+    (found, gaps)
 }
 
 fn revisions(name: &str, operations: &[Operation<'_>]) -> Vec<Violation> {
@@ -97,14 +97,23 @@ fn step(operation: &Operation<'_>, register: Register) -> Option<Register> {
 }
 
 /// Wing and Gong's linearizability search, with a cache of visited states. A write with unknown
-/// outcome may take effect at any time after it began, or never. Reads with unknown outcome are
-/// ignored.
-fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
-    let mut open: Vec<&Operation<'_>> = operations
-        .iter()
-        .filter(|o| o.outcome != Outcome::Unknown || o.invoke.op != Op::LinkRead)
-        .take(SEARCHED_MAX)
-        .collect();
+/// outcome may take effect at any time after it began, or never. If no read has seen its value, it
+/// matters only by creating or deleting the link, and the earliest of its kind can stand for all.
+/// This keeps the search small when a cluster is unavailable for long.
+fn search(
+    name: &str,
+    operations: &[Operation<'_>],
+    states_max: usize,
+) -> Result<Option<Violation>, Gap> {
+    let reads = operations.iter().filter(|it| it.invoke.op == Op::LinkRead);
+    let read: HashSet<_> = reads.filter_map(|it| it.end?.value["value"].as_u64()).collect();
+    let is_unseen = |it: &Operation<'_>| {
+        it.outcome == Outcome::Unknown && !read.contains(&it.invoke.number("value"))
+    };
+    let can_matter = |it: &&Operation<'_>| {
+        !is_unseen(it) || matches!(it.invoke.op, Op::LinkCreate | Op::LinkDelete)
+    };
+    let mut open: Vec<_> = operations.iter().filter(can_matter).collect();
     // Sort by descending end time, so that the stack-based search first tries the operations in the
     // order in which they completed. That order is nearly always a valid linearization.
     open.sort_by_key(|operation| Reverse(operation.end_us()));
@@ -115,22 +124,26 @@ fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
     while let Some((taken, register, done)) = stack.pop() {
         furthest = furthest.max(done);
         if done == certain {
-            return None;
+            return Ok(None);
         }
-        if visited.len() > STATES_MAX || !visited.insert((taken.clone(), register)) {
-            if visited.len() > STATES_MAX {
-                return None;
-            }
+        if visited.len() >= states_max {
+            let text =
+                format!("link {name}: the search for an order gave up after {states_max} states");
+            return Err(Gap { text });
+        }
+        if !visited.insert((taken.clone(), register)) {
             continue;
         }
         let is_taken = |at: usize| taken[at / 64] >> (at % 64) & 1 == 1;
         // Find the earliest end time of the remaining operations. One that began after it cannot be
         // next in the linearization, and is skipped.
         let bound = (0..open.len()).filter(|at| !is_taken(*at)).map(|at| open[at].end_us()).min();
-        for at in (0..open.len()).filter(|at| !is_taken(*at)) {
-            if Some(open[at].start_us()) > bound {
-                continue;
-            }
+        let is_next = |at: &usize| !is_taken(*at) && Some(open[*at].start_us()) <= bound;
+        let (mut unseen, others): (Vec<_>, Vec<_>) =
+            (0..open.len()).filter(is_next).partition(|at| is_unseen(open[*at]));
+        let is_needed = others.iter().any(|at| step(open[*at], register).is_none());
+        unseen.retain(|at| is_needed && step(open[*at], register).is_some());
+        for at in unseen.into_iter().take(1).chain(others) {
             if let Some(next) = step(open[at], register) {
                 let mut with = taken.clone();
                 with[at / 64] |= 1 << (at % 64);
@@ -144,7 +157,7 @@ fn search(name: &str, operations: &[Operation<'_>]) -> Option<Violation> {
         "link {name}: no order explains its {} operations; {furthest} of {certain} can be put in one",
         open.len()
     );
-    Some(Violation::new(Promise::P6, at_us, text))
+    Ok(Some(Violation::new(Promise::P6, at_us, text)))
 }
 
 #[cfg(test)]
@@ -160,6 +173,31 @@ mod tests {
             event(at, Kind::Invoke, proc, op, "x", value.clone()),
             event(until, Kind::Ok, proc, op, "x", value).rev(rev),
         ]
+    }
+
+    fn check(history: &[Event]) -> Vec<Violation> {
+        let (found, gaps) = super::check(history);
+        assert_eq!(gaps, []);
+        found
+    }
+
+    #[test]
+    fn search_that_does_not_finish_is_a_gap() {
+        let history = sorted(&[
+            done(1, 2, "p", Op::LinkCreate, 1, 10),
+            done(3, 4, "p", Op::LinkUpdate, 2, 11),
+        ]);
+        assert!(search("x", &operations(&history), 1).is_err());
+    }
+
+    #[test]
+    fn many_writes_with_unknown_outcome_do_not_hide_a_value_that_nobody_wrote() {
+        let mut history = sorted(&[done(1, 2, "p", Op::LinkCreate, 1, 10)]);
+        for (at, op) in (3..93).zip([Op::LinkCreate, Op::LinkUpdate, Op::LinkDelete].repeat(30)) {
+            history.push(event(at, Kind::Invoke, &format!("p{at}"), op, "x", json!({"value": at})));
+        }
+        history.extend(done(100, 101, "q", Op::LinkRead, 999, 11));
+        assert_eq!(check(&history).len(), 1);
     }
 
     fn sorted(parts: &[[Event; 2]]) -> Vec<Event> {

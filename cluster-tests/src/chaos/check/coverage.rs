@@ -37,7 +37,7 @@ fn had_effect(history: &[Event], number: usize) -> bool {
     history.iter().any(|e| e.op == Op::Healed && e.key == key && e.flag("effective"))
 }
 
-pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
+fn of_faults(history: &[Event], plan: &Plan) -> Vec<Gap> {
     let mut gaps = Vec::new();
     let mut gap = |text: String| gaps.push(Gap { text });
     for (number, step) in plan.steps.iter().enumerate() {
@@ -63,6 +63,19 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
             Some(_) => {}
         }
     }
+    // The faults inside others are numbered after the planned and the repeated ones.
+    let is_inner = |it: &&Event| it.key.parse().is_ok_and(|key: usize| key >= 2 * plan.steps.len());
+    for event in
+        history.iter().filter(|it| it.op == Op::Healed && !it.flag("effective")).filter(is_inner)
+    {
+        gap(format!("a fault inside another had no effect: {}", event.value));
+    }
+    gaps
+}
+
+pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
+    let mut gaps = of_faults(history, plan);
+    let mut gap = |text: String| gaps.push(Gap { text });
     let all = operations(history);
     let done: Vec<u64> = all
         .iter()
@@ -83,7 +96,17 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
         }
     }
     gaps.extend(of_workloads(history, plan));
-    for op in [Op::Raft, Op::Routes, Op::Retained, Op::Health] {
+    let mut needed = vec![Op::Retained, Op::Health];
+    if !plan.release_build {
+        needed.extend([Op::Raft, Op::Routes]);
+    }
+    if !plan.features.is_empty() {
+        needed.extend([Op::Usage, Op::Readiness]);
+    }
+    for sink in plan.sinks().filter(|sink| !history.iter().any(|event| event.proc == *sink)) {
+        gaps.push(Gap { text: format!("nothing arrived at {sink}") });
+    }
+    for op in needed {
         if !history.iter().any(|event| event.op == op) {
             gaps.push(Gap { text: format!("nothing was recorded of {op:?}") });
         }

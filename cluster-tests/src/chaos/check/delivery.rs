@@ -4,8 +4,9 @@
 use std::collections::{HashMap, HashSet};
 
 use super::sessions::{Message, MessageId, Overview, Receipt, Session};
-use super::{Counts, Promise, Violation};
+use super::{Counts, Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Kind, Op, Outcome, phase};
+use crate::chaos::plan::Plan;
 
 /// Maximum time between a first delivery and the disconnect or fault that explains its duplicate.
 const AROUND_US: u64 = 20_000_000;
@@ -21,11 +22,13 @@ const TAKE_OVER_US: u64 = 15_000_000;
 const OBSERVED_US: u64 = 200_000;
 /// The PUBACK reason code "No matching subscribers" (MQTT 5.0 §3.4.2.1).
 const NO_MATCHING_SUBSCRIBERS: u64 = 0x10;
-/// Maximum number of violations listed per session. The counts include all of them.
+/// Of the messages that a session lost within this time, only the first is listed.
+const LOSSES_US: u64 = 3_000_000;
+/// Maximum number of other violations listed per session. The counts include all of them.
 const EXAMPLES: usize = 3;
 
 /// Checks the deliveries to all sessions. Returns the violations and the run's counters.
-pub(super) fn check(history: &[Event]) -> (Vec<Violation>, Counts) {
+pub(super) fn check(history: &[Event], plan: &Plan) -> (Vec<Violation>, Counts) {
     let overview = Overview::of(history);
     let mut counts = outcomes(history, &overview);
     let mut found = Vec::new();
@@ -37,7 +40,13 @@ pub(super) fn check(history: &[Event]) -> (Vec<Violation>, Counts) {
         if !shared {
             found.extend(lost(name, session, &overview, linked_from, &mut counts));
         }
-        found.extend(repeated(name, session, &overview, &mut counts));
+        found.extend(repeated(
+            name,
+            session,
+            &overview,
+            plan.has_copies(session.cluster),
+            &mut counts,
+        ));
         found.extend(phantoms(name, session, &overview));
         let gone = session.forgotten.iter();
         found.extend(gone.map(|at| {
@@ -85,11 +94,7 @@ fn lost(
     let received: HashSet<MessageId<'_>> = session.receipts.iter().map(Receipt::id).collect();
     let missing = |(id, message): &(&MessageId<'_>, &Message<'_>)| {
         let local = origin(message) == session.cluster;
-        let (begun, ended) = (message.operation.start_us(), message.operation.end_us());
-        let unlinked = |(from, until): &(u64, u64)| begun <= *until && *from <= ended;
-        let crosses = crosses(message.topic())
-            && begun >= linked_from
-            && !overview.unlinked.iter().any(unlinked);
+        let crosses = crosses(message.topic()) && message.operation.start_us() >= linked_from;
         // Skip publishes that clear a retained value: their empty payload cannot identify them.
         message.acknowledged()
             && !message.operation.invoke.flag("clear")
@@ -98,9 +103,16 @@ fn lost(
             && !received.contains(*id)
     };
     let mut missing: Vec<_> = overview.messages.iter().filter(missing).collect();
-    counts.lost += missing.len() as u64;
-    missing.sort_by_key(|(_, message)| message.operation.start_us());
+    let was_unlinked = |message: &Message<'_>| {
+        let (begun, ended) = (message.operation.start_us(), message.operation.end_us());
+        origin(message) != session.cluster
+            && overview.unlinked.iter().any(|(from, until)| begun <= *until && *from <= ended)
+    };
+    counts.lost += missing.iter().filter(|(_, message)| !was_unlinked(message)).count() as u64;
     let total = missing.len();
+    let kind = |it: &Message<'_>| (origin(it) == session.cluster, was_unlinked(it));
+    missing.sort_by_key(|(_, it)| (kind(it), it.operation.start_us()));
+    missing.dedup_by_key(|(_, it)| (kind(it), it.operation.start_us() / LOSSES_US));
     let to_violation = |(id, message): (&MessageId<'_>, &Message<'_>)| {
         let local = origin(message) == session.cluster;
         let promise = if local { Promise::P1 } else { Promise::P7 };
@@ -115,9 +127,10 @@ fn lost(
             operation.invoke.node,
             acknowledged / 1_000,
         );
-        Violation::new(promise, acknowledged, text)
+        let exemption = was_unlinked(message).then_some(Exemption::LinkDisabled);
+        Violation::new(promise, acknowledged, text).symptom(Symptom::Lost).exempt(exemption)
     };
-    missing.into_iter().take(EXAMPLES).map(to_violation).collect()
+    missing.into_iter().map(to_violation).collect()
 }
 
 /// Finds forbidden duplicates. QoS 2 must never arrive twice within a session epoch, and QoS 1 only
@@ -126,6 +139,7 @@ fn repeated(
     name: &str,
     session: &Session<'_>,
     overview: &Overview<'_>,
+    has_copies: bool,
     counts: &mut Counts,
 ) -> Vec<Violation> {
     let mut first: HashMap<MessageId<'_>, Receipt<'_>> = HashMap::new();
@@ -139,98 +153,84 @@ fn repeated(
         let Some(message) = overview.messages.get(&receipt.id()) else { continue };
         let local = origin(message) == session.cluster;
         let qos = receipt.event.number("qos").min(message.qos);
-        let at = receipt.event.t_us;
-        let id = receipt.id();
-        let across = circumstance(session, overview, message, earlier.event.t_us, at);
-        let what = format!(
-            "{name} got {}#{} on {} twice (QoS {qos}), at {} and {} ms{across}",
-            id.0,
-            id.1,
-            message.topic(),
-            earlier.event.t_us / 1_000,
-            at / 1_000
+        let (first, again) = (earlier.event.t_us, receipt.event.t_us);
+        let duplicate = Duplicate { session, overview, message, first, again };
+        let promise = match qos {
+            2 if local && earlier.epoch == receipt.epoch => Promise::P2,
+            // QoS 0 is never resent, so it looped or took two paths.
+            0 if local => Promise::P8,
+            _ if qos > 0 && duplicate.was_resent_by_mqtt() => continue,
+            _ if local => Promise::P1,
+            _ => Promise::P7,
+        };
+        let ((publisher, number), topic) = (receipt.id(), message.topic());
+        let text = format!(
+            "{name} got {publisher}#{number} on {topic} twice (QoS {qos}), at {} and {} ms",
+            first / 1_000,
+            again / 1_000
         );
-        if qos == 2 && local && earlier.epoch == receipt.epoch {
-            found.push(Violation::new(Promise::P2, at, what));
-        } else if qos == 0 && local {
-            // Report a violation: QoS 0 is never resent, so it looped or took two paths.
-            found.push(Violation::new(Promise::P8, at, what));
-        } else if !explained(earlier.event.t_us, at, session, message, overview) {
-            let promise = if local { Promise::P1 } else { Promise::P7 };
-            found.push(Violation::new(promise, at, format!("{what}, without a disconnect")));
-        }
+        let violation = Violation::new(promise, again, text).symptom(Symptom::Duplicate);
+        found.push(violation.exempt(duplicate.exemption(qos, has_copies)));
     }
     found
 }
 
-/// Names the event that may have caused a duplicate, such as a takeover or a restart. The text is
-/// appended to the violation, so that a run's list of tolerated violations can match it.
-fn circumstance(
-    session: &Session<'_>,
-    overview: &Overview<'_>,
-    message: &Message<'_>,
+/// A message that a session received at the time `first`, and `again` later.
+struct Duplicate<'a> {
+    session: &'a Session<'a>,
+    overview: &'a Overview<'a>,
+    message: &'a Message<'a>,
     first: u64,
     again: u64,
-) -> &'static str {
-    let begun = message.operation.start_us();
-    let publisher = overview.sessions.get(message.operation.invoke.proc.as_str());
-    let mut lost = publisher.map(|p| &p.disconnects[..]).unwrap_or_default().iter();
-    let taken = |at: &u64| *at + TAKE_OVER_US >= begun && *at <= again;
-    let died = |(from, until): &(u64, u64)| {
-        *from <= again && first.saturating_sub(AROUND_RESTART_US) <= *until
-    };
-    // Whether the publish was still unacknowledged while a home moved. Count the move as starting
-    // `OBSERVED_US` earlier, because the test records it with that much delay.
-    let was_open = |(cluster, from, until): &(&str, u64, u64)| {
-        *cluster == session.cluster
-            && begun <= *until
-            && from.saturating_sub(OBSERVED_US) <= message.operation.end_us()
-    };
-    if session.takeovers.iter().any(taken) {
-        ", after a take-over from an owner out of reach"
-    } else if overview.restarts.iter().any(died) {
-        ", across the restart of a node"
-    } else if lost.any(|at| (begun..=again).contains(at))
-        && session.reconnected_between(begun, again)
-    {
-        ", repeated by its publisher to a session that had come back"
-    } else if overview.moves.iter().any(was_open) {
-        ", unanswered while a home moved"
-    } else {
-        ""
-    }
 }
 
-fn explained(
-    first: u64,
-    again: u64,
-    session: &Session<'_>,
-    message: &Message<'_>,
-    overview: &Overview<'_>,
-) -> bool {
-    // Allow a duplicate if the subscriber disconnected soon after the first delivery, because its
-    // acknowledgement may have been lost.
-    let unacknowledged = |at: &u64| (first..=again.min(first + AROUND_US)).contains(at);
-    let repeated = |at: &u64| (message.operation.start_us()..=again).contains(at);
-    let publisher = message.operation.invoke.proc.as_str();
-    let lost = overview.sessions.get(publisher).map(|s| &s.disconnects[..]).unwrap_or_default();
-    let crossed = message.operation.invoke.cluster() != session.cluster;
-    // Allow a duplicate over a link around a fault in either cluster, because the link then
-    // reconnects and resends its in-flight messages.
-    let hit = |(from, until): &(u64, u64)| {
-        *from <= again
-            && first.saturating_add(IN_FLIGHT_US) >= *from
-            && first <= until.saturating_add(AROUND_US)
-    };
-    // Allow a duplicate around a disk fault, because the node retries messages that it failed to
-    // store.
-    let refused = |(from, until): &(u64, u64)| {
-        *from <= again && first <= *until && message.operation.start_us() <= *until
-    };
-    (crossed && overview.faults.iter().any(hit))
-        || overview.disks.iter().any(refused)
-        || session.disconnects.iter().any(unacknowledged)
-        || lost.iter().any(repeated)
+impl Duplicate<'_> {
+    /// Whether the subscriber or the publisher disconnected when an acknowledgement may have been
+    /// under way. MQTT then requires the message to be sent again.
+    fn was_resent_by_mqtt(&self) -> bool {
+        let Self { session, overview, message, first, again } = *self;
+        let unacknowledged = |at: &u64| (first..=again.min(first + AROUND_US)).contains(at);
+        let repeated = |at: &u64| (message.operation.start_us()..=again).contains(at);
+        let publisher = overview.sessions.get(message.operation.invoke.proc.as_str());
+        session.disconnects.iter().any(unacknowledged)
+            || publisher.is_some_and(|it| it.disconnects.iter().any(repeated))
+    }
+
+    fn exemption(&self, qos: u64, has_copies: bool) -> Option<Exemption> {
+        let Self { session, overview, message, first, again } = *self;
+        let (begun, crossed) = (message.operation.start_us(), origin(message) != session.cluster);
+        let overlaps = |faults: &[(u64, u64)], since: u64| {
+            faults.iter().any(|(from, until)| *from <= again && since <= *until)
+        };
+        let crashed = overlaps(&overview.restarts, first.saturating_sub(AROUND_RESTART_US));
+        let was_taken_over =
+            session.takeovers.iter().any(|at| *at + TAKE_OVER_US >= begun && *at <= again);
+        // Count a move as starting `OBSERVED_US` earlier, because it is recorded with that delay.
+        let unconfirmed_until = if crossed { first } else { message.operation.end_us() };
+        let moved = overview.moves.iter().any(|(cluster, from, until)| {
+            *cluster == session.cluster
+                && begun <= *until
+                && from.saturating_sub(OBSERVED_US) <= unconfirmed_until
+        });
+        // A fault in either cluster can make a link reconnect, and resend its in-flight messages.
+        let link_broke = overview.faults.iter().any(|(from, until)| {
+            *from <= again
+                && first.saturating_add(IN_FLIGHT_US) >= *from
+                && first <= until.saturating_add(AROUND_US)
+        });
+        // A link carries QoS 2 as QoS 1.
+        match if crossed { qos.min(1) } else { qos } {
+            _ if crossed && link_broke => Some(Exemption::LinkAtLeastOnce),
+            1 if crashed => Some(Exemption::Qos1AfterCrash),
+            1 if moved || was_taken_over || overlaps(&overview.disks, first) => {
+                Some(Exemption::Qos1Resent)
+            }
+            2 if !has_copies && (crashed || was_taken_over) => {
+                Some(Exemption::DuplicateWithoutCopies)
+            }
+            _ => None,
+        }
+    }
 }
 
 fn phantoms(name: &str, session: &Session<'_>, overview: &Overview<'_>) -> Vec<Violation> {
@@ -276,7 +276,7 @@ fn groups(overview: &Overview<'_>, counts: &mut Counts) -> Vec<Violation> {
         missing.sort_by_key(|(_, message)| message.operation.start_us());
         found.extend(missing.iter().take(EXAMPLES).map(|(id, message)| {
             let text = format!("lost: no member of {group} ever got {}#{}", id.0, id.1);
-            Violation::new(Promise::P1, message.operation.end_us(), text)
+            Violation::new(Promise::P1, message.operation.end_us(), text).symptom(Symptom::Lost)
         }));
     }
     found

@@ -1,6 +1,6 @@
 //! Checks that no node panics, leaks resources or floods its log with errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op};
@@ -14,6 +14,9 @@ const SLACK: [(&str, u64); 3] = [("descriptors", 64), ("threads", 8), ("rss_kib"
 pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     let mut first: BTreeMap<(&str, u64), &Event> = BTreeMap::new();
     let mut found = Vec::new();
+    // Devices connect after the first sample. Each takes a socket, and another if it is relayed.
+    let devices = history.iter().map(|it| &it.proc).filter(|name| name.starts_with("devices-"));
+    let sockets = 2 * BTreeSet::from_iter(devices).len() as u64;
     for event in history.iter().filter(|event| event.op == Op::Health) {
         let mut report =
             |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
@@ -32,7 +35,7 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
         let before = first.entry((&event.node, event.number("pid"))).or_insert(event);
         for (what, slack) in SLACK {
             let (was, is) = (before.number(what), event.number(what));
-            if is > was + was / 5 + slack {
+            if is > was + was / 5 + slack + if what == "descriptors" { sockets } else { 0 } {
                 report(format!("{what} of {} grew from {was} to {is}", event.node));
             }
         }

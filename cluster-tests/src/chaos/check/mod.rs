@@ -3,28 +3,40 @@
 
 mod availability;
 mod bandwidth;
+mod bounds;
+mod calm;
+mod classes;
 mod config;
 mod coverage;
 mod delivery;
 mod disk;
 mod health;
+mod honesty;
+mod known;
 mod order;
+mod queues;
 mod raft;
 mod recovery;
 mod retained;
 mod routes;
 mod sessions;
+mod state;
 #[cfg(test)]
 mod tests_delivery;
+#[cfg(test)]
+mod tests_properties;
+mod windows;
 
 use serde::Serialize;
 
-use super::history::Event;
+use super::history::{Event, Op, phase};
 use super::plan::Plan;
-pub use super::promise::{Promise, Violation};
+pub use super::promise::{Exemption, Promise, Symptom, Violation};
 pub use coverage::Gap;
 pub(crate) use coverage::masked;
+pub use known::is_known;
 pub use sessions::matches;
+pub use state::wills_have_arrived;
 
 /// The overall result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -32,7 +44,7 @@ pub use sessions::matches;
 pub enum Verdict {
     Pass,
     Fail,
-    /// Inconclusive: a planned fault or workload did not happen or had no effect.
+    /// Inconclusive: a planned fault or workload had no effect, or a check could not finish.
     Unknown,
 }
 
@@ -63,8 +75,10 @@ impl Verdict {
 pub struct Findings {
     pub verdict: Verdict,
     pub violations: Vec<Violation>,
-    /// Violations that this run is configured to tolerate. They are reported but do not fail it.
+    /// What happened under an exemption of the guarantees. It is reported, but is no failure.
     pub not_claimed: Vec<Violation>,
+    /// Violations that match a known failure.
+    pub known: Vec<Violation>,
     pub gaps: Vec<Gap>,
     pub counts: Counts,
 }
@@ -86,56 +100,72 @@ pub struct Counts {
     pub recovered_ms: Vec<(String, u64)>,
 }
 
-/// Runs every checker. Violations that `plan` tolerates are reported but do not affect the verdict.
+/// Runs every checker that applies to `plan`.
 #[must_use]
 pub fn all(history: &[Event], plan: &Plan) -> Findings {
-    if plan.is_external() {
-        return check_external(history, plan);
-    }
-    let mut found = Vec::new();
-    let (delivered, mut counts) = delivery::check(history);
-    found.extend(delivered);
-    let order = order::check(history);
+    let (mut found, mut counts) = delivery::check(history, plan);
+    let order = order::check(history, plan);
     counts.order_breaks = order.len() as u64;
-    found.extend(order);
-    found.extend(bandwidth::check(history));
-    found.extend(retained::check(history));
-    found.extend(routes::check(history, plan.link));
-    found.extend(config::check(history));
-    found.extend(raft::check(history));
-    found.extend(disk::check(history));
-    found.extend(recovery::check(history, plan.slowness));
-    found.extend(availability::check(history, plan.lease_ms, plan.slowness));
-    found.extend(health::check(history));
-    let gaps = coverage::check(history, plan);
     counts.longest_pause_ms = availability::longest_pause_ms(history);
     counts.recovered_ms = recovery::times(history);
     counts.faults = super::history::faults(history).len() as u64;
-    judge(plan, found, gaps, counts)
-}
-
-fn judge(plan: &Plan, mut found: Vec<Violation>, gaps: Vec<Gap>, counts: Counts) -> Findings {
+    found.extend(order);
+    // Of a cluster that the suite did not start, only what MQTT clients observed can be checked.
+    let mut gaps = match plan.is_external() {
+        true => coverage::of_workloads(history, plan),
+        false => check_nodes(history, plan, &mut found),
+    };
+    for event in history.iter().filter(|event| event.op == Op::Incomplete) {
+        // What an incomplete history lacks would be reported as lost.
+        found.retain(|it| !matches!(it.symptom, Symptom::Lost | Symptom::UncountedLoss));
+        gaps.push(Gap { text: event.key.clone() });
+    }
     found.sort_by_key(|violation| violation.at_us);
-    let claimed = |v: &Violation| !plan.not_claimed.iter().any(|excuse| excuse.covers(v));
-    let (violations, not_claimed): (Vec<_>, Vec<_>) = found.into_iter().partition(claimed);
+    let (not_claimed, mut found): (_, Vec<_>) =
+        found.into_iter().partition(|it| it.exemption.is_some());
+    known::name(&mut found, history, plan);
+    let (known, violations): (_, Vec<_>) = found.into_iter().partition(|it| it.known_as.is_some());
     let verdict = match (violations.is_empty(), gaps.is_empty()) {
         (false, _) => Verdict::Fail,
         (true, false) => Verdict::Unknown,
         (true, true) => Verdict::Pass,
     };
-    Findings { verdict, violations, not_claimed, gaps, counts }
+    Findings { verdict, violations, not_claimed, known, gaps, counts }
 }
 
-/// Runs only the checks that rely on what MQTT clients observed (P1–P3, P7 and P8). Used for a
-/// cluster that the chaos suite did not start itself.
-fn check_external(history: &[Event], plan: &Plan) -> Findings {
-    let (mut found, mut counts) = delivery::check(history);
-    let order = order::check(history);
-    counts.order_breaks = order.len() as u64;
-    counts.longest_pause_ms = availability::longest_pause_ms(history);
-    counts.faults = super::history::faults(history).len() as u64;
-    found.extend(order);
-    judge(plan, found, coverage::of_workloads(history, plan), counts)
+/// Adds the violations that need more than the deliveries, and returns the gaps.
+fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Vec<Gap> {
+    let (linearizability, mut gaps) = config::check(history);
+    let stuck = recovery::stuck(history);
+    if !stuck.is_empty() && phase(history, "drain").is_none() {
+        // The run ended early, so its queues were never drained.
+        found.retain(|violation| violation.symptom != Symptom::Lost);
+    } else {
+        found.extend(queues::check(history, plan));
+        found.extend(classes::check(history, plan));
+        found.extend(state::check(history, plan));
+        found.extend(bandwidth::check(history));
+        gaps.extend(coverage::check(history, plan));
+    }
+    found.extend(stuck);
+    found.extend(linearizability);
+    found.extend(retained::check(history));
+    found.extend(routes::check(history, plan.link));
+    found.extend(raft::check(history));
+    found.extend(disk::check(history));
+    found.extend(recovery::check(history, plan.slowness));
+    found.extend(availability::check(history, plan.lease_ms, plan.slowness));
+    found.extend(health::check(history));
+    found.extend(calm::check(history, plan));
+    found.extend(bounds::check(history, plan));
+    found.extend(honesty::check(history));
+    gaps
+}
+
+/// Whether the most recently recorded retained values are true.
+#[must_use]
+pub fn state_holds(history: &[Event], plan: &Plan) -> bool {
+    state::check(history, plan).iter().all(|violation| violation.exemption.is_some())
 }
 
 /// Whether the most recently recorded route tables match the live subscriptions.

@@ -1,20 +1,20 @@
 //! P3 (and the ordering part of P7): a session first receives messages in publish order, per
-//! publisher connection, topic and QoS, within one session epoch. There are two exceptions:
-//! - After a takeover from an unreachable node, which includes the adoption of the session's home,
-//!   the messages queued there arrive as one late, ordered batch. Each allows one step backwards.
-//! - QoS 0 may be reordered when a link's connection moves to another node of the receiving cluster
-//!   (docs/guarantees.md).
+//! publisher connection, topic and QoS, within one session epoch. Two exemptions apply:
+//! - When the home of a session without copies is adopted, the messages queued on the unreachable
+//!   node arrive as one late, ordered batch. Each adoption allows one step backwards.
+//! - QoS 0 may be reordered when a link's connection moves to another node of the receiving cluster.
 
 use std::collections::{HashMap, HashSet};
 
 use super::sessions::{Message, Overview};
-use super::{Promise, Violation};
+use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, dials};
+use crate::chaos::plan::Plan;
 
 /// The scope within which order must hold: session epoch, publisher, connection, topic and QoS.
 type OrderScope<'a> = (u32, &'a str, u64, &'a str, u64);
 
-pub(super) fn check(history: &[Event]) -> Vec<Violation> {
+pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let overview = Overview::of(history);
     let mut found = Vec::new();
     for (name, session) in &overview.sessions {
@@ -33,25 +33,29 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
             let scope =
                 (receipt.epoch, publisher, message.connection, message.topic(), message.qos);
             let (before, before_at, steps_back) = last.get(&scope).copied().unwrap_or_default();
-            let is_late = before > number
-                && !may_have_been_overtaken(history, message, session.cluster, before_at);
-            let steps_back = steps_back + usize::from(is_late);
-            let at = receipt.event.t_us;
+            let (is_late, at) = (before > number, receipt.event.t_us);
+            let is_overtaken =
+                is_late && may_have_been_overtaken(history, message, session.cluster, before_at);
+            let steps_back = steps_back + usize::from(is_late && !is_overtaken);
             last.insert(scope, (number, at, steps_back));
-            let late_batches = session.takeovers.iter().filter(|moved| **moved <= at).count();
-            if is_late && steps_back > late_batches {
-                let local = message.operation.invoke.cluster() == session.cluster;
-                let promise = if local { Promise::P3 } else { Promise::P7 };
-                let begun = message.operation.start_us();
-                let hit = overview.stops.iter().any(|(from, until)| *from <= at && begun <= *until);
-                let after = if hit { ", after the death or pause of a node" } else { "" };
-                let text = format!(
-                    "order: {name} got {publisher}#{number} on {} (QoS {}) after #{before}{after}",
-                    message.topic(),
-                    message.qos
-                );
-                found.push(Violation::new(promise, receipt.event.t_us, text));
+            if !is_late {
+                continue;
             }
+            let late_batches = session.takeovers.iter().filter(|moved| **moved <= at).count();
+            let is_late_batch = steps_back <= late_batches && !plan.has_copies(session.cluster);
+            let exemption = match is_overtaken {
+                true => Some(Exemption::LinkQos0Order),
+                false => is_late_batch.then_some(Exemption::LateQueueAfterAdoption),
+            };
+            let local = message.operation.invoke.cluster() == session.cluster;
+            let promise = if local { Promise::P3 } else { Promise::P7 };
+            let (topic, qos) = (message.topic(), message.qos);
+            let text = format!(
+                "order: {name} got {publisher}#{number} on {topic} (QoS {qos}) after #{before}"
+            );
+            found.push(
+                Violation::new(promise, at, text).symptom(Symptom::Reordered).exempt(exemption),
+            );
         }
     }
     found

@@ -28,10 +28,20 @@ pub(super) fn check(history: &[Event], slowness: f64) -> Vec<Violation> {
     found
 }
 
+/// Recovery: reports each backlog that did not drain, and each change that did not apply.
+pub(super) fn stuck(history: &[Event]) -> Vec<Violation> {
+    let judge = |event: &Event| {
+        let text = format!("{} is stuck: {}", event.key, event.value["why"].as_str()?);
+        Some(Violation::new(Promise::Recovery, event.t_us, text))
+    };
+    history.iter().filter(|event| event.op == Op::Recovered).filter_map(judge).collect()
+}
+
 /// Each component that recovered, with its recovery time in milliseconds since the faults ended.
 pub(super) fn times(history: &[Event]) -> Vec<(String, u64)> {
     let Some(heal) = phase(history, "heal") else { return Vec::new() };
     let events = history.iter().filter(|e| e.op == Op::Recovered && e.flag("done"));
+    let events = events.filter(|event| LIMITS_MS.iter().any(|(what, _)| event.key == *what));
     events.map(|e| (e.key.clone(), e.t_us.saturating_sub(heal) / 1_000)).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Kind, Op};
-use crate::chaos::plan::{LINKED_FILTER, LinkKind};
+use crate::chaos::plan::{LINKED_FILTER, LinkKind, ONE_WAY_FILTER};
 
 /// Maximum number of stale routes, and of missing routes, listed per node.
 const EXAMPLES: usize = 5;
@@ -43,12 +43,13 @@ pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
         }
         let own = |node: &str| node.split('/').next() == Some(event.cluster());
         let mut stale: Vec<_> = here.difference(&may).copied().collect();
-        // Tolerate one unexpected route for the filter of an MQTT link: the link subscribes like a
+        // Tolerate one unexpected route for each filter of an MQTT link: the link subscribes like a
         // client, but its SUBSCRIBE is not in the recorded history.
-        if link.session_cluster() == Some(event.cluster())
-            && let Some(at) = stale.iter().position(|(filter, _)| *filter == LINKED_FILTER)
-        {
-            stale.remove(at);
+        if link.session_cluster() == Some(event.cluster()) {
+            let is_linked =
+                |it| [LINKED_FILTER, ONE_WAY_FILTER].iter().any(|of| super::matches(of, it));
+            let mut tolerated = BTreeSet::new();
+            stale.retain(|(filter, _)| !(is_linked(filter) && tolerated.insert(*filter)));
         }
         let is_missing = |(filter, places): &&(&str, BTreeSet<&str>)| {
             places.iter().all(|node| own(node) && !here.contains(&(*filter, *node)))

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations};
+use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations, usages};
 use crate::chaos::plan::BANDWIDTH;
 
 /// How long after an adoption a client may still be connected to the home's former primary.
@@ -79,8 +79,6 @@ pub(crate) struct Overview<'a> {
     pub(crate) faults: Vec<(u64, u64)>,
     /// Start and end of each fault that killed and restarted a process.
     pub(crate) restarts: Vec<(u64, u64)>,
-    /// Start and end of each fault that killed, paused or stalled a process.
-    pub(crate) stops: Vec<(u64, u64)>,
     /// Start and end of each disk fault, during which a node may fail to store session messages.
     pub(crate) disks: Vec<(u64, u64)>,
     /// Start and end of each fault that disabled or deleted the link between the clusters.
@@ -120,16 +118,23 @@ impl<'a> Overview<'a> {
             let (qos, connection) = (invoke.number("qos"), invoke.number("c"));
             ((invoke.proc.as_str(), invoke.number("s")), Message { operation, qos, connection })
         });
-        let restarts = intervals(&["N8", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
-        let stops = intervals(&["N8", "N9", "N11", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
-        let disks = intervals(&["N11"]);
+        let restarts = intervals(&[
+            "N8",
+            "N12",
+            "N13",
+            "N15",
+            "N18",
+            "N19",
+            "N14 shrinkage, Killed",
+            "N16 link RemoteRestarts",
+        ]);
+        let disks = intervals(&["N11", "N21 backlog for"]);
         let unlinked = intervals(&["N16 link Disabled", "N16 link Recreated"]);
         Self {
             sessions,
             messages: messages.collect(),
             faults: windows,
             restarts,
-            stops,
             disks,
             unlinked,
             slow_lines,
@@ -156,6 +161,17 @@ fn moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
             }
             *newest = sample;
         }
+    }
+    if newest.is_empty() { counted_moves(history) } else { moves }
+}
+
+/// Finds the moves of a release build, whose Raft status is not sampled, from its metrics.
+fn counted_moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
+    let (mut last, mut moves) = (HashMap::new(), Vec::new());
+    for (event, usage) in usages(history) {
+        let before = last.insert(usage.pid, (event.t_us, usage.home_moves));
+        let before = before.filter(|(_, count)| usage.home_moves > *count);
+        moves.extend(before.map(|(from, _)| (event.cluster(), from, event.t_us)));
     }
     moves
 }
@@ -211,12 +227,6 @@ impl<'a> Session<'a> {
         {
             self.takeovers.push(back);
         }
-    }
-
-    /// Whether the client connected in this interval, which may have moved its session to another
-    /// worker.
-    pub(crate) fn reconnected_between(&self, from_us: u64, until_us: u64) -> bool {
-        self.connects.iter().any(|(at, _)| (from_us..=until_us).contains(at))
     }
 
     /// Whether the session was on `node` for the whole interval, unless its home has moved.

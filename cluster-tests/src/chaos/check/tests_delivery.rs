@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Promise, Violation, delivery, order};
+use super::{Exemption, Promise, Violation, delivery, order};
 use crate::chaos::history::build::event;
 use crate::chaos::history::{Event, Kind, Op};
 use crate::chaos::plan::Plan;
@@ -28,12 +28,17 @@ fn received(at: u64, number: u64, qos: u64) -> Event {
     event(at, Kind::Recv, "sub", Op::Deliver, "x/1", json!({"p": "pub", "s": number, "qos": qos}))
 }
 
+fn without_copies() -> Plan {
+    Plan { without_copies: true, ..Plan::default() }
+}
+
+/// The guarantees of the violations that have no exemption.
 fn promises(found: &[Violation]) -> Vec<Promise> {
-    found.iter().map(|violation| violation.promise).collect()
+    found.iter().filter(|it| it.exemption.is_none()).map(|it| it.promise).collect()
 }
 
 fn delivered(history: &[Event]) -> Vec<Promise> {
-    promises(&delivery::check(history).0)
+    promises(&delivery::check(history, &Plan::default()).0)
 }
 
 #[test]
@@ -48,7 +53,7 @@ fn checker_accepts_an_acknowledged_message_that_was_delivered() {
 fn checker_reports_an_acknowledged_but_undelivered_message_as_lost() {
     let mut history = subscribed();
     history.extend(published(3, 1, 1, 0));
-    let (found, counts) = delivery::check(&history);
+    let (found, counts) = delivery::check(&history, &Plan::default());
     assert_eq!(promises(&found), [Promise::P1]);
     assert_eq!(counts.lost, 1);
 }
@@ -82,7 +87,7 @@ fn checker_reports_a_qos_2_duplicate_even_after_a_disconnect() {
 }
 
 #[test]
-fn checker_reports_a_duplicate_after_takeover_from_a_dead_node_without_failing_the_run() {
+fn qos_2_duplicate_after_a_takeover_is_exempt_only_without_copies() {
     let mut history = subscribed();
     history.extend(published(3, 1, 2, 0));
     history.push(received(5, 1, 2));
@@ -91,28 +96,36 @@ fn checker_reports_a_duplicate_after_takeover_from_a_dead_node_without_failing_t
     let again = json!({"persistent": true, "present": true});
     history.push(event(8, Kind::Ok, "sub", Op::Connect, "", again).on("a/n2"));
     history.push(received(9, 1, 2));
-    let (found, _) = delivery::check(&history);
+    let (found, _) = delivery::check(&history, &Plan::default());
     assert_eq!(promises(&found), [Promise::P2]);
-    assert!(Plan::default().not_claimed.iter().any(|excuse| excuse.covers(&found[0])));
+    let (found, _) = delivery::check(&history, &without_copies());
+    assert_eq!(found[0].exemption, Some(Exemption::DuplicateWithoutCopies));
+}
+
+fn kill() -> Event {
+    event(2, Kind::Nemesis, "nemesis", Op::Fault, "1", json!({"fault": "N8 kill Leader"}))
 }
 
 #[test]
-fn checker_tolerates_a_duplicate_of_a_resent_qos_2_only_if_the_subscriber_reconnected() {
+fn crash_excuses_a_duplicate_only_at_qos_1() {
+    for (qos, violated) in [(0, &[Promise::P8][..]), (1, &[]), (2, &[Promise::P2])] {
+        let mut history = subscribed();
+        history.push(kill());
+        history.extend(published(3, 1, qos, 0));
+        history.extend([received(5, 1, qos), received(9, 1, qos)]);
+        assert_eq!(delivered(&history), violated);
+    }
+}
+
+#[test]
+fn crash_does_not_excuse_reordering_on_a_link() {
     let mut history = subscribed();
-    history.push(event(2, Kind::Ok, "pub", Op::Connect, "", json!({"persistent": true})));
-    history.push(event(3, Kind::Invoke, "pub", Op::Publish, "x/1", json!({"s": 1, "qos": 2})));
-    history.push(received(5, 1, 2));
-    history.push(event(6, Kind::Info, "pub", Op::Disconnect, "", json!(null)));
-    history.push(received(9, 1, 2));
-    let claimed = |history: &[Event]| {
-        let (found, _) = delivery::check(history);
-        let excuses = Plan::default().not_claimed;
-        found.iter().filter(|v| !excuses.iter().any(|excuse| excuse.covers(v))).count()
-    };
-    assert_eq!(claimed(&history), 1);
-    let again = json!({"persistent": true, "present": true});
-    history.insert(6, event(7, Kind::Ok, "sub", Op::Connect, "", again));
-    assert_eq!(claimed(&history), 0);
+    history.push(kill());
+    history.extend(
+        [published(3, 1, 1, 0), published(5, 2, 1, 0)].concat().into_iter().map(|it| it.on("b/n1")),
+    );
+    history.extend([received(20, 2, 1), received(21, 1, 1)]);
+    assert_eq!(promises(&order::check(&history, &Plan::default())), [Promise::P7]);
 }
 
 #[test]
@@ -141,7 +154,7 @@ fn checker_blames_a_duplicate_on_a_home_move_only_if_published_during_the_move()
         history.extend(published(published_at, 1, 1, 0));
         history.extend([received(4_000, 1, 1), received(4_001, 1, 1)]);
         history.sort_by_key(|event| event.t_us);
-        delivery::check(&history).0[0].text.contains("while a home moved")
+        delivery::check(&history, &Plan::default()).0[0].exemption == Some(Exemption::Qos1Resent)
     };
     assert!(is_named(2_100, 1));
     assert!(!is_named(2_100, 0) && !is_named(1_000, 1) && !is_named(2_300, 1));
@@ -204,10 +217,10 @@ fn order_check_reports_reordering_but_ignores_duplicates() {
         received(22, 1, 1),
         received(23, 3, 1),
     ]);
-    assert_eq!(promises(&order::check(&history)), []);
+    assert_eq!(promises(&order::check(&history, &without_copies())), []);
     history.truncate(history.len() - 4);
     history.extend([received(20, 2, 1), received(21, 1, 1), received(22, 3, 1)]);
-    assert_eq!(promises(&order::check(&history)), [Promise::P3]);
+    assert_eq!(promises(&order::check(&history, &without_copies())), [Promise::P3]);
 }
 
 #[test]
@@ -224,7 +237,7 @@ fn adoption_allows_a_late_batch_only_for_a_client_that_reconnected() {
             history.push(event(14, Kind::Ok, "sub", Op::Connect, "", again));
         }
         history.extend([received(20, 2, 1), received(21, 1, 1)]);
-        order::check(&history).len()
+        promises(&order::check(&history, &without_copies())).len()
     };
     assert_eq!([breaks(true, true), breaks(true, false), breaks(false, true)], [0, 1, 1]);
 }
@@ -243,10 +256,11 @@ fn checker_accepts_only_one_jump_back_in_order_after_takeover_from_a_dead_node()
     ];
     history.extend(taken_over);
     history.extend([received(20, 3, 1), received(21, 1, 1), received(22, 2, 1)]);
-    assert_eq!(promises(&order::check(&history)), []);
+    assert_eq!(promises(&order::check(&history, &without_copies())), []);
+    assert_eq!(promises(&order::check(&history, &Plan::default())), [Promise::P3], "with copies");
     history.truncate(history.len() - 3);
     history.extend([received(20, 3, 1), received(21, 2, 1), received(22, 1, 1)]);
-    assert_eq!(promises(&order::check(&history)), [Promise::P3]);
+    assert_eq!(promises(&order::check(&history, &without_copies())), [Promise::P3]);
 }
 
 #[test]
@@ -261,7 +275,7 @@ fn checker_accepts_loss_on_a_link_only_for_messages_published_while_it_is_delete
         history.extend(published(12, 2, 1, 0).map(|event| event.on("b/n1")));
         history.push(fault(20, Op::Healed, what));
         history.extend(published(22, 3, 1, 0).map(|event| event.on("b/n1")));
-        let (found, counts) = delivery::check(&history);
+        let (found, counts) = delivery::check(&history, &Plan::default());
         assert_eq!(counts.lost, lost, "{what}: {found:?}");
         assert!(found.iter().all(|violation| violation.promise == Promise::P7));
     }
@@ -277,7 +291,7 @@ fn reordered(origin: &str, qos: u64, dialed_at: u64, node: &str) -> Vec<Promise>
     let dial = json!({"count": 1, "within_us": 2_000});
     history.push(event(dialed_at, Kind::State, "observer", Op::LinkDialed, "", dial).on(node));
     history.sort_by_key(|event| event.t_us);
-    promises(&order::check(&history))
+    promises(&order::check(&history, &without_copies()))
 }
 
 #[test]

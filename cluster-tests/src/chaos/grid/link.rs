@@ -7,12 +7,14 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::{Grid, Hop};
-use crate::chaos::plan::{LINKED_FILTER, LinkKind};
+use crate::chaos::plan::{
+    CAP_BYTES_PER_S, Class, DEVICE_FILTER, Feature, LINKED_FILTER, LinkKind, ONE_WAY_FILTER, Plan,
+};
 use crate::harness::{Rest, RestResponse, within};
 
 /// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
 /// feature level of all members.
-const CREATE_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
 
 /// The link between the two test clusters, which faults may pause, edit, disable or recreate.
@@ -23,34 +25,85 @@ pub(in crate::chaos) struct Link {
     pub(in crate::chaos) settings: Value,
     /// Path and body of the REST request that creates the link.
     creation: (&'static str, Value),
+    /// Whether the settings must be put after the creation, because an invitation cannot carry them.
+    is_edited: bool,
 }
 
 impl Link {
-    /// Creates a link of this kind in each cluster that needs one, and returns the first of them.
-    pub(in crate::chaos) fn start(grid: &Grid, kind: LinkKind) -> anyhow::Result<Self> {
+    /// Creates the plan's link in each cluster that needs one, and returns the first of them.
+    pub(in crate::chaos) fn start(grid: &Grid, plan: &Plan) -> anyhow::Result<Self> {
         let mut links = Vec::new();
-        for (from, to) in kind.halves() {
-            links.push(Self::start_half(grid, kind, from, to)?);
+        for (from, to) in plan.link.halves() {
+            links.push(Self::start_half(grid, plan, from, to)?);
         }
         Ok(links.swap_remove(0))
     }
 
-    fn start_half(grid: &Grid, kind: LinkKind, from: &str, to: &str) -> anyhow::Result<Self> {
-        let creation = creation(grid, kind, from, to)?;
+    fn start_half(grid: &Grid, plan: &Plan, from: &str, to: &str) -> anyhow::Result<Self> {
+        let (mut creation, options) = (creation(grid, plan, from, to)?, options(plan, from));
         let (rest, path) = (first_node(grid, from)?, format!("{LINKS}/link/{to}"));
-        let created = if kind == LinkKind::Site { 200 } else { 201 };
-        within(CREATE_LIMIT, || rest.post(creation.0, &creation.1)?.expect(created))?;
-        let settings = match kind {
-            LinkKind::Site => rest.get(&path)?.expect(200)?,
-            LinkKind::Cluster | LinkKind::Mqtt => creation.1.clone(),
-        };
-        Ok(Self { path, settings, creation })
+        let add_options =
+            |link: &mut Value| options.iter().for_each(|it| link[it.0] = it.1.clone());
+        if creation.0 == LINKS {
+            add_options(&mut creation.1);
+            within(CREATE_LIMIT, || rest.post(LINKS, &creation.1)?.expect(201))?;
+            return Ok(Self { path, settings: creation.1.clone(), creation, is_edited: false });
+        }
+        within(CREATE_LIMIT, || rest.post(creation.0, &creation.1)?.expect(200))?;
+        let (mut settings, is_edited) = (rest.get(&path)?.expect(200)?, !options.is_empty());
+        if is_edited {
+            add_options(&mut settings);
+            within(CREATE_LIMIT, || rest.put(&path, &settings)?.expect(200))?;
+        }
+        Ok(Self { path, settings, creation, is_edited })
     }
 
     /// Recreates the link after a deletion. A site accepts the same invitation token again.
     pub(in crate::chaos) fn create(&self, rest: &Rest) -> anyhow::Result<RestResponse> {
-        rest.post(self.creation.0, &self.creation.1)
+        let answer = rest.post(self.creation.0, &self.creation.1)?;
+        if self.is_edited && answer.status < 300 {
+            rest.put(&self.path, &self.settings)
+        } else {
+            Ok(answer)
+        }
     }
+}
+
+/// The fields that the plan's features add to the link of cluster `from`.
+fn options(plan: &Plan, from: &str) -> Vec<(&'static str, Value)> {
+    let (mut fields, mut classes) = (Vec::new(), Vec::new());
+    if plan.has(Feature::RetainedSync) {
+        fields.push(("retained", json!("sync")));
+    }
+    if from != "a" {
+        return fields;
+    }
+    if plan.has(Feature::Cap) {
+        fields.push(("cap", json!({"rate": format!("{}KB/s", CAP_BYTES_PER_S >> 10)})));
+    }
+    if plan.has(Feature::Latest) {
+        classes.push(json!({"name": "state", "topics": [DEVICE_FILTER], "latest": true}));
+    }
+    if plan.has(Feature::Classes) {
+        let class = |class: Class, mut options: Value| {
+            options["name"] = class.name().into();
+            options["topics"] = json!([format!("y/class/{}/#", class.name())]);
+            options["priority"] = class.priority().into();
+            options
+        };
+        classes.extend([
+            class(Class::Urgent, json!({})),
+            class(Class::Aging, json!({"max_age": "1s"})),
+            class(Class::Latest, json!({"latest": true})),
+            class(Class::LiveFirst, json!({"live_first": true})),
+            class(Class::Small, json!({"buffer_share": "1%"})),
+        ]);
+        // `resource_opts` would repeat the former size of the buffer.
+        fields.extend([("buffer", json!({"disk_max_bytes": "2MB"})), ("resource_opts", json!({}))]);
+        fields.push(("pool_size", json!(8)));
+    }
+    fields.extend((!classes.is_empty()).then(|| ("classes", classes.into())));
+    fields
 }
 
 fn first_node(grid: &Grid, cluster: &str) -> anyhow::Result<Rest> {
@@ -60,14 +113,16 @@ fn first_node(grid: &Grid, cluster: &str) -> anyhow::Result<Rest> {
 /// The request that creates the link at `from`. For a site, this issues the invitation at `to`.
 fn creation(
     grid: &Grid,
-    kind: LinkKind,
+    plan: &Plan,
     from: &str,
     to: &str,
 ) -> anyhow::Result<(&'static str, Value)> {
     let proxies = grid.in_cluster(to).into_iter().filter_map(|to| grid.address(Hop::Link { to }));
     let server = proxies.map(|address| address.to_string()).collect::<Vec<_>>().join(",");
-    let topics = [LINKED_FILTER];
-    Ok(match kind {
+    let (to_b, mut to_a) = (vec![LINKED_FILTER, ONE_WAY_FILTER], vec![LINKED_FILTER]);
+    to_a.extend(plan.has(Feature::RetainedSync).then_some(DEVICE_FILTER));
+    let (send, topics) = if from == "a" { (to_b, to_a) } else { (to_a, to_b) };
+    Ok(match plan.link {
         LinkKind::Cluster => {
             let link = json!({
                 "name": to, "server": server, "clientid": format!("clink-{from}-"),
@@ -77,15 +132,19 @@ fn creation(
         }
         LinkKind::Mqtt => {
             let link = json!({
-                "name": to, "server": server, "protocol": "mqtt", "topics": topics, "send": topics,
+                "name": to, "server": server, "protocol": "mqtt", "topics": topics, "send": send,
+                "clientid": format!("clink-{from}"),
             });
             (LINKS, link)
         }
-        LinkKind::Site => {
-            let invitation = json!({
+        LinkKind::Site | LinkKind::OnDemand => {
+            let mut invitation = json!({
                 "name": from, "server": server, "trust": "plaintext",
-                "to_site": topics, "from_site": topics,
+                "to_site": topics, "from_site": send,
             });
+            if plan.link == LinkKind::OnDemand {
+                invitation["on_demand"] = true.into();
+            }
             let hub = first_node(grid, to)?;
             let issued = within(CREATE_LIMIT, || hub.post("/sites", &invitation)?.expect(201))?;
             ("/cluster/invitation", json!({"token": issued["token"]}))

@@ -111,7 +111,7 @@ impl Act<'_> {
             self.ask(|rest| change(rest, false))?;
             thread::sleep(self.time);
             self.ask(|rest| change(rest, true))?;
-            let (_, before) = self.arena.recorder.count(Op::Deliver, 0);
+            let (_, before) = self.arena.recorder.count(Kind::Recv, 0);
             if drops { crossed(self.arena, before, || links_run(self.arena)) } else { Ok(()) }
         };
         let played = play().map_err(|error| format!("{error:#}"));

@@ -1,5 +1,5 @@
-//! Injects membership and leadership changes (N14), a corrupted Raft log (N13) and power loss
-//! (N12).
+//! Injects membership and leadership changes (N14), a corrupted Raft log (N13), power loss
+//! (N12) and the loss of a node (N18).
 
 use std::thread;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Act<'_> {
         let grid = &self.arena.grid;
         let place = self.place(Target::Follower(follower));
         self.begin(&[place]);
-        grid.node(place).kill();
+        self.kill(place);
         let refused = damage::in_the_raft_log(&grid.data_dir(place)).and_then(|damaged| {
             grid.node(place).spawn()?;
             // The node must log where the damage is and exit within the timeout.
@@ -50,11 +50,25 @@ impl Act<'_> {
         self.settle();
     }
 
+    pub(super) fn lost_disk(&self, target: Target) {
+        let _turn = PROCESSES.lock();
+        let (grid, place) = (&self.arena.grid, self.place(target));
+        // The guarantee covers the loss of one copy of three, so let earlier faults end.
+        let copied = grid.node(place).wait_for_copies();
+        self.begin(&[place]);
+        self.kill(place);
+        grid.lose(place);
+        // Only a mount point itself remains.
+        let _ = std::fs::remove_dir_all(grid.data_dir(place));
+        thread::sleep(self.time);
+        self.finish(copied);
+    }
+
     pub(super) fn guest(&self) {
         let _turn = PROCESSES.lock();
         let (grid, plan) = (&self.arena.grid, &self.arena.plan);
         // The node may be given homes, and a removal would lose those that have no other copy.
-        let how = if plan.without_copies { Departure::Leaves } else { Departure::Removed };
+        let how = if !plan.has_copies("a") { Departure::Leaves } else { Departure::Removed };
         self.begin(&[]);
         let visited = Guest::join_run(grid, plan, self.number).and_then(|guest| {
             thread::sleep(self.time);
@@ -73,7 +87,7 @@ impl Act<'_> {
         drop(turn);
         let homes = joined.and_then(|guest| {
             let homes = guest.wait_for_homes();
-            *self.added.lock().expect("the guest lock is not poisoned") = Some(guest);
+            *self.arena.added.lock().expect("the guest lock is not poisoned") = Some(guest);
             homes
         });
         self.end_resizing(homes);
@@ -81,7 +95,7 @@ impl Act<'_> {
 
     /// Takes the node that `grow` added out of the cluster. Other faults may kill nodes meanwhile.
     pub(super) fn shrink(&self, how: Departure) {
-        let guest = self.added.lock().expect("the guest lock is not poisoned").take();
+        let guest = self.arena.added.lock().expect("the guest lock is not poisoned").take();
         self.begin(&[]);
         let homes = guest.context("no node has joined").and_then(|guest| {
             let homes = guest.wait_for_homes();

@@ -1,10 +1,13 @@
 //! The fault injector: performs the faults scheduled for a chaos run, and records the actual effect
 //! of each.
 
+mod backlog;
 mod links;
 mod machine;
 mod members;
+mod operator;
 mod packets;
+mod remotes;
 
 use std::sync::Mutex;
 use std::thread;
@@ -18,9 +21,9 @@ use super::arena::Arena;
 use super::check::masked;
 use super::damage;
 use super::grid::{Effect, Hop};
-use super::guest::Guest;
-use super::history::{Kind, Op};
-use super::plan::{Fault as Planned, Lost, Mode, Shape, Step, Target};
+use super::history::{Ending, Event, Kind, Op};
+use super::plan::{Fault as Planned, Feature, Lost, Mode, Shape, Step, Target};
+use super::usage;
 use super::workload::storm;
 use crate::harness::{Fault, within};
 
@@ -31,6 +34,9 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// Timeout for the Raft log to be purged up to a snapshot.
 const PURGE_LIMIT: Duration = Duration::from_secs(12);
 
+/// The longest duration of a fault that happens inside another.
+const INNER_MS: u64 = 3_000;
+
 /// Allows only one fault at a time to kill or pause nodes, so that overlapping faults cannot take
 /// down a majority by accident. `KillMajority` does that on purpose.
 static PROCESSES: Mutex<()> = Mutex::new(());
@@ -40,12 +46,16 @@ static PROCESSES: Mutex<()> = Mutex::new(());
 ///
 /// Faults can run late. A growth or a shrinkage therefore waits until all earlier faults have
 /// ended, and delays the later ones by as much, so that it overlaps exactly those that the plan
-/// intends. A fault that an overlapping one has left without effect is repeated alone at the end.
+/// intends. So does a fault that runs alone. A fault that an overlapping one has left without effect
+/// is repeated alone before the next of these, or at the end.
 pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
     let mut steps: Vec<_> = arena.plan.steps.iter().enumerate().collect();
     steps.sort_by_key(|(_, step)| (step.at_ms, !step.fault.resizes()));
-    let (added, mut begun) = (&Mutex::new(None), Instant::now());
-    for round in steps.chunk_by(|_, (_, next)| !next.fault.resizes()) {
+    let mut begun = Instant::now();
+    let may_overlap = |(_, step): &(_, &Step), (_, next): &(_, &Step)| {
+        !(step.fault.runs_alone() || next.fault.runs_alone() || next.fault.resizes())
+    };
+    for round in steps.chunk_by(may_overlap).take_while(|_| !arena.stuck()) {
         begun += begun.elapsed().saturating_sub(Duration::from_millis(round[0].1.at_ms));
         thread::scope(|scope| {
             for &(number, step) in round {
@@ -55,22 +65,25 @@ pub(crate) fn run(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
                     );
                     progress(&format!("fault {number}: {}", step.fault));
                     arena.fault(true);
-                    one(arena, added, number, step);
+                    one(arena, number, step);
                     arena.fault(false);
                 });
             }
         });
-    }
-    for (number, step) in masked(&arena.recorder.history(), &arena.plan) {
-        progress(&format!("fault {number} was masked by another, and is repeated: {}", step.fault));
-        arena.fault(true);
-        one(arena, added, arena.plan.steps.len() + number, step);
-        arena.fault(false);
+        let faults = arena.recorder.select(|event| event.kind == Kind::Nemesis);
+        for (number, step) in
+            masked(&faults, &arena.plan).into_iter().filter(|it| round.contains(it))
+        {
+            progress(&format!("fault {number} was masked, and is repeated: {}", step.fault));
+            arena.fault(true);
+            one(arena, arena.plan.steps.len() + number, step);
+            arena.fault(false);
+        }
     }
 }
 
-fn one(arena: &Arena, added: &Mutex<Option<Guest>>, number: usize, step: &Step) {
-    let act = Act { arena, added, number, step, time: Duration::from_millis(step.for_ms) };
+fn one(arena: &Arena, number: usize, step: &Step) {
+    let act = Act { arena, number, step, time: Duration::from_millis(step.for_ms) };
     match &step.fault {
         Planned::Partition { shape } => act.partition(*shape),
         Planned::Asymmetric { target, lost } => act.asymmetric(*target, *lost),
@@ -90,7 +103,7 @@ fn one(arena: &Arena, added: &Mutex<Option<Guest>>, number: usize, step: &Step) 
         Planned::Bandwidth { bytes_per_s } => act.bandwidth(*bytes_per_s),
         Planned::Loss { target, percent } => act.loss(*target, *percent),
         Planned::Kill { target, torn } => act.kill_one(*target, *torn),
-        Planned::KillMajority => act.kill_many(2),
+        Planned::KillMajority => act.kill_many(arena.plan.nodes / 2 + 1),
         Planned::KillAll => act.kill_many(arena.plan.nodes),
         Planned::PowerLoss => act.power_loss(),
         Planned::Damage { follower } => act.damage(*follower),
@@ -103,14 +116,23 @@ fn one(arena: &Arena, added: &Mutex<Option<Guest>>, number: usize, step: &Step) 
         Planned::Snapshot { down } => act.snapshot(*down),
         Planned::Link { what } => act.link(*what),
         Planned::Storm { clients } => act.storm(*clients),
+        Planned::LostDisk { target } => act.lost_disk(*target),
+        Planned::Restart { target } => act.restart(*target),
+        Planned::Remote { what } => act.remote(*what),
+        Planned::Outage { during } => act.outage(during.as_deref()),
+        Planned::Backlog { during } => act.backlog(during.as_deref()),
+        Planned::ClassBacklog { sender, during, after } => {
+            act.class_backlog(*sender, during.as_deref(), after.as_deref())
+        }
+        Planned::DeviceCrash => act.crash_devices(),
+        Planned::Rules => act.rules(),
+        Planned::Reload { target } => act.reload(*target),
     }
 }
 
 /// One fault of the schedule, while it is being injected.
 struct Act<'a> {
     arena: &'a Arena,
-    /// The node that a growth has added, until the next shrinkage.
-    added: &'a Mutex<Option<Guest>>,
     number: usize,
     step: &'a Step,
     time: Duration,
@@ -132,11 +154,43 @@ fn between(nodes: [usize; 2]) -> impl Fn(Hop) -> bool {
 
 impl Act<'_> {
     fn begin(&self, affected: &[usize]) {
-        let names: Vec<&str> = affected.iter().map(|place| self.arena.name(*place)).collect();
-        let all = affected.len() > 1 && affected.len() * 2 > self.arena.plan.nodes;
-        let names = if all { json!(["*"]) } else { json!(names) };
-        let value = json!({"fault": self.step.fault.to_string(), "affected": names});
-        self.note(Op::Fault, value);
+        let mut names: Vec<&str> = affected.iter().map(|place| self.arena.name(*place)).collect();
+        // Without a majority of unaffected nodes, the fault affects all.
+        if names.iter().filter(|name| name.starts_with("a/")).count() * 2 >= self.arena.plan.nodes {
+            names.push("*");
+        }
+        let fault = &self.step.fault;
+        self.note(
+            Op::Fault,
+            json!({"fault": fault.to_string(), "planned": fault, "affected": names}),
+        );
+    }
+
+    /// Ends a fault that has had its effect unless `result` is an error.
+    fn finish(&self, result: anyhow::Result<()>) {
+        self.end(result.is_ok(), json!({"error": result.err().map(|error| format!("{error:#}"))}));
+    }
+
+    /// Injects the first (`slot` 0) or second fault that happens inside this one. Its number is
+    /// above those of the planned and the repeated faults.
+    fn inner(&self, slot: usize, fault: Option<&Planned>) {
+        if let Some(fault) = fault.cloned() {
+            let number = (2 + slot) * self.arena.plan.steps.len() + self.number;
+            one(
+                self.arena,
+                number,
+                &Step { at_ms: 0, for_ms: INNER_MS.min(self.step.for_ms), fault },
+            );
+        }
+    }
+
+    /// Kills a node, after reading its counters if the plan makes it drop messages.
+    fn kill(&self, place: usize) {
+        let limits = [Feature::SmallQueues, Feature::SmallBuffer, Feature::Classes];
+        if limits.into_iter().any(|limit| self.arena.plan.has(limit)) {
+            usage::record_counters(self.arena, place);
+        }
+        self.arena.grid.node(place).kill();
     }
 
     fn end(&self, effective: bool, details: Value) {
@@ -153,6 +207,8 @@ impl Act<'_> {
         let places = self.arena.grid.in_cluster("a");
         let leader = self.arena.grid.leader();
         match (target, leader) {
+            (Target::Node(index), _) => places[usize::from(index) % places.len()],
+            _ if places.len() == 1 => places[0],
             (Target::Leader, Some(leader)) => leader,
             (Target::Leader, None) => places[0],
             (Target::Follower(number), _) => {
@@ -247,7 +303,7 @@ impl Act<'_> {
         let _turn = PROCESSES.lock();
         let place = self.place(target);
         self.begin(&[place]);
-        self.arena.grid.node(place).kill();
+        self.kill(place);
         let damaged =
             torn.then(|| damage::torn_tail(&self.arena.grid.data_dir(place).join("sessions")));
         thread::sleep(self.time);
@@ -274,7 +330,7 @@ impl Act<'_> {
         places.sort_by_key(|place| *place != leader);
         places.truncate(count);
         self.begin(&places);
-        places.iter().for_each(|place| self.arena.grid.node(*place).kill());
+        places.iter().for_each(|place| self.kill(*place));
         let done = places.iter().try_for_each(|place| then(*place));
         thread::sleep(self.time);
         // Start the nodes concurrently, because none becomes ready without the others.
@@ -338,7 +394,7 @@ impl Act<'_> {
         let straggler = self.place(Target::Follower(down));
         let last = grid.state(straggler).ok().and_then(|s| s["last_log"].as_u64()).unwrap_or(0);
         self.begin(&[straggler]);
-        grid.node(straggler).kill();
+        self.kill(straggler);
         thread::sleep(self.time);
         let purged = within(PURGE_LIMIT, || {
             let leader = grid.leader().ok_or_else(|| anyhow::anyhow!("no leader"))?;
@@ -366,6 +422,17 @@ impl Act<'_> {
         });
         self.end(effective, details);
         self.settle();
+    }
+
+    fn crash_devices(&self) {
+        let has_crashed =
+            |it: &Event| it.op == Op::Disconnect && it.value["ending"] == json!(Ending::Crashed);
+        let before = self.arena.recorder.select(has_crashed).len();
+        self.begin(&[]);
+        self.arena.crash_devices();
+        thread::sleep(self.time);
+        let crashed = self.arena.recorder.select(has_crashed).len() - before;
+        self.end(crashed > 0, json!({"crashed": crashed}));
     }
 
     fn storm(&self, clients: u32) {

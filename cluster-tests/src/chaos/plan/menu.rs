@@ -16,6 +16,8 @@ pub enum Target {
     Leader,
     /// A follower, selected by this number modulo the number of followers.
     Follower(u8),
+    /// The node with this index, modulo the number of nodes.
+    Node(u8),
 }
 
 /// The topology of a network partition (N1).
@@ -60,6 +62,20 @@ pub enum LinkFault {
     Disabled,
     /// The link is deleted and recreated. Messages published in between are not forwarded.
     Recreated,
+}
+
+/// How the remotes of cluster `a` misbehave (N20): cluster `b`, the HTTP receiver and Kafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RemoteFault {
+    /// Every answer is delayed.
+    Slow,
+    /// They stall, or answer with errors that call for a retry.
+    Busy,
+    /// They refuse the messages of one publisher.
+    RefusesOne,
+    /// They refuse every message, as after a wrong change of their settings.
+    RefusesAll,
 }
 
 /// A disk fault (N11).
@@ -142,9 +158,124 @@ pub enum Fault {
     Link { what: LinkFault },
     /// N17: a storm of `clients` connects, in which each client ID connects to two nodes.
     Storm { clients: u32 },
+    /// N18: the target is killed and its data is deleted. It does not return.
+    LostDisk { target: Target },
+    /// N19: the target is stopped with SIGTERM, and started again.
+    Restart { target: Target },
+    /// N20: the remotes are reachable, but misbehave.
+    Remote { what: RemoteFault },
+    /// N20: all remotes are down. `during` happens halfway through.
+    Outage { during: Option<Box<Fault>> },
+    /// N21: consumers are away while their queues grow, up to the nodes' limits. They return after
+    /// `during`.
+    Backlog { during: Option<Box<Fault>> },
+    /// N21: the link is cut, `sender` buffers messages of every traffic class, and `during`
+    /// happens. Then the link returns on a slow line, and `after` happens while the backlog drains.
+    ClassBacklog { sender: Target, during: Option<Box<Fault>>, after: Option<Box<Fault>> },
+    /// N22: half of the devices close their sockets without DISCONNECT. Some do not return.
+    DeviceCrash,
+    /// N23: a rule for one connected client is added over REST, and removed again.
+    Rules,
+    /// N23: the target reloads its configuration with another listener, and then without it.
+    Reload { target: Target },
+}
+
+/// The name of an enum variant in `plan.json`.
+pub(in crate::chaos) fn label(variant: &impl Serialize) -> String {
+    let value = serde_json::to_value(variant).unwrap_or_default();
+    let parts = [&value, &value["kind"], &value["what"]].map(serde_json::Value::as_str);
+    parts.into_iter().flatten().collect::<Vec<_>>().join("-")
 }
 
 impl Fault {
+    /// The name of this kind of fault, such as `kill` or `link-reset`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        label(self)
+    }
+
+    /// The faults that happen inside this one.
+    pub fn inner(&self) -> impl Iterator<Item = &Self> {
+        let slots = match self {
+            Self::Outage { during } | Self::Backlog { during } => [during.as_deref(), None],
+            Self::ClassBacklog { during, after, .. } => [during.as_deref(), after.as_deref()],
+            _ => [None, None],
+        };
+        slots.into_iter().flatten()
+    }
+
+    pub(super) fn retain_inner(&mut self, keep: impl Fn(&Self) -> bool) {
+        let slots = match self {
+            Self::Outage { during } | Self::Backlog { during } => vec![during],
+            Self::ClassBacklog { during, after, .. } => vec![during, after],
+            _ => Vec::new(),
+        };
+        for slot in slots {
+            slot.take_if(|fault| !keep(fault));
+        }
+    }
+
+    /// Whether no other step may overlap this one. Such a fault names those that happen inside it.
+    #[must_use]
+    pub fn runs_alone(&self) -> bool {
+        use {Fault::*, LinkFault::*, RemoteFault::*};
+        matches!(
+            self,
+            Outage { .. }
+                | Backlog { .. }
+                | ClassBacklog { .. }
+                | LostDisk { .. }
+                | Remote { what: RefusesOne | RefusesAll }
+                | Link { what: Disabled | Recreated }
+        )
+    }
+
+    /// Whether a node of cluster `a` is killed.
+    #[must_use]
+    pub fn kills(&self) -> bool {
+        use Fault::*;
+        matches!(self, Kill { .. } | KillMajority | KillAll | PowerLoss)
+            || matches!(self, Damage { .. } | Snapshot { .. } | LostDisk { .. })
+    }
+
+    /// Whether a node of cluster `a` ends, stalls or reaches a limit.
+    #[must_use]
+    pub fn stops_nodes(&self) -> bool {
+        use Fault::*;
+        self.kills()
+            || matches!(
+                self,
+                Restart { .. } | Pause { .. } | Lag { .. } | Disk { .. } | Backlog { .. }
+            )
+    }
+
+    /// Whether it disturbs the connections between clients and a node.
+    #[must_use]
+    pub fn cuts_clients(&self) -> bool {
+        use Fault::*;
+        matches!(self, Unanswered { .. } | HalfOpen { .. } | Reset { .. } | Loss { .. })
+    }
+
+    /// Whether it disturbs only the connections between nodes.
+    #[must_use]
+    pub fn cuts_peers(&self) -> bool {
+        use Fault::*;
+        matches!(self, Partition { .. } | Asymmetric { .. } | Flapping { .. } | Slow { .. })
+    }
+
+    /// Whether a node joins or is removed.
+    #[must_use]
+    pub fn changes_members(&self) -> bool {
+        self.resizes() || *self == Self::Guest
+    }
+
+    /// Whether it needs the fail points or `/debug` routes of a testing build.
+    #[must_use]
+    pub fn needs_testing_build(&self) -> bool {
+        use Fault::*;
+        matches!(self, Disk { .. } | Lag { .. } | Snapshot { .. } | Clock { .. } | PowerLoss)
+    }
+
     /// Whether the cluster has another size after this fault.
     #[must_use]
     pub fn resizes(&self) -> bool {
@@ -167,6 +298,8 @@ impl Fault {
                 | Self::Clock { .. }
                 | Self::Disk { .. }
                 | Self::Storm { .. }
+                | Self::DeviceCrash
+                | Self::Remote { .. }
                 | Self::Link { what: LinkFault::Silent | LinkFault::Reset }
         )
     }
@@ -206,6 +339,15 @@ impl fmt::Display for Fault {
             Self::Snapshot { .. } => write!(f, "N15 snapshot and purge while one is down"),
             Self::Link { what } => write!(f, "N16 link {what:?}"),
             Self::Storm { clients } => write!(f, "N17 storm of {clients}"),
+            Self::LostDisk { target } => write!(f, "N18 {target:?} lost with its disk"),
+            Self::Restart { target } => write!(f, "N19 restart {target:?}"),
+            Self::Remote { what } => write!(f, "N20 remotes {what:?}"),
+            Self::Outage { .. } => write!(f, "N20 remotes down"),
+            Self::Backlog { .. } => write!(f, "N21 backlog for absent consumers"),
+            Self::ClassBacklog { sender, .. } => write!(f, "N21 backlog of classes at {sender:?}"),
+            Self::DeviceCrash => write!(f, "N22 devices crash"),
+            Self::Rules => write!(f, "N23 a client's rules change"),
+            Self::Reload { target } => write!(f, "N23 {target:?} reloads"),
         }
     }
 }

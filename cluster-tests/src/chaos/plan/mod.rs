@@ -1,35 +1,39 @@
-//! Derives the plan of a run from a seed: its faults, their timing and targets, and the workloads.
+//! Derives the plan of a run from a seed: its clusters and their settings, its workloads, and its
+//! faults.
 //!
 //! A plan is data (`plan.json`) that can be printed, stored and run again. A replay repeats the
 //! plan, but not the interleaving of threads and packets.
 
 mod draw;
+mod features;
 mod link;
 mod menu;
+mod presets;
+mod shrink;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-use super::promise::{Promise, Violation};
-use draw::{Menu, draw, during_resize, last_of};
-pub use link::{LINKED_FILTER, LinkKind};
-pub use menu::{BANDWIDTH, Departure, DiskFault, Fault, LinkFault, Lost, Shape, Target};
+pub use features::{
+    CAP_BYTES_PER_S, Feature, SMALL_BUFFER_BYTES, SMALL_DISK_BYTES, SMALL_MEMORY_BYTES,
+};
+pub(super) use link::Class;
+pub use link::{DEVICE_FILTER, LINKED_FILTER, LinkKind, ONE_WAY_FILTER};
+pub(super) use menu::label;
+pub use menu::{
+    BANDWIDTH, Departure, DiskFault, Fault, LinkFault, Lost, RemoteFault, Shape, Target,
+};
 
-/// `--long` runs the seeds from 1 to this number. Together they cover every group of faults except
-/// N7 and N18.
+/// `--long` runs the seeds from 1 to this number.
 pub const LONG_SEEDS: u64 = 10;
 /// Version of `plan.json`.
 pub const VERSION: u32 = 1;
 /// The link bandwidth fault that all plans use, which models a slow cellular connection.
 const SLOW_LINE: Fault = Fault::Bandwidth { bytes_per_s: 20_000 };
-/// The time that a long plan reserves for its growth, and again for its shrinkage.
-const RESIZE_MS: u64 = 8_000;
 
 /// A fault with its start time, relative to the start of the fault phase, and its duration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +53,8 @@ pub enum Workload {
     Link,
     Routes,
     Config,
+    /// Devices with a retained will, a retained status and retained values.
+    Devices,
 }
 
 impl fmt::Display for Workload {
@@ -68,6 +74,7 @@ impl Workload {
             Self::Link => "link-",
             Self::Routes => "routes-",
             Self::Config => "config-",
+            Self::Devices => "devices-",
         }
     }
 
@@ -82,26 +89,13 @@ impl Workload {
     }
 }
 
-/// An exemption: matching violations are reported with `reason`, but do not fail the run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exemption {
-    pub promise: Promise,
-    /// A substring that the violation's text must contain.
-    pub contains: String,
-    pub reason: String,
-}
-
-impl Exemption {
-    pub(crate) fn covers(&self, violation: &Violation) -> bool {
-        violation.promise == self.promise && violation.text.contains(&self.contains)
-    }
-}
-
-/// The complete description of a chaos run: its clusters, workloads and faults, and the known
-/// violations that do not fail it.
+/// The complete description of a chaos run: its clusters, workloads and faults.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub version: u32,
+    /// The name of the run and of its folder. If it is empty, the seed is used.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
     pub seed: u64,
     /// Whether this is a `short` or a `long` plan.
     pub mode: Mode,
@@ -124,7 +118,15 @@ pub struct Plan {
     /// clients fill several homes per node, and the balancer moves them during the run.
     #[serde(default)]
     pub small_homes: bool,
+    /// `mqtt.shared_subscription_strategy`, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strategy: Option<String>,
+    #[serde(default)]
+    pub features: BTreeSet<Feature>,
     pub workloads: Vec<Workload>,
+    /// Number of fast publishers, each with one online and one offline subscriber.
+    #[serde(default)]
+    pub streams: usize,
     /// Prefix of all topics. Empty unless the clusters are external (`--target`).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub below: String,
@@ -142,9 +144,11 @@ pub struct Plan {
     /// begins. It scales the time limits for recovery (P12) and acknowledgements (P13).
     #[serde(default = "one")]
     pub slowness: f64,
-    #[serde(default)]
-    pub not_claimed: Vec<Exemption>,
-    /// Faults that were skipped because this machine cannot inject them, each with the reason.
+    /// Set when the run begins if the nodes are not a testing build. Their Raft state and route
+    /// tables (P5, P9, P10) cannot be checked then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub release_build: bool,
+    /// What was skipped because this machine or binary cannot do it, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
     /// A bug that is deliberately enabled in the nodes, and that this run's checks must detect.
@@ -170,7 +174,7 @@ fn queue() -> u32 {
     100_000
 }
 
-/// The length of a plan, which also determines the kinds of faults that it uses.
+/// The length of a plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
@@ -182,6 +186,10 @@ impl Default for Plan {
     fn default() -> Self {
         Self {
             version: VERSION,
+            name: String::new(),
+            strategy: None,
+            features: BTreeSet::new(),
+            streams: 0,
             seed: 0,
             mode: Mode::Short,
             nodes: 3,
@@ -208,7 +216,7 @@ impl Default for Plan {
             ok_per_phase_min: 30,
             lease_ms: 3_000,
             slowness: 1.0,
-            not_claimed: not_claimed(),
+            release_build: false,
             left_out: Vec::new(),
             planted: None,
         }
@@ -216,44 +224,46 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// A plan whose only fault is a bandwidth limit on the links, for `for_ms`.
-    #[must_use]
-    pub fn slow_line(for_ms: u64) -> Self {
-        let mut plan = Self {
-            workloads: vec![Workload::Link],
-            faults_ms: for_ms,
-            steps: vec![Step { at_ms: 0, for_ms, fault: SLOW_LINE }],
-            ..Self::default()
-        };
-        plan.adjust_exemptions();
-        plan
-    }
-
     /// Name of the output folder for a run of this plan.
     #[must_use]
     pub fn folder(&self) -> String {
-        let name = match self.steps[..] {
-            [Step { fault: Fault::Bandwidth { .. }, .. }] => "slow-line".to_owned(),
-            _ => self.seed.to_string(),
-        };
-        match self.link {
-            LinkKind::Cluster => name,
-            LinkKind::Mqtt => format!("{name}-mqtt"),
-            LinkKind::Site => format!("{name}-site"),
-        }
+        if self.name.is_empty() { self.seed.to_string() } else { self.name.clone() }
+    }
+
+    /// All faults, including those that happen inside another.
+    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
+        self.steps.iter().flat_map(|step| std::iter::once(&step.fault).chain(step.fault.inner()))
+    }
+
+    #[must_use]
+    pub fn injects(&self, fault: &Fault) -> bool {
+        self.faults().any(|planned| planned == fault)
+    }
+
+    /// Extends the fault phase by one fault.
+    fn append(&mut self, for_ms: u64, fault: Fault) {
+        self.steps.push(Step { at_ms: self.faults_ms, for_ms, fault });
+        self.faults_ms += for_ms;
+    }
+
+    fn retain_faults(&mut self, keep: impl Fn(&Fault) -> bool) {
+        self.steps.retain(|step| keep(&step.fault));
+        self.steps.iter_mut().for_each(|step| step.fault.retain_inner(&keep));
     }
 
     /// Whether any step limits the bandwidth of the links.
     #[must_use]
     pub fn limits_bandwidth(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step.fault, Fault::Bandwidth { .. }))
+        self.faults().any(|it| matches!(it, Fault::Bandwidth { .. } | Fault::ClassBacklog { .. }))
     }
 
     /// Turns the plan's slow-connection and half-open-connection faults into packet loss (N7). If
-    /// it has neither, turns its first fault into packet loss. For runs with `--netns`.
+    /// it has neither, begins with packet loss. For runs with `--netns`.
     #[must_use]
     pub fn with_packet_loss(mut self) -> Self {
         let percent = 1 + u8::try_from(self.seed % 30).unwrap_or(0);
+        // See `Plan::allows`.
+        self.features.remove(&Feature::NewIds);
         let mut found = false;
         for step in &mut self.steps {
             if let Fault::Slow { target, .. } | Fault::HalfOpen { target } = step.fault {
@@ -261,26 +271,25 @@ impl Plan {
                 found = true;
             }
         }
-        if let Some(first) = self.steps.first_mut().filter(|_| !found) {
-            first.fault = Fault::Loss { target: Target::Leader, percent };
+        if !found {
+            let fault = Fault::Loss { target: Target::Leader, percent };
+            self.steps.push(Step { at_ms: 0, for_ms: 4_000, fault });
         }
         self
     }
 
-    /// Removes the clock faults, and lists them in `left_out` with the reason `why`.
-    pub(super) fn skip_clock_faults(&mut self, why: &str) {
-        let clocks = |step: &Step| matches!(step.fault, Fault::Clock { .. });
-        let left_out = self.steps.extract_if(.., |step| clocks(step));
-        self.left_out.extend(left_out.map(|step| format!("{}: {why}", step.fault)));
+    /// Removes the faults that `skipped` selects, and lists them in `left_out` with the reason.
+    pub(super) fn skip_faults(&mut self, why: &str, skipped: impl Fn(&Fault) -> bool) {
+        let left_out = self.faults().filter(|it| skipped(it)).map(|it| format!("{it}: {why}"));
+        self.left_out.extend(left_out.collect::<Vec<_>>());
+        self.retain_faults(|fault| !skipped(fault));
     }
 
-    /// Adapts the plan to a binary that has one home per node, and lists the faults that need more
-    /// in `left_out`.
-    pub(super) fn skip_balancing(&mut self) {
-        self.small_homes = false;
-        let left_out = self.steps.extract_if(.., |step| step.fault.resizes());
-        let why = "the binary does not balance homes";
-        self.left_out.extend(left_out.map(|step| format!("{}: {why}", step.fault)));
+    /// Turns `feature` off, and lists it in `left_out` with the reason.
+    pub(super) fn skip_feature(&mut self, why: &str, feature: Feature) {
+        self.features.remove(&feature);
+        self.left_out.push(format!("{}: {why}", label(&feature)));
+        self.normalize();
     }
 
     /// Whether the plan runs against external clusters (`--target`).
@@ -304,114 +313,4 @@ impl Plan {
     pub fn sets_clocks(&self) -> bool {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
     }
-
-    /// Tolerates QoS 1 duplicates caused by a home's move if homes can move, and no QoS 2
-    /// duplicates if sessions are replicated.
-    pub(crate) fn adjust_exemptions(&mut self) {
-        if !self.without_copies {
-            // Stop tolerating QoS 2 duplicates, because replicated sessions must never cause one.
-            self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
-        }
-        if !self.without_copies || self.small_homes {
-            self.not_claimed.push(Exemption {
-                promise: Promise::P1,
-                contains: "unanswered while a home moved".into(),
-                reason: "the next server of a home is sent again what the last one left unanswered"
-                    .into(),
-            });
-        }
-    }
-
-    /// Generates a plan deterministically from `seed`.
-    #[must_use]
-    pub fn of_seed(seed: u64, mode: Mode) -> Self {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut plan = Self { seed, mode, small_homes: true, ..Self::default() };
-        if mode == Mode::Long {
-            plan.faults_ms = 60_000;
-            plan.after_ms = 15_000;
-            plan.remote_nodes = 3;
-            plan.durability =
-                (*["local", "local", "local+fsync"].choose(&mut random).unwrap_or(&"local")).into();
-        }
-        plan.without_copies = mode == Mode::Long && seed.is_multiple_of(5);
-        plan.adjust_exemptions();
-        // A session can lose messages if it leaves a node that then dies (a known gap,
-        // docs/guarantees.md). A short plan therefore either moves sessions or kills processes.
-        let menu = match mode {
-            Mode::Long => Menu::Whole,
-            Mode::Short if seed.is_multiple_of(2) => Menu::Processes,
-            Mode::Short => Menu::Network,
-        };
-        plan.moves = menu != Menu::Processes;
-        let mut at_ms = 0;
-        while at_ms + 3_000 < plan.faults_ms {
-            let for_ms = random.random_range(1_500..4_500_u64).min(plan.faults_ms - at_ms - 500);
-            let fault = draw(&mut random, menu);
-            plan.steps.push(Step { at_ms, for_ms, fault });
-            // A third of the faults overlap the previous one.
-            at_ms += if random.random_ratio(1, 3) { for_ms / 2 } else { for_ms + 1_500 };
-        }
-        if mode == Mode::Long {
-            plan.steps.push(Step { at_ms: plan.faults_ms, for_ms: 4_000, fault: last_of(seed) });
-            plan.faults_ms += 5_000;
-            // Add a bandwidth limit that overlaps the random faults. Append it last, so that it
-            // does not change their step numbers.
-            plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
-            plan.add_resizing();
-        }
-        plan
-    }
-
-    /// Appends a growth and a shrinkage, most of them overlapped by another fault.
-    fn add_resizing(&mut self) {
-        let how = match self.seed % 3 {
-            _ if self.without_copies => Departure::Leaves,
-            0 => Departure::Leaves,
-            1 => Departure::Killed,
-            _ => Departure::Removed,
-        };
-        // Aim at the first moves, which follow the join and the balancer's delay, and at the start
-        // of the shrinkage.
-        let growth = (Fault::Grow, during_resize(self.seed), 1_500 + self.seed % 4 * 300);
-        let shrinkage =
-            (Fault::Shrink { how }, during_resize(self.seed % 7 + 3), self.seed % 4 * 50);
-        for (fault, overlapping, after_ms) in [growth, shrinkage] {
-            let at_ms = self.faults_ms;
-            self.steps.push(Step { at_ms, for_ms: RESIZE_MS, fault });
-            let later = |fault| Step { at_ms: at_ms + after_ms, for_ms: 3_000, fault };
-            self.steps.extend(overlapping.map(later));
-            self.faults_ms += RESIZE_MS;
-        }
-    }
-}
-
-/// The known violations of guarantees that by default do not fail a run, each with its reason
-/// (docs/guarantees.md).
-fn not_claimed() -> Vec<Exemption> {
-    let taken_over = "the late batch of an owner that was out of reach may repeat what the new one \
-                      has delivered";
-    let restarted = "the receiver of a peer queue keeps its place in memory only: what was under \
-                     way when a node died may come twice";
-    let excuse = |promise, contains: &str, reason: &str| Exemption {
-        promise,
-        contains: contains.to_owned(),
-        reason: reason.to_owned(),
-    };
-    let mut all = Vec::new();
-    for promise in [Promise::P1, Promise::P2, Promise::P7, Promise::P8] {
-        all.push(excuse(promise, "after a take-over from an owner out of reach", taken_over));
-        all.push(excuse(promise, "across the restart of a node", restarted));
-    }
-    let repeated = "a QoS 2 publish that was refused after it was routed is known to a session's worker \
-                    only: not to the next one when the session moves";
-    all.push(excuse(
-        Promise::P2,
-        "repeated by its publisher to a session that had come back",
-        repeated,
-    ));
-    let overtaken = "what the remote's node had taken over a link when it died or stood still comes \
-                     after what the link then gave to another node";
-    all.push(excuse(Promise::P7, "after the death or pause of a node", overtaken));
-    all
 }

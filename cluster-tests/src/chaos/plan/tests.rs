@@ -1,62 +1,88 @@
 use super::*;
 
+fn plans() -> impl Iterator<Item = Plan> {
+    (0..300).map(|seed| Plan::of_seed(seed, Mode::Short))
+}
+
 #[test]
-fn same_seed_gives_the_same_fault_schedule_which_round_trips_through_json() {
-    for seed in 0..200 {
-        for mode in [Mode::Short, Mode::Long] {
-            let plan = Plan::of_seed(seed, mode);
-            assert_eq!(plan, Plan::of_seed(seed, mode));
-            let text = serde_json::to_string(&plan).expect("a plan is JSON");
-            assert_eq!(serde_json::from_str::<Plan>(&text).expect("reads back"), plan);
-            assert!(!plan.steps.is_empty());
-            let end = |step: &Step| step.at_ms + step.for_ms;
-            assert!(plan.steps.iter().all(|step| end(step) <= plan.faults_ms), "{plan:?}");
-        }
+fn same_seed_gives_the_same_valid_plan_which_round_trips_through_json() {
+    for plan in plans().chain((0..100).map(|seed| Plan::of_seed(seed, Mode::Long))) {
+        assert_eq!(plan, Plan::of_seed(plan.seed, plan.mode));
+        let text = serde_json::to_string(&plan).expect("a plan is JSON");
+        assert_eq!(serde_json::from_str::<Plan>(&text).expect("reads back"), plan);
+        assert!(plan.steps.iter().all(|it| it.at_ms + it.for_ms <= plan.faults_ms), "{plan:?}");
+        assert!(plan.faults().all(|fault| plan.allows(fault)), "{plan:?}");
     }
 }
 
 #[test]
-fn seeds_of_the_long_chaos_runs_together_inject_every_kind_of_fault() {
-    let mut seen = std::collections::BTreeSet::new();
-    for seed in 1..=LONG_SEEDS {
-        let plan = Plan::of_seed(seed, Mode::Long);
-        seen.extend(plan.steps.iter().map(|s| s.fault.to_string()[..3].to_owned()));
+fn seeds_draw_every_feature_size_and_group_of_faults_except_packet_loss() {
+    let features: BTreeSet<_> = plans().flat_map(|plan| plan.features).collect();
+    assert_eq!(features.len(), Feature::SlowReaders as usize + 1);
+    assert_eq!(BTreeSet::from_iter(plans().map(|plan| plan.nodes)), [1, 2, 3, 5].into());
+    assert!(plans().any(|plan| plan.steps.is_empty()));
+    let names: Vec<_> = plans().flat_map(|it| it.steps).map(|it| it.fault.to_string()).collect();
+    let is_drawn = |group: &u8| names.iter().any(|name| name.starts_with(&format!("N{group} ")));
+    assert_eq!(Vec::from_iter((1..=23).filter(|group| !is_drawn(group))), [7]);
+}
+
+#[test]
+fn plan_with_defaults_changes_no_setting() {
+    for plan in plans().filter(|plan| plan.has(Feature::Defaults)) {
+        assert!(!plan.small_homes && !plan.without_copies && plan.strategy.is_none());
+        assert!(plan.durability == "local" && !plan.has(Feature::SmallMemory));
     }
-    let menu = [
-        "N1 ", "N10", "N11", "N12", "N13", "N14", "N15", "N16", "N17", "N2 ", "N3 ", "N4 ", "N5 ",
-        "N6 ", "N8 ", "N9 ",
-    ];
-    assert_eq!(seen.into_iter().collect::<Vec<_>>(), menu);
 }
 
 #[test]
-fn saved_fault_schedule_without_a_link_kind_defaults_to_cluster_links() {
-    let plan = Plan::of_seed(1, Mode::Short);
-    let mut stored = serde_json::to_value(&plan).expect("a plan is JSON");
-    stored.as_object_mut().and_then(|fields| fields.remove("link")).expect("it has the field");
-    assert_eq!(serde_json::from_value::<Plan>(stored).expect("reads back"), plan);
+fn plan_of_a_released_suite_still_reads_and_its_exemptions_are_ignored() {
+    let stored = r#"{
+        "version": 1, "seed": 1, "mode": "short", "nodes": 3, "remote_nodes": 1,
+        "durability": "local", "workloads": ["seq"], "moves": true, "warm_ms": 4000,
+        "faults_ms": 20000, "after_ms": 6000, "steps": [], "ok_per_phase_min": 30, "lease_ms": 3000,
+        "not_claimed": [{"promise": "P7", "contains": "", "reason": "any"}]
+    }"#;
+    let plan = Plan { seed: 1, workloads: vec![Workload::Seq], ..Plan::default() };
+    assert_eq!(serde_json::from_str::<Plan>(stored).expect("it reads"), plan);
 }
 
 #[test]
-fn chaos_runs_with_different_link_kinds_write_to_different_folders() {
-    assert_eq!(Plan::of_seed(7, Mode::Long).folder(), "7");
-    assert_eq!(Plan { link: LinkKind::Mqtt, ..Plan::of_seed(7, Mode::Short) }.folder(), "7-mqtt");
-    assert_eq!(Plan { link: LinkKind::Site, ..Plan::slow_line(1) }.folder(), "slow-line-site");
+fn chosen_kind_of_link_is_in_every_plan_and_in_its_folder_name() {
+    for seed in 0..20 {
+        let plan = Plan::of_seed_with_link(seed, Mode::Short, Some(LinkKind::Mqtt));
+        assert!(plan.labels().contains("mqtt-link"));
+        assert_eq!(plan.folder(), format!("{seed}-mqtt"));
+        assert_eq!(Plan::of_seed(seed, Mode::Short).folder(), seed.to_string());
+    }
+    assert_eq!(Plan::slow_line(1, LinkKind::Site).folder(), "slow-line-site");
 }
 
 #[test]
-fn long_plans_grow_and_shrink_and_drain_homes_without_copies() {
-    for seed in 1..=LONG_SEEDS {
-        let mut plan = Plan::of_seed(seed, Mode::Long);
-        let resizing: Vec<_> = plan.steps.iter().filter(|step| step.fault.resizes()).collect();
-        let [Step { fault: Fault::Grow, .. }, Step { fault: Fault::Shrink { how }, .. }] =
-            resizing[..]
-        else {
-            panic!("{resizing:?}");
+fn presets_meet_the_requirements_of_their_faults() {
+    let presets = |seed| [Plan::lost_disk(seed), Plan::classes(seed), Plan::sink_outage(seed, 1)];
+    for plan in (0..12).flat_map(presets) {
+        let mut normal = plan.clone();
+        normal.normalize();
+        assert_eq!(normal, plan);
+    }
+}
+
+#[test]
+fn shrinking_keeps_only_what_the_failure_needs() {
+    let fails = |plan: &Plan| {
+        let pauses = plan.steps.iter().any(|step| matches!(step.fault, Fault::Pause { .. }));
+        pauses && plan.has(Feature::NewIds)
+    };
+    assert!(plans().any(|plan| fails(&plan)));
+    for plan in plans().filter(fails) {
+        let mut runs = 0;
+        let counted = |plan: &Plan| {
+            runs += 1;
+            Ok::<_, ()>(fails(plan))
         };
-        assert!(plan.small_homes && (!plan.without_copies || *how == Departure::Leaves));
-        plan.skip_balancing();
-        assert!(!plan.small_homes && plan.left_out.len() == 2);
+        let small = plan.shrink(counted).expect("no run has an error");
+        let labels = Vec::from_iter(small.labels()).join(" ");
+        assert_eq!(labels, "devices durability-local new-ids no-copies nodes-1 pause seq");
+        assert!(small.steps.len() == 1 && small.steps[0].at_ms <= 1_500 && runs < 30, "{runs}");
     }
-    assert!(!Plan::default().small_homes);
 }

@@ -1,11 +1,11 @@
-//! The HTML overview of a `--short` or `--long` run, with links to the timeline of each seed.
+//! The HTML overview of several runs, with links to their timelines.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::Done;
-use super::{Part, escaped};
+use super::{Pairs, Part, escaped};
 use crate::chaos::check::Verdict;
 
 /// Writes `index.html` into the output folder `out`, and returns its path.
@@ -15,16 +15,16 @@ use crate::chaos::check::Verdict;
 pub fn index(
     parts: &[Part],
     runs: &[Done],
+    pairs: &Pairs,
     verdict: Verdict,
     out: &Path,
 ) -> anyhow::Result<PathBuf> {
     let mut body = String::new();
     for done in runs {
-        let (seed, faults) = (done.plan.seed, done.findings.counts.faults);
-        let folder = done.plan.folder();
+        let (folder, faults) = (escaped(&done.plan.folder()), done.findings.counts.faults);
         let _ = write!(
             body,
-            "<li class='{verdict:?}'><a href='{folder}/report.html'>seed {seed}</a>: {verdict:?}, \
+            "<li class='{verdict:?}'><a href='{folder}/report.html'>{folder}</a>: {verdict:?}, \
              {faults} faults",
             verdict = done.findings.verdict
         );
@@ -40,6 +40,12 @@ pub fn index(
             verdict = part.verdict
         );
     }
+    let _ = write!(
+        sections,
+        "<h2>Pairs</h2><pre>{}</pre>{}",
+        escaped(&pairs.summary()),
+        pairs.matrix()
+    );
     let page = format!(
         "<!doctype html><meta charset='utf-8'><title>SpanMQ chaos: {verdict:?}</title>\
          <style>body{{font:14px system-ui,sans-serif;margin:2em;max-width:1300px}}\

@@ -1,19 +1,22 @@
 //! The reports of a run: a table for the terminal, `findings.json` and a self-contained HTML page.
 
 mod index;
+mod pairs;
 mod timeline;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::check::{Findings, Verdict};
+use super::check::{Findings, Symptom, Verdict, Violation};
 use super::history::Event;
-use super::plan::{Fault, Plan, Step};
+use super::plan::{Fault, Plan, Step, label};
 use super::scenarios::Played;
 
 pub use index::index;
+pub use pairs::Pairs;
 
 /// The result of a run, and the folder that holds its files.
 pub struct Done {
@@ -30,8 +33,8 @@ pub struct Part {
     pub text: String,
 }
 
-/// Maximum number of violations shown in the terminal and the HTML page. findings.json has all.
-const SHOWN_MAX: usize = 20;
+/// Maximum number of violations of one kind in the terminal and the HTML page. findings.json has all.
+const SHOWN_MAX: usize = 3;
 
 /// Writes `findings.json` and `report.html`.
 ///
@@ -90,8 +93,25 @@ pub fn scenarios(all: &[Played]) -> String {
     text
 }
 
+/// Lists the first `shown` violations under each `heading`, and counts the rest.
+fn list(
+    text: &mut String,
+    all: &[Violation],
+    shown: usize,
+    heading: impl Fn(&Violation) -> String,
+) {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    all.iter().for_each(|violation| groups.entry(heading(violation)).or_default().push(violation));
+    for (heading, group) in groups {
+        for (number, it) in (1..).zip(group.iter().take(shown)) {
+            let (at_ms, count) = (it.at_us / 1_000, group.len());
+            let _ = writeln!(text, "  {heading} at {at_ms} ms: {} ({number} of {count})", it.text);
+        }
+    }
+}
+
 fn details(done: &Done) -> String {
-    let Findings { violations, not_claimed, gaps, counts, .. } = &done.findings;
+    let Findings { violations, not_claimed, known, gaps, counts, .. } = &done.findings;
     let mut text = format!(
         "seed {} ({:.0} s, slowness {:.1}): {}\n",
         done.plan.seed,
@@ -99,33 +119,15 @@ fn details(done: &Done) -> String {
         done.plan.slowness,
         done.dir.display()
     );
+    let _ = writeln!(text, "  plan: {}", Vec::from_iter(done.plan.labels()).join(" "));
     let recovered: Vec<String> =
         counts.recovered_ms.iter().map(|(what, ms)| format!("{what} {ms} ms")).collect();
     if !recovered.is_empty() {
         let _ = writeln!(text, "  after the heal: {}", recovered.join(", "));
     }
-    for violation in violations.iter().take(SHOWN_MAX) {
-        let _ = writeln!(
-            text,
-            "  FAIL {:?} at {} ms: {}",
-            violation.promise,
-            violation.at_us / 1_000,
-            violation.text
-        );
-    }
-    for excuse in &done.plan.not_claimed {
-        let covered: Vec<_> = not_claimed.iter().filter(|v| excuse.covers(v)).collect();
-        if let Some(first) = covered.first() {
-            let _ = writeln!(
-                text,
-                "  not claimed, {} times {:?}: {} ({})",
-                covered.len(),
-                excuse.promise,
-                first.text,
-                excuse.reason
-            );
-        }
-    }
+    list(&mut text, violations, SHOWN_MAX, |it| format!("FAIL {}", kind(it)));
+    list(&mut text, known, 1, |it| format!("KNOWN {}", it.known_as.unwrap_or_default()));
+    list(&mut text, not_claimed, 1, |it| format!("not promised ({})", label(&it.exemption)));
     for fault in &done.plan.left_out {
         let _ = writeln!(text, "  left out: {fault}");
     }
@@ -143,7 +145,23 @@ fn details(done: &Done) -> String {
         "  again: cargo run -p cluster-tests -- {netns}--plan {}",
         done.dir.join("plan.json").display()
     );
+    if !violations.is_empty() {
+        let _ = writeln!(
+            text,
+            "  smaller: cargo run -p cluster-tests -- {netns}shrink {}",
+            done.dir.display()
+        );
+    }
     text
+}
+
+/// The guarantee and the symptom of a violation, such as `State/stale-will` or `P5`.
+#[must_use]
+pub fn kind(violation: &Violation) -> String {
+    match violation.symptom {
+        Symptom::Other => format!("{:?}", violation.promise),
+        symptom => format!("{:?}/{}", violation.promise, label(&symptom)),
+    }
 }
 
 fn escaped(text: &str) -> String {

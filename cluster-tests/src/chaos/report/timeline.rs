@@ -206,7 +206,7 @@ fn stopped(fault: &Event, node: &str) -> Option<&'static str> {
         .as_array()?
         .iter()
         .any(|of| of == node || of == "*" && node.starts_with("a/"));
-    let kills = ["N8", "N12", "N13", "N15", "N16 link RemoteRestarts"];
+    let kills = ["N8", "N12", "N13", "N15", "N18", "N19", "N16 link RemoteRestarts"];
     match name {
         _ if !hit => None,
         _ if name.starts_with("N9") => Some("#fd6"),

@@ -110,7 +110,9 @@ pub(super) fn primary_loses_its_journal(grid: &Grid) -> anyhow::Result<()> {
         let starts = [0, 1, 2].map(|place| scope.spawn(move || grid.node(place).start()));
         starts.into_iter().try_for_each(|start| crate::streams::joined(start.join()))
     })?;
-    all_in_sync(grid)?;
-    ensure!(resume(grid, PRIMARY, "h3")?.payload()? == b"kept", "an acknowledged message is lost");
-    Ok(())
+    // Look for the message even if the copies never agree, because its loss is the worse finding.
+    let in_sync = all_in_sync(grid);
+    let kept = resume(grid, PRIMARY, "h3")?.payload().context("an acknowledged message is lost")?;
+    ensure!(kept == b"kept", "received an unexpected message");
+    in_sync
 }

@@ -38,11 +38,29 @@ pub(super) fn connect(
     place: usize,
     persistent: bool,
 ) -> Option<(Client, bool)> {
-    let (proc, node) = (connect.client_id.as_str(), arena.name(place));
+    let route = Route { place, port: arena.grid.mqtt_port(place), timeout: REPLY_TIMEOUT };
+    connect_by(arena, &connect.client_id, connect, route, persistent)
+}
+
+/// Where a client connects, and how long it waits for the CONNACK.
+pub(super) struct Route {
+    pub(super) place: usize,
+    pub(super) port: u16,
+    pub(super) timeout: Duration,
+}
+
+/// Like [`connect`], for the client that the history calls `proc`.
+pub(super) fn connect_by(
+    arena: &Arena,
+    proc: &str,
+    connect: &Connect,
+    Route { place, port, timeout }: Route,
+    persistent: bool,
+) -> Option<(Client, bool)> {
+    let node = arena.name(place);
     let note =
         |kind: Kind, value: Value| arena.recorder.add(kind, proc, Op::Connect, "", value, node);
     note(Kind::Invoke, Value::Null);
-    let port = arena.grid.mqtt_port(place);
     let packet_bytes = match &arena.grid.login {
         Some((username, password)) => connect.clone().login(username, password).encode(),
         None => connect.encode(),
@@ -53,7 +71,7 @@ pub(super) fn connect(
         note(Kind::Info, Value::Null);
         return None;
     };
-    match next(&mut client, REPLY_TIMEOUT) {
+    match next(&mut client, timeout) {
         Next::Packet(Packet::ConnAck { session_present, code: 0, .. }) => {
             note(Kind::Ok, json!({"present": session_present, "persistent": persistent}));
             Some((client, session_present))

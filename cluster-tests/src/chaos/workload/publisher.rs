@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::payload;
 use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
@@ -29,6 +30,12 @@ pub(crate) struct Publisher {
     pub(super) persistent: bool,
     pub(super) retain: bool,
     pub(super) pace: Duration,
+    /// Replaces `pace` during a surge.
+    pub(super) surge_pace: Option<Duration>,
+    /// The number of bytes added to each payload.
+    pub(super) padding: usize,
+    /// Whether it publishes only from the load phase until the faults end, because its load is heavy.
+    pub(super) is_heavy: bool,
     number: u64,
     connection: u64,
     /// The message that has been sent but not yet acknowledged.
@@ -65,6 +72,9 @@ impl Publisher {
             persistent: false,
             retain: false,
             pace: Duration::from_millis(100),
+            surge_pace: None,
+            padding: 0,
+            is_heavy: false,
             number: 0,
             connection: 0,
             open: None,
@@ -79,11 +89,14 @@ impl Publisher {
         if self.persistent {
             self.connect = self.connect.persistent();
         }
-        while !(arena.done() || arena.drain() && self.open.is_none()) {
+        if self.is_heavy {
+            arena.wait_for_load();
+        }
+        while !(arena.done() || self.has_finished(arena) && self.open.is_none()) {
             let place = self.places[self.at];
             let Some((mut client, present)) = connect(arena, &self.connect, place, self.persistent)
             else {
-                self.switch_node();
+                self.switch_node(arena);
                 thread::sleep(Duration::from_millis(150));
                 continue;
             };
@@ -93,15 +106,19 @@ impl Publisher {
                 return;
             }
             gone(arena, &self.connect.client_id, place);
-            self.switch_node();
+            self.switch_node(arena);
         }
         self.give_up(arena);
     }
 
-    /// Switches to the next node. A persistent publisher stays, because only its node knows its
-    /// in-flight packet IDs.
-    fn switch_node(&mut self) {
-        if !self.persistent {
+    fn has_finished(&self, arena: &Arena) -> bool {
+        arena.drain() || self.is_heavy && arena.healed()
+    }
+
+    /// Switches to the next node. A persistent publisher stays unless its node is lost, because
+    /// without copies only that node knows its in-flight packet IDs.
+    fn switch_node(&mut self, arena: &Arena) {
+        if !self.persistent || arena.grid.is_lost(self.places[self.at]) {
             self.at = (self.at + 1) % self.places.len();
         }
     }
@@ -116,12 +133,13 @@ impl Publisher {
                 return false;
             }
         }
-        while !arena.drain() {
+        while !self.has_finished(arena) {
             let begun = Instant::now();
             if !self.publish(arena, client) {
                 return false;
             }
-            thread::sleep(self.pace.saturating_sub(begun.elapsed()));
+            let pace = self.surge_pace.filter(|_| arena.surge()).unwrap_or(self.pace);
+            thread::sleep(pace.saturating_sub(begun.elapsed()));
         }
         true
     }
@@ -180,8 +198,7 @@ impl Publisher {
             body.push(0);
         }
         if !self.clears(open.number) {
-            let payload = json!({"p": self.connect.client_id, "s": open.number});
-            body.extend_from_slice(payload.to_string().as_bytes());
+            body.extend(payload::encode(&self.connect.client_id, open.number, self.padding));
         }
         let flags = u8::from(dup) << 3 | self.qos << 1 | u8::from(self.retain);
         client.send_packet(0x30 | flags, &body)

@@ -9,18 +9,24 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
+use super::payload;
 use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
+use crate::chaos::plan::Feature;
 use crate::client::{Client, Connect, Packet, Version, binary};
 
 const POLL: Duration = Duration::from_millis(100);
 /// Idle time after which the subscriber sends a PINGREQ.
 const QUIET: Duration = Duration::from_millis(1_500);
 
+/// How long a slow reader works on each message.
+const SLOW_READ: Duration = Duration::from_millis(8);
+
 /// One subscriber of a workload.
 pub(crate) struct Subscriber {
     connect: Connect,
+    /// The topic filter and the subscription options.
     filter: (String, u8),
     places: Vec<usize>,
     at: usize,
@@ -28,6 +34,10 @@ pub(crate) struct Subscriber {
     pub(super) moves: bool,
     /// Whether the subscriber periodically disconnects, so that messages are queued in its session.
     pub(super) rests: bool,
+    /// When the subscriber stays offline, once it has subscribed.
+    pub(super) is_away: fn(&Arena) -> bool,
+    /// How the history records a message: `Deliver` or `Seen`.
+    pub(super) records: Op,
     subscribed: bool,
     next_id: u16,
     /// The packet IDs of received QoS 2 messages whose PUBREL has not arrived yet.
@@ -51,6 +61,8 @@ impl Subscriber {
             at: first % places.len(),
             moves: false,
             rests: false,
+            is_away: |_| false,
+            records: Op::Deliver,
             subscribed: false,
             next_id: 0,
             held: HashSet::new(),
@@ -61,6 +73,10 @@ impl Subscriber {
     pub(super) fn run(mut self, arena: &Arena) {
         self.random = StdRng::seed_from_u64(arena.plan.seed ^ self.random.random::<u64>());
         while !arena.done() {
+            if self.subscribed && (self.is_away)(arena) {
+                thread::sleep(POLL);
+                continue;
+            }
             let place = self.places[self.at];
             let Some((mut client, present)) = connect(arena, &self.connect, place, true) else {
                 thread::sleep(Duration::from_millis(200));
@@ -90,7 +106,7 @@ impl Subscriber {
     }
 
     fn step(&mut self, arena: &Arena) {
-        if self.moves && arena.may_move() {
+        if self.moves && arena.may_move() || arena.grid.is_lost(self.places[self.at]) {
             self.at = (self.at + 1) % self.places.len();
         }
     }
@@ -101,7 +117,8 @@ impl Subscriber {
 
     fn subscribe(&mut self, arena: &Arena, client: &mut Client) -> bool {
         self.next_id += 1;
-        let (filter, qos) = self.filter.clone();
+        let (filter, options) = self.filter.clone();
+        let qos = options & 3;
         let node = arena.name(self.places[self.at]);
         let proc = self.connect.client_id.clone();
         let note = |kind, value: Value| {
@@ -113,7 +130,7 @@ impl Subscriber {
             body.push(0);
         }
         binary(&mut body, filter.as_bytes());
-        body.push(qos);
+        body.push(options);
         let end = Instant::now() + 2 * REPLY_TIMEOUT;
         if client.send_packet(0x82, &body).is_err() {
             return false;
@@ -148,7 +165,10 @@ impl Subscriber {
         let stay = Duration::from_millis(self.random.random_range(1_500..5_000));
         let (begun, mut heard, mut asked) = (Instant::now(), Instant::now(), false);
         loop {
-            if arena.done() || (self.leaves(arena) && begun.elapsed() > stay) {
+            if arena.done()
+                || (self.is_away)(arena)
+                || (self.leaves(arena) && begun.elapsed() > stay)
+            {
                 return true;
             }
             match next(client, POLL) {
@@ -187,6 +207,9 @@ impl Subscriber {
                         json!({"qos": qos, "dup": dup, "retain": retain}),
                     );
                 }
+                if arena.plan.has(Feature::SlowReaders) {
+                    thread::sleep(SLOW_READ);
+                }
                 match qos {
                     0 => true,
                     1 => client.ack(4, *id).is_ok(),
@@ -203,12 +226,17 @@ impl Subscriber {
     }
 
     fn note(&self, arena: &Arena, topic: &str, payload: &[u8], mut value: Value) {
-        // Skip a message without JSON: one that clears a retained value has no payload, and so no
-        // sequence number to record.
-        let Ok(message) = serde_json::from_slice::<Value>(payload) else { return };
+        // A message that clears a retained value has no payload, and so no number to check.
+        let message = payload::decode(payload).unwrap_or_default();
+        if message.is_null() && self.records == Op::Deliver {
+            return;
+        }
+        if let Some(connection) = message.get("will") {
+            value["will"] = connection.clone();
+        }
         value["p"] = message["p"].clone();
         value["s"] = message["s"].clone();
         let node = arena.name(self.places[self.at]);
-        arena.recorder.add(Kind::Recv, &self.connect.client_id, Op::Deliver, topic, value, node);
+        arena.recorder.add(Kind::Recv, &self.connect.client_id, self.records, topic, value, node);
     }
 }

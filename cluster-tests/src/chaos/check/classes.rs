@@ -1,68 +1,86 @@
-//! Pure checks that each traffic class loses and reorders only the messages that its options allow.
+//! P7 with classes: each traffic class loses and reorders only the messages that its options allow.
 
 use std::collections::{BTreeMap, HashMap};
+
+use serde::Deserialize;
+
+use super::honesty::{counted, uncounted};
+use super::queues::missing;
+use super::{Promise, Symptom, Violation};
+use crate::chaos::history::{Event, Kind, Op};
+use crate::chaos::plan::{Class, LinkKind, Plan};
 
 /// How many messages may already be in flight or in socket buffers. The checker accepts that newer
 /// messages do not overtake this many, whatever their priority.
 const IN_FLIGHT_MAX: usize = 40;
 
-/// The traffic classes of a run, from highest to lowest priority.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Class {
-    Urgent,
-    /// A class whose `max_age` is shorter than the outage.
-    Aging,
-    Latest,
-    /// The default class.
-    Plain,
-    /// A class with the `live_first` option. Its messages are published as retained.
-    LiveFirst,
-    /// A class whose `buffer_share` is too small for the messages published during the outage.
-    Small,
-}
-
-impl Class {
-    pub(super) fn name(self) -> &'static str {
-        ["urgent", "aging", "latest", "default", "live", "small"][self as usize]
-    }
-
-    pub(super) fn priority(self) -> u8 {
-        8 - self as u8
-    }
-
-    pub(super) fn is_lossless(self) -> bool {
-        matches!(self, Self::Urgent | Self::Plain | Self::LiveFirst)
-    }
-}
-
 /// An acknowledged message. Its index in the list of published messages is its number.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Published {
-    pub(super) class: Class,
-    pub(super) topic: usize,
-    pub(super) round: usize,
+#[derive(Debug, Clone, Copy, Deserialize)]
+struct Published {
+    class: Class,
+    topic: usize,
+    round: usize,
     /// Whether the message was published after the outage.
-    pub(super) is_new: bool,
+    is_new: bool,
     /// How many messages of the `live_first` class were still in the link's buffer just after the
     /// last post-outage message was published.
-    pub(super) waiting: usize,
+    #[serde(skip)]
+    waiting: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Receipt {
-    pub(super) number: usize,
-    pub(super) retain: bool,
+struct Receipt {
+    number: usize,
+    retain: bool,
+}
+
+pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
+    let (mut published, mut numbers, mut at_us) = (Vec::new(), HashMap::new(), 0);
+    for write in history.iter().filter(|it| it.op == Op::Write && it.kind == Kind::Invoke) {
+        let Ok(mut message) = Published::deserialize(&write.value) else { continue };
+        let round = message.round.to_string();
+        let end = history.iter().find(|it| it.op == Op::Healed && it.key == round);
+        // A round that was cut short is a coverage gap.
+        let Some(waiting) = end.and_then(|it| it.value["details"]["waiting"].as_u64()) else {
+            return Vec::new();
+        };
+        message.waiting = if message.is_new { waiting as usize } else { 0 };
+        numbers.insert((write.proc.as_str(), write.number("s")), published.len());
+        published.push(message);
+        at_us = write.t_us;
+    }
+    let receipt = |event: &Event| {
+        let id = (event.value["p"].as_str().unwrap_or_default(), event.number("s"));
+        Receipt {
+            number: numbers.get(&id).copied().unwrap_or(usize::MAX),
+            retain: event.flag("retain"),
+        }
+    };
+    let arrivals = history.iter().filter(|it| it.op == Op::Seen && it.proc == "classes-s0");
+    let broken =
+        all(&published, &Vec::from_iter(arrivals.map(receipt)), plan.link != LinkKind::Cluster);
+    let violations = broken
+        .into_iter()
+        .map(|(symptom, text)| Violation::new(Promise::P7, at_us, text).symptom(symptom));
+    let given_up = counted(history, |usage| Some(usage.links.get("b")?.given_up));
+    violations
+        .chain(uncounted(
+            "the classes' reader",
+            &missing(history, "y/class/", "classes-s0"),
+            given_up,
+        ))
+        .collect()
 }
 
 /// Runs all checks and returns the violations. Duplicates are allowed, so order is checked on first
 /// deliveries only. `keeps_retain` says whether the retain flag reaches the subscriber.
-pub(super) fn all(
+fn all(
     published: &[Published],
     receipts: &[Receipt],
     keeps_retain: bool,
-) -> Vec<String> {
+) -> Vec<(Symptom, String)> {
     if let Some(stray) = receipts.iter().find(|receipt| receipt.number >= published.len()) {
-        return vec![format!("{} was never published", stray.number)];
+        return vec![(Symptom::Classes, format!("{} was never published", stray.number))];
     }
     let mut arrival = HashMap::new();
     let mut firsts = receipts.to_vec();
@@ -72,9 +90,9 @@ pub(super) fn all(
     });
     let mut broken = loss(published, &arrival);
     broken.extend(order(published, &firsts));
-    broken.extend(live_first(published, &firsts));
     broken.extend(retained(published, &firsts, receipts).filter(|_| keeps_retain));
-    broken
+    let late = live_first(published, &firsts).into_iter().map(|it| (Symptom::LiveFirst, it));
+    broken.into_iter().map(|it| (Symptom::Classes, it)).chain(late).collect()
 }
 
 fn loss(published: &[Published], arrival: &HashMap<usize, usize>) -> Vec<String> {
@@ -186,7 +204,8 @@ mod tests {
         let receipt =
             |number: &usize| Receipt { number: *number, retain: *number + 1 == classes.len() };
         let published = Vec::from_iter(classes.iter().enumerate().map(message));
-        all(&published, &Vec::from_iter(received.iter().map(receipt)), true).join("; ")
+        let found = all(&published, &Vec::from_iter(received.iter().map(receipt)), true);
+        Vec::from_iter(found.into_iter().map(|(_, text)| text)).join("; ")
     }
 
     #[test]

@@ -1,0 +1,80 @@
+//! Honesty: messages that are given up are counted, and `/readyz` and `running` are true.
+
+use std::collections::BTreeMap;
+
+use super::windows::windows;
+use super::{Promise, Symptom, Violation};
+use crate::chaos::history::{Event, Op, Usage, phase, usages};
+use crate::chaos::plan::Fault;
+
+/// How long a node may report itself as ready while it admits no client. `/readyz` fails five
+/// seconds after the quorum is lost, which the node notices when its lease ends.
+const READY_LAG_US: u64 = 12_000_000;
+/// How long a link may report `running` after its remote has begun to reset or refuse everything.
+const RUNNING_LAG_US: u64 = 6_000_000;
+/// A counter that has changed within this time is still rising.
+const RISING_US: u64 = 2_000_000;
+
+pub(super) fn check(history: &[Event]) -> Vec<Violation> {
+    [false_ready(history), false_running(history)].into_iter().flatten().collect()
+}
+
+fn false_ready(history: &[Event]) -> Option<Violation> {
+    let mut since = BTreeMap::new();
+    history.iter().filter(|event| event.op == Op::Readiness).find_map(|event| {
+        if !event.flag("ready") || event.flag("admits") {
+            since.remove(&event.node);
+            return None;
+        }
+        let from = *since.entry(&event.node).or_insert(event.t_us);
+        (event.t_us - from > READY_LAG_US).then(|| {
+            let seconds = (event.t_us - from) / 1_000_000;
+            let text =
+                format!("{} is ready, but has admitted no client for {seconds} s", event.node);
+            Violation::new(Promise::Honesty, from, text).symptom(Symptom::FalseReady)
+        })
+    })
+}
+
+fn false_running(history: &[Event]) -> Option<Violation> {
+    let mut outages = windows(history);
+    outages.retain(|it| matches!(it.fault, Fault::Outage { .. }));
+    usages(history).iter().find_map(|(event, usage)| {
+        let outage = outages
+            .iter()
+            .find(|it| (it.from_us + RUNNING_LAG_US..it.until_us).contains(&event.t_us))?;
+        let (link, _) = usage.links.iter().find(|(_, link)| link.is_running)?;
+        let seconds = (event.t_us - outage.from_us) / 1_000_000;
+        let text = format!("the link {link} is running, {seconds} s after its remote went down");
+        Some(Violation::new(Promise::Honesty, event.t_us, text).symptom(Symptom::FalseRunning))
+    })
+}
+
+/// The sum of a counter over all node processes of the run. It has no upper limit if a process ended
+/// while its counter was rising, because the last value is then unknown.
+pub(super) fn counted(history: &[Event], counter: impl Fn(&Usage) -> Option<u64>) -> u64 {
+    let mut processes = BTreeMap::new();
+    for (event, usage) in usages(history) {
+        let (count, rose_at, seen_at) = processes.entry(usage.pid).or_insert((0, 0, 0));
+        if let Some(higher) = counter(&usage).filter(|now| now > count) {
+            (*count, *rose_at) = (higher, event.t_us);
+        }
+        *seen_at = event.t_us;
+    }
+    let healed_at = phase(history, "heal").unwrap_or(0);
+    let counts = processes.into_values().map(|(count, rose_at, seen_at)| {
+        let was_cut_short = count > 0 && seen_at < healed_at && seen_at - rose_at < RISING_US;
+        if was_cut_short { u64::MAX } else { count }
+    });
+    counts.fold(0, u64::saturating_add)
+}
+
+/// Reports it if more messages are `missing` at `receiver` than the nodes have `counted`.
+pub(super) fn uncounted(receiver: &str, missing: &[&Event], counted: u64) -> Option<Violation> {
+    let first = missing.first().filter(|_| missing.len() as u64 > counted)?;
+    let text = format!(
+        "{} messages for {receiver} are missing, but {counted} count as dropped or failed",
+        missing.len()
+    );
+    Some(Violation::new(Promise::Honesty, first.t_us, text).symptom(Symptom::UncountedLoss))
+}
