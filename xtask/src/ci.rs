@@ -14,6 +14,10 @@ pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
+    // The planted bugs are in no other build. Naming a test keeps the features of the libraries as
+    // above, so that they are not checked again.
+    let mutants = ["--features", "spanmq/mutants", "--bin", "spanmq", "--test", "membership"];
+    cargo(&[&["clippy", "--workspace"][..], &mutants, &["--", "--deny", "warnings"]].concat())?;
     docs()?;
     cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())
 }
