@@ -412,7 +412,7 @@ impl<T: Token> Sender<T> {
     /// Removes an entry, reports the outcome to its publisher, and trims the spool.
     fn end(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Command<T>>) {
         if self.remove(sequence, outcome, out) {
-            self.forget(sequence, out);
+            self.forget(out);
         }
     }
 
@@ -424,11 +424,11 @@ impl<T: Token> Sender<T> {
         entry.spool != SpoolState::Not
     }
 
-    /// Deletes from the spool everything before the oldest queued entry that is spooled; if there
-    /// is none, everything up to sequence number `answered`.
-    fn forget(&mut self, answered: u64, out: &mut Vec<Command<T>>) {
+    /// Deletes from the spool everything before the oldest queued entry that is spooled, or
+    /// everything if there is none.
+    fn forget(&mut self, out: &mut Vec<Command<T>>) {
         let oldest = self.queue.iter_from(0).find(|e| e.spool != SpoolState::Not);
-        let upto = oldest.map_or(answered, |e| e.item.sequence - 1);
+        let upto = oldest.map_or(self.next, |e| e.item.sequence) - 1;
         match out.last_mut() {
             Some(Command::Forget(last)) => *last = (*last).max(upto),
             _ => out.push(Command::Forget(upto)),
@@ -465,7 +465,7 @@ impl<T: Token> Sender<T> {
             out.push(Command::ChooseAgain(reassigned));
         }
         if !ended.is_empty() {
-            self.forget(self.next - 1, &mut out);
+            self.forget(&mut out);
         }
         out
     }

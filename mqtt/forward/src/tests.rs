@@ -81,6 +81,18 @@ fn message_for_a_silent_peer_is_spooled_and_then_acknowledged() {
     assert_eq!(sender.stats(), Stats::default());
 }
 
+#[test]
+fn spool_is_emptied_even_if_its_oldest_message_is_answered_last() {
+    let now = Instant::now();
+    let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
+    let held = |sequence| Item { sequence, acknowledged: true, ..item(0) };
+    sender.restore(now, vec![held(1), held(2), held(3)]);
+    sender.handle(now, Event::Up);
+    let mut answer = |range| sender.handle(now, Event::Answers(vec![(range, Outcome::Held)]));
+    assert_eq!(answer(2..4), [Command::Forget(0)]);
+    assert_eq!(answer(1..2), [Command::Forget(3)]);
+}
+
 // Covers the guarantee of message order over a link (docs/guarantees.md).
 #[test]
 fn spooled_message_from_a_link_stays_unacknowledged_while_the_peer_is_slow_but_up() {
@@ -282,7 +294,7 @@ fn spooled_message_for_a_departed_group_member_is_kept_until_reassigned() {
     assert_eq!(sender.handle(now, nobody(8)), [Command::Forget(6)]);
     sender.handle(now, Event::Down);
     assert_eq!(sent(&sender.handle(now, Event::Up)), [], "no longer sent to this peer");
-    assert_eq!(sender.handle(now, Event::Chosen(vec![7])), [Command::Forget(7)]);
+    assert_eq!(sender.handle(now, Event::Chosen(vec![7])), [Command::Forget(8)]);
     assert_eq!((sender.stats().waiting, sender.stats().spooled), (0, 0));
 }
 

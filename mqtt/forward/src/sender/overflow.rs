@@ -47,8 +47,8 @@ impl<T: Token> Sender<T> {
                 self.remove(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
             }
         }
-        if let Some(last) = sequences.last() {
-            self.forget(*last, out);
+        if !sequences.is_empty() {
+            self.forget(out);
         }
     }
 
