@@ -64,13 +64,15 @@ struct WindowSlot {
     /// When the item was sent on this connection; `None` unless it is in flight.
     on_wire: Option<Instant>,
     settled: bool,
+    /// Whether the remote acknowledged or refused the item. One that expired is only settled.
+    answered: bool,
     /// Number of connections on which the remote read this item but did not acknowledge it.
     silences: u32,
 }
 
 impl WindowSlot {
     fn new(item: Item, sent_before: bool) -> Self {
-        Self { item, sent_before, on_wire: None, settled: false, silences: 0 }
+        Self { item, sent_before, on_wire: None, settled: false, answered: false, silences: 0 }
     }
 }
 
@@ -279,7 +281,7 @@ impl Forwarder {
             return None;
         };
         let (seq, sent) = (entry.item.seq, entry.on_wire.take());
-        entry.settled = true;
+        (entry.settled, entry.answered) = (true, true);
         self.inflight -= 1;
         let outcome = if code.is_failure() { Outcome::Refused(code) } else { Outcome::Held };
         self.count(outcome);
@@ -393,9 +395,7 @@ impl Forwarder {
     /// one that is unacknowledged although a later one was acknowledged. Drops a message after
     /// `SILENCES_MAX` misses. On a dead connection nothing is skipped, so nothing is counted.
     fn strike_unanswered(&mut self, out: &mut Vec<Command>) {
-        let is_answered =
-            |it: &WindowSlot| it.settled && it.sent_before && it.item.qos != Qos::AtMostOnce;
-        let overtaken = self.queue.iter().rposition(is_answered).unwrap_or(0);
+        let overtaken = self.queue.iter().rposition(|it| it.answered).unwrap_or(0);
         let is_read = |at| self.progress.is_some_and(|progress| !progress.delays(at));
         if let Some(oldest) =
             self.queue.front().filter(|it| overtaken > 0 || it.on_wire.is_some_and(is_read))

@@ -313,6 +313,19 @@ fn qos_0_succeeds_on_tcp_ack_and_fails_on_connection_loss() {
 }
 
 #[test]
+fn silent_remote_drops_no_message_because_a_later_one_expired_in_flight() {
+    let mut rig = Rig::new(8);
+    rig.connect();
+    let expiring = Item { expires_at: Some(rig.now + SECOND), ..item(2, Qos::AtLeastOnce) };
+    rig.feed(Event::Fetched(vec![item(1, Qos::AtLeastOnce), expiring]));
+    for _ in 0..10 {
+        assert_eq!(settled(&rig.after(WATCHDOG_MIN)), []);
+        rig.now += 10 * SECOND;
+        assert_eq!(published(&rig.connect()), [(1, true)]);
+    }
+}
+
+#[test]
 fn unacknowledged_message_is_dropped_only_if_later_ones_are_acked() {
     let (mut rig, _) = Rig::with(8, items(1..=2));
     for _ in 0..10 {
