@@ -182,7 +182,7 @@ impl ForwardActor {
                 self.parts.buffer.lock().give_back(self.parts.generation, &sequences);
             }
             // Nothing to do: `settle` has already removed these messages from the link's buffer.
-            Command::Settle { .. } | Command::Trim { .. } => {}
+            Command::Settle { .. } => {}
             Command::Close => self.wire.close(),
             Command::Report { state, reason, loud } => self.report(state, reason, loud),
         }

@@ -1,80 +1,86 @@
-//! Simulates message forwarding over a link: a buffer, one connection, and the nodes of the remote
-//! cluster. Connections break, remote nodes refuse messages or restart, and the sender restarts.
+//! Simulates message forwarding over a link: a buffer, one or two connections, and the nodes of the
+//! remote cluster. Connections break, remote nodes stall, restart, and refuse or ignore messages,
+//! and the sender restarts. Commands are performed as in `linking/src/forwarder.rs`.
 //!
 //! Checked properties:
-//! - Every buffered message arrives, unless the remote refused it or it expired.
-//! - First deliveries are in order.
-//! - No remote node accepts a message twice, unless it restarted in between.
+//! - Every buffered message arrives, unless the remote refused or ignored it, or it expired.
+//! - First deliveries are in order within each lane.
+//! - No remote node delivers a message again that it has stored, unless it restarted in between.
 //! - Between two restarts, the sender reports each buffered message as finished only once.
 //! - The sender respects the remote's receive window.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod buffer;
+mod remote;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use spanmq_link_protocol::binding::InboundRule;
-use spanmq_link_protocol::config::TopicList;
-use spanmq_link_protocol::dedup::DedupWindow;
 use spanmq_link_protocol::forward::{
     Command, EXPIRED, Event, ForwardSettings, Forwarder, Item, Outcome, WATCHDOG_MIN,
 };
-use spanmq_link_protocol::inbound::{DropCause, Dropped, InboundLink, decide, delivered_code};
-use spanmq_link_protocol::message::{MessageProperties, MessageRecord, Publisher, Qos, Sender};
+use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::reason::ReasonWord;
-use spanmq_link_protocol::term::DecodeLimits;
 
+use self::buffer::Buffer;
+use self::remote::Remote;
 use super::Trace;
 
 const STEPS: usize = 400;
 /// Maximum number of steps after the last fault, enough to empty the buffer of any schedule.
 const DRAIN_STEPS: usize = 6_000;
 const REMOTES: usize = 3;
+const LANES: u64 = 3;
 const IN_FLIGHT_MAX: u16 = 5;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// A scheduled event, which is delivered after a random delay.
+/// A scheduled event of one connection, which is delivered after a random delay.
 #[derive(Debug)]
 enum Due {
     Connected,
-    Fetched { run: u64, items: Vec<Item> },
-    Frame { wire: u64, item: Item },
-    Ack { wire: u64, seq: u64, code: u8 },
+    /// A fetch that a full socket or the replay rate has postponed.
+    Fetch(usize),
+    Frame(Wire, Item),
+    /// The remote has stored or refused the message with this number, and answers with this code.
+    Done(Wire, u64, u8),
+    Ack(Wire, u64, u8),
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Wire {
     number: u64,
     remote: usize,
+    remote_run: u64,
     window: usize,
+}
+
+struct Connection {
+    forwarder: Forwarder,
+    wire: Option<Wire>,
+    /// Sequence numbers sent on the current wire and not yet acknowledged.
+    open: BTreeSet<u64>,
 }
 
 struct World {
     random: StdRng,
-    base: Instant,
-    now_ms: u64,
-    due: BTreeMap<(u64, u64), Due>,
-    order: u64,
+    now: Instant,
+    /// Each event with its time and its connection. They stay in order, because a wire is FIFO.
+    due: VecDeque<(Instant, usize, Due)>,
     healed: bool,
-    topics: TopicList,
-    forwarder: Forwarder,
-    run: u64,
-    /// The link's on-disk buffer, which survives restarts of the sender.
-    buffer: BTreeMap<u64, Item>,
-    /// The last sequence number that the sender's current run has fetched from the buffer.
-    fetched: u64,
+    has_classes: bool,
+    connections: Vec<Connection>,
+    buffer: Buffer,
     appended: u64,
-    wire: Option<Wire>,
     wires: u64,
-    seen: Vec<DedupWindow>,
-    /// Sequence numbers sent on the current connection and not yet acknowledged.
-    open: BTreeSet<u64>,
-    settled: BTreeSet<u64>,
-    /// Messages that may be missing at the end, because the remote refused them or they expired.
+    remotes: Vec<Remote>,
+    /// Whether the remote accepts connections, but reads nothing from them.
+    is_stalled: bool,
+    /// Messages that the remote reads but does not answer, until the faults end.
+    ignored: BTreeSet<u64>,
+    /// Messages that may be missing at the end: refused, ignored or expired ones.
     excused: BTreeSet<u64>,
     delivered: Vec<u64>,
-    /// For each remote node, the messages that it has accepted since it last started.
-    taken: Vec<BTreeSet<u64>>,
     trace: Trace,
 }
 
@@ -83,66 +89,42 @@ struct World {
 /// # Errors
 /// A description of the violated property.
 pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
-    let mut world = World::new(seed);
-    for _ in 0..STEPS {
-        world.step()?;
-    }
+    let mut world = World::after_faults(seed)?;
     world.healed = true;
-    world.event(Event::Resume)?;
+    world.ignored.clear();
+    world.broadcast(&Event::Resume)?;
     for _ in 0..DRAIN_STEPS {
-        if world.buffer.is_empty() && world.due.is_empty() {
+        if world.buffer.queued() == 0 && world.due.is_empty() {
             break;
         }
-        if world.due.is_empty() {
-            world.tick(WATCHDOG_MIN)?;
-        }
-        world.advance()?;
+        world.advance_or_wait()?;
     }
     world.verify()?;
     Ok(world.trace)
 }
 
-fn forwarder(seed: u64, now: Instant) -> Forwarder {
-    let settings = ForwardSettings {
-        max_inflight: Some(IN_FLIGHT_MAX),
-        retry_interval: WATCHDOG_MIN,
-        topic: "$LINK/cluster/msg/a".into(),
-        has_classes: false,
-    };
-    let mut random = StdRng::seed_from_u64(seed);
-    Forwarder::new(settings, Box::new(move || random.random()), now)
-}
-
 impl World {
-    fn new(seed: u64) -> Self {
-        let (mut random, base) = (StdRng::seed_from_u64(seed), Instant::now());
-        Self {
-            forwarder: forwarder(random.random(), base),
-            random,
-            base,
-            now_ms: 0,
-            due: BTreeMap::new(),
-            order: 0,
+    fn after_faults(seed: u64) -> Result<Self, String> {
+        let mut world = Self {
+            random: StdRng::seed_from_u64(seed),
+            now: Instant::now(),
+            due: VecDeque::new(),
             healed: false,
-            topics: TopicList::new(&["t/#".to_owned()]).expect("a topic filter"),
-            run: 0,
-            buffer: BTreeMap::new(),
-            fetched: 0,
+            has_classes: seed.is_multiple_of(3),
+            connections: Vec::new(),
+            buffer: Buffer::new(1),
             appended: 0,
-            wire: None,
             wires: 0,
-            seen: (0..REMOTES).map(|_| DedupWindow::default()).collect(),
-            open: BTreeSet::new(),
-            settled: BTreeSet::new(),
+            remotes: (0..REMOTES).map(|_| Remote::new(0)).collect(),
+            is_stalled: false,
+            ignored: BTreeSet::new(),
             excused: BTreeSet::new(),
             delivered: Vec::new(),
-            taken: vec![BTreeSet::new(); REMOTES],
             trace: Trace::default(),
-        }
-    }
-
-    fn now(&self) -> Instant {
-        self.base + Duration::from_millis(self.now_ms)
+        };
+        world.restart()?;
+        (0..STEPS).try_for_each(|_| world.step())?;
+        Ok(world)
     }
 
     fn one_in(&mut self, of: u32) -> bool {
@@ -151,234 +133,269 @@ impl World {
 
     fn step(&mut self) -> Result<(), String> {
         let choice = self.random.random_range(0..100);
-        self.trace.event(&[choice, self.now_ms]);
+        let at = self.random.random_range(0..self.connections.len());
+        self.trace.event(&[choice, at as u64]);
         match choice {
-            0..40 => self.publish(),
-            40..80 => self.advance(),
-            80..92 => self.tick(Duration::from_millis(1_500)),
-            92..96 => self.cut(),
-            96 => self.restart(),
-            97 => {
-                // A remote node restarts and loses its deduplication window.
-                let remote = self.random.random_range(0..REMOTES);
-                self.seen[remote] = DedupWindow::default();
-                self.taken[remote].clear();
-                match self.wire {
-                    Some(wire) if wire.remote == remote => self.cut(),
-                    _ => Ok(()),
-                }
-            }
-            98 => self.event(Event::Pause),
-            _ => self.event(Event::Resume),
+            0..30 => self.publish(),
+            30..78 => (0..3).try_for_each(|_| self.advance()),
+            78..89 => self.tick(Duration::from_millis(1_500)),
+            89 => self.wait_for_timeouts(),
+            90..94 => self.cut(at),
+            94 => self.restart(),
+            95 => self.restart_remote(),
+            96 => self.broadcast(&Event::Pause),
+            _ => self.broadcast(&Event::Resume),
         }
     }
 
-    /// Appends a new message to the buffer, and notifies the forwarder.
+    /// Appends a new message to the buffer, and notifies its connection.
     fn publish(&mut self) -> Result<(), String> {
         self.appended += 1;
         let seq = self.appended;
-        let mut id = [0; 16];
-        id[..8].copy_from_slice(&seq.to_be_bytes());
-        let record = MessageRecord {
-            id,
-            qos: Qos::AtLeastOnce,
-            from: Sender::Client("p".into()),
-            retain: false,
-            dup: false,
-            topic: "t/1".into(),
-            payload: seq.to_be_bytes().to_vec().into(),
-            timestamp_ms: 0,
-            publisher: Publisher::default(),
-            properties: MessageProperties::default(),
-        };
-        let expires_at = self.one_in(10).then(|| self.now() + Duration::from_secs(2));
-        let payload = record.encode(true);
-        self.buffer.insert(seq, Item { expires_at, ..Item::new(seq, record.qos, payload) });
-        self.event(Event::Available)
+        if self.one_in(100) {
+            self.ignored.insert(seq);
+        }
+        let expires_at = self.one_in(10).then(|| self.now + Duration::from_secs(2));
+        let item = Item { expires_at, ..Item::new(seq, Qos::AtLeastOnce, remote::message(seq)) };
+        let at = self.buffer.append(seq % LANES, item);
+        self.event(at, Event::Available)
     }
 
-    /// Schedules an event after all pending ones, because the connection and disk reads are both
-    /// FIFO.
-    fn later(&mut self, due: Due) {
-        let last = self.due.last_key_value().map_or(0, |((at, _), _)| *at);
-        self.order += 1;
-        let at = last.max(self.now_ms + self.random.random_range(1..60));
-        self.due.insert((at, self.order), due);
+    fn later(&mut self, at: usize, due: Due) {
+        let delay = Duration::from_millis(self.random.random_range(1..60));
+        self.due.push_back((self.now + delay, at, due));
     }
 
+    /// Advances the clock towards the next deadline, and runs the timers and the buffer's
+    /// maintenance.
     fn tick(&mut self, at_most: Duration) -> Result<(), String> {
-        let next = self.forwarder.next_deadline().map_or(Duration::ZERO, |at| at - self.now());
-        let whole_ms = u64::try_from(next.min(at_most).as_millis()).unwrap_or(0) + 1;
-        self.now_ms += whole_ms;
-        self.event(Event::Tick)
+        let next = self.connections.iter().filter_map(|it| it.forwarder.next_deadline()).min();
+        self.now += next.map_or(at_most, |at| at_most.min(at - self.now));
+        self.buffer.checkpoint();
+        self.broadcast(&Event::Tick)
+    }
+
+    /// Lets several acknowledgement timeouts pass, in half of the cases with a stalled remote.
+    fn wait_for_timeouts(&mut self) -> Result<(), String> {
+        self.is_stalled = self.one_in(2);
+        let end = self.now + WATCHDOG_MIN * self.random.random_range(1..=4);
+        while self.now < end {
+            self.advance_or_wait()?;
+        }
+        if std::mem::take(&mut self.is_stalled) {
+            // A wire must not deliver the frames behind those that it has lost.
+            self.due.retain(|(.., due)| !matches!(due, Due::Frame(..)));
+            (0..self.connections.len()).try_for_each(|at| self.cut(at))?;
+        }
+        Ok(())
+    }
+
+    fn advance_or_wait(&mut self) -> Result<(), String> {
+        if self.due.is_empty() { self.tick(WATCHDOG_MIN) } else { self.advance() }
     }
 
     fn advance(&mut self) -> Result<(), String> {
-        let Some(((at, _), due)) = self.due.pop_first() else { return Ok(()) };
-        self.now_ms = self.now_ms.max(at);
-        let alive = |wire: u64| self.wire.is_some_and(|now| now.number == wire);
+        let Some((time, at, due)) = self.due.pop_front() else { return Ok(()) };
+        self.now = self.now.max(time);
+        let is_running = |wire: Wire| self.remotes[wire.remote].run == wire.remote_run;
+        let current = self.connections.get(at).and_then(|it| it.wire);
         match due {
-            Due::Connected => self.connected(),
-            Due::Fetched { run, items } if run == self.run => self.event(Event::Fetched(items)),
-            Due::Frame { wire, item } if alive(wire) => self.arrives(wire, &item),
-            Due::Ack { wire, seq, code } if alive(wire) => {
-                self.open.remove(&seq);
-                self.event(Event::Acks(vec![(seq, code.into())]))
+            Due::Connected => self.connected(at),
+            Due::Fetch(count) => self.fetch(at, count).map_or(Ok(()), |it| self.event(at, it)),
+            Due::Frame(wire, item) if is_running(wire) && !self.is_stalled => {
+                self.arrives(at, wire, &item)
+            }
+            Due::Done(wire, seq, code) if is_running(wire) => {
+                if code != QUOTA_EXCEEDED {
+                    self.remotes[wire.remote].store(seq);
+                }
+                self.later(at, Due::Ack(wire, seq, code));
+                Ok(())
+            }
+            Due::Ack(wire, seq, code) if current == Some(wire) => {
+                self.connections[at].open.remove(&seq);
+                self.event(at, Event::Acks(vec![(seq, code.into())]))
             }
             _ => Ok(()),
         }
     }
 
-    fn connected(&mut self) -> Result<(), String> {
+    fn connected(&mut self, at: usize) -> Result<(), String> {
         if self.one_in(4) {
-            return self.event(Event::Lost(ReasonWord::ConnectionRefused.into()));
+            return self.event(at, Event::Lost(ReasonWord::ConnectionRefused.into()));
         }
         self.wires += 1;
         let receive_maximum = self.random.random_range(1..=8_u16);
         let window = usize::from(receive_maximum.min(IN_FLIGHT_MAX));
         let remote = self.random.random_range(0..REMOTES);
-        self.wire = Some(Wire { number: self.wires, remote, window });
+        let remote_run = self.remotes[remote].run;
+        self.connections[at].wire = Some(Wire { number: self.wires, remote, remote_run, window });
         let receive_maximum = Some(receive_maximum);
-        self.event(Event::Connected { receive_maximum, maximum_packet_size: None })
+        self.event(at, Event::Connected { receive_maximum, maximum_packet_size: None })
     }
 
-    /// Breaks the connection. Either all in-flight traffic is lost, or only the acknowledgements.
-    fn cut(&mut self) -> Result<(), String> {
-        let Some(wire) = self.wire.take() else { return Ok(()) };
-        self.open.clear();
-        if self.one_in(2) {
-            for due in std::mem::take(&mut self.due).into_values() {
-                match due {
-                    Due::Frame { wire: on, item } if on == wire.number => {
-                        self.take_in(wire.remote, &item)?;
-                    }
-                    due => self.later(due),
-                }
+    /// Ends a wire. Either all in-flight traffic is lost, or only the acknowledgements.
+    fn close(&mut self, at: usize) {
+        self.connections[at].open.clear();
+        if let Some(wire) = self.connections[at].wire.take()
+            && self.one_in(2)
+        {
+            self.due.retain(|(.., due)| !matches!(due, Due::Frame(on, _) if *on == wire));
+        }
+    }
+
+    fn cut(&mut self, at: usize) -> Result<(), String> {
+        if self.connections[at].wire.is_none() {
+            return Ok(());
+        }
+        self.close(at);
+        self.event(at, Event::Lost(ReasonWord::ConnectionLost.into()))
+    }
+
+    /// Restarts the sending node, with one or two connections. Only the buffer's disk survives.
+    fn restart(&mut self) -> Result<(), String> {
+        (0..self.connections.len()).for_each(|at| self.close(at));
+        self.due.retain(|(.., due)| !matches!(due, Due::Connected | Due::Fetch(_)));
+        let count = self.random.random_range(1..=2);
+        self.buffer.reopen(count);
+        self.connections = (0..count).map(|_| self.connection()).collect();
+        self.broadcast(&Event::Tick)
+    }
+
+    fn connection(&mut self) -> Connection {
+        let settings = ForwardSettings {
+            max_inflight: Some(IN_FLIGHT_MAX),
+            retry_interval: WATCHDOG_MIN,
+            topic: "$LINK/cluster/msg/a".into(),
+            has_classes: self.has_classes,
+        };
+        let mut random = StdRng::seed_from_u64(self.random.random());
+        let forwarder = Forwarder::new(settings, Box::new(move || random.random()), self.now);
+        Connection { forwarder, wire: None, open: BTreeSet::new() }
+    }
+
+    /// Restarts a remote node, which loses its connections and its deduplication window.
+    fn restart_remote(&mut self) -> Result<(), String> {
+        let remote = self.random.random_range(0..REMOTES);
+        self.remotes[remote] = Remote::new(self.remotes[remote].run + 1);
+        for at in 0..self.connections.len() {
+            if self.connections[at].wire.is_some_and(|wire| wire.remote == remote) {
+                self.cut(at)?;
             }
         }
-        self.event(Event::Lost(ReasonWord::ConnectionLost.into()))
-    }
-
-    /// Restarts the sending node. Only its on-disk buffer survives.
-    fn restart(&mut self) -> Result<(), String> {
-        (self.run, self.fetched, self.wire) = (self.run + 1, 0, None);
-        self.open.clear();
-        self.settled.clear();
-        self.due.retain(|_, due| !matches!(due, Due::Connected));
-        self.forwarder = forwarder(self.random.random(), self.now());
-        self.event(Event::Tick)
-    }
-
-    fn arrives(&mut self, wire: u64, item: &Item) -> Result<(), String> {
-        let remote = self.wire.map_or(0, |wire| wire.remote);
-        let code = self.take_in(remote, item)?;
-        self.later(Due::Ack { wire, seq: item.seq, code });
         Ok(())
     }
 
-    /// Delivers a message to a remote node, and returns the reason code of its acknowledgement.
-    fn take_in(&mut self, remote: usize, item: &Item) -> Result<u8, String> {
-        if self.one_in(30) {
+    fn arrives(&mut self, at: usize, wire: Wire, item: &Item) -> Result<(), String> {
+        if self.ignored.contains(&item.seq) {
             self.excused.insert(item.seq);
-            return Ok(QUOTA_EXCEEDED);
+        } else if self.one_in(30) {
+            self.excused.insert(item.seq);
+            self.later(at, Due::Done(wire, item.seq, QUOTA_EXCEEDED));
+        } else {
+            self.delivered.extend(self.remotes[wire.remote].delivers(item)?.then_some(item.seq));
+            self.later(at, Due::Done(wire, item.seq, 0));
         }
-        let rule = InboundRule::default();
-        let link = InboundLink {
-            enabled: true,
-            remote_prefix: "",
-            topics: &self.topics,
-            rule: &rule,
-            holder: None,
-        };
-        let decoded = MessageRecord::decode(item.payload.clone(), DecodeLimits::default());
-        match decide(link, decoded, Some(&self.seen[remote])) {
-            Ok(record) => {
-                self.seen[remote].record(record.id);
-                if !self.taken[remote].insert(item.seq) {
-                    return Err(format!("message {} was delivered twice to one node", item.seq));
-                }
-                self.delivered.push(item.seq);
-                Ok(delivered_code(true).into())
-            }
-            Err(Dropped { code, why: DropCause::Duplicate }) => Ok(code.into()),
-            Err(Dropped { why, .. }) => Err(format!("message {} was dropped: {why:?}", item.seq)),
-        }
+        Ok(())
     }
 
-    fn event(&mut self, event: Event) -> Result<(), String> {
-        for command in self.forwarder.handle(self.now(), event) {
-            self.perform(command)?;
+    fn broadcast(&mut self, event: &Event) -> Result<(), String> {
+        (0..self.connections.len()).try_for_each(|at| self.event(at, event.clone()))
+    }
+
+    fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            for command in self.connections[at].forwarder.handle(self.now, event) {
+                events.extend(self.perform(at, command)?);
+            }
         }
+        let Connection { forwarder, wire, open } = &self.connections[at];
         let small = |n: usize| n.min(7) as u64;
-        let state = self.forwarder.state().0 as u64
-            | small(self.buffer.len()) << 2
-            | small(self.open.len()) << 5
+        let state = forwarder.state().0 as u64
+            | small(self.buffer.queued()) << 2
+            | small(open.len()) << 5
             | small(self.due.len()) << 8
-            | self.wire.map_or(0, |wire| small(wire.window)) << 11;
+            | wire.map_or(0, |wire| small(wire.window)) << 11
+            | small(self.buffer.settled_on_disk()) << 14;
         self.trace.event(&[state]);
         self.trace.state(state);
         Ok(())
     }
 
-    fn perform(&mut self, command: Command) -> Result<(), String> {
+    fn perform(&mut self, at: usize, command: Command) -> Result<Option<Event>, String> {
         match command {
-            Command::Connect { .. } => self.later(Due::Connected),
-            Command::Fetch { count } => {
-                let next = self.buffer.range(self.fetched + 1..).take(count);
-                let items: Vec<Item> = next.map(|(_, item)| item.clone()).collect();
-                self.fetched = items.last().map_or(self.fetched, |item| item.seq);
-                self.later(Due::Fetched { run: self.run, items });
-            }
+            Command::Connect { .. } => self.later(at, Due::Connected),
+            Command::Fetch { count } => return Ok(self.fetch(at, count)),
             Command::Publish { item, .. } => {
-                let Some(wire) = self.wire else { return Err("sent without a connection".into()) };
-                self.open.insert(item.seq);
-                if self.open.len() > wire.window {
-                    return Err(format!("{} in flight, {} allowed", self.open.len(), wire.window));
+                let Connection { wire, open, .. } = &mut self.connections[at];
+                let wire = wire.ok_or("sent without a connection")?;
+                open.insert(item.seq);
+                if open.len() > wire.window {
+                    return Err(format!("{} in flight, {} allowed", open.len(), wire.window));
                 }
-                self.later(Due::Frame { wire: wire.number, item });
+                self.later(at, Due::Frame(wire, item));
             }
             Command::Settle { seq, outcome } => {
-                if !self.settled.insert(seq) {
-                    return Err(format!("message {seq} was settled twice"));
-                }
-                if outcome == Outcome::Refused(EXPIRED) {
+                let item = self.buffer.settle(seq);
+                let item = item.ok_or_else(|| format!("message {seq} was settled twice"))?;
+                let has_expired = item.expires_at.is_some_and(|at| at <= self.now);
+                if outcome == Outcome::Refused(EXPIRED) && has_expired {
                     self.excused.insert(seq);
                 }
             }
-            Command::Trim { below } => self.buffer = self.buffer.split_off(&below),
-            Command::Close => {
-                self.due.retain(|_, due| !matches!(due, Due::Connected));
-                self.wire = None;
-                self.open.clear();
-            }
-            Command::GiveBack(_)
-            | Command::TooLarge { .. }
-            | Command::Unacknowledged { .. }
-            | Command::Report { .. } => {}
+            Command::GiveBack(sequences) => self.buffer.give_back(&sequences),
+            Command::Close => self.close(at),
+            // The product only logs or displays these.
+            Command::TooLarge { .. } | Command::Unacknowledged { .. } | Command::Report { .. } => {}
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Reads from the buffer at once, unless the fetch is postponed. A byte limit may cut it short.
+    fn fetch(&mut self, at: usize, count: usize) -> Option<Event> {
+        if self.has_classes && self.connections[at].wire.is_none() {
+            return Some(Event::Fetched(Vec::new()));
+        }
+        if self.one_in(4) {
+            self.later(at, Due::Fetch(count));
+            return None;
+        }
+        let count = if self.one_in(4) { 1 } else { count };
+        Some(Event::Fetched(self.buffer.fetch(at, count)))
     }
 
     fn verify(&self) -> Result<(), String> {
-        let (mut first, mut last) = (BTreeSet::new(), 0);
-        for seq in &self.delivered {
-            if !first.insert(*seq) {
-                continue;
-            }
-            // Allow refused or expired messages to be out of order, because after a restart the
-            // sender may resend a refused message behind later ones.
-            if *seq < last && !self.excused.contains(seq) {
+        let (mut first, mut last_of_lane) = (BTreeSet::new(), BTreeMap::new());
+        for &seq in self.delivered.iter().filter(|seq| first.insert(**seq)) {
+            let last = last_of_lane.entry(seq % LANES).or_insert(0);
+            // Allow refused or ignored messages to be out of order, because the sender may resend
+            // one after the remote has accepted later ones.
+            if seq < *last && !self.excused.contains(&seq) {
                 return Err(format!("message {seq} arrived after {last}"));
             }
-            last = last.max(*seq);
+            *last = seq.max(*last);
         }
         let missing = (1..=self.appended).find(|s| !first.contains(s) && !self.excused.contains(s));
-        match missing {
-            Some(seq) => Err(format!("message {seq} of {} never arrived", self.appended)),
-            None if !self.buffer.is_empty() => {
-                Err(format!("{} items remain buffered", self.buffer.len()))
-            }
-            None => Ok(()),
+        match (missing, self.buffer.queued()) {
+            (Some(seq), _) => Err(format!("message {seq} of {} never arrived", self.appended)),
+            (None, 0) => Ok(()),
+            (None, queued) => Err(format!("{queued} items remain buffered")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "fails: one waiting message pins a link's log (docs/dev/known-issues.md)"]
+    fn clean_restart_resends_no_settled_message() {
+        for seed in 0..300 {
+            let mut buffer = World::after_faults(seed).expect("a valid schedule").buffer;
+            buffer.checkpoint();
+            assert_eq!(buffer.settled_on_disk(), 0, "seed {seed}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Decides the in-flight window, the order of sends and resends, the meaning of reason codes
 //! (W-33), the acknowledgement watchdog (C-13) and reconnects. The buffer is the source of truth;
-//! the shell reads and trims it as the commands direct.
+//! the shell reads and removes its items as the commands direct.
 //!
 //! *Invariants*: items are sent in fetch order; a resend starts at the oldest unacknowledged item;
 //! an item is settled (gets its final outcome) exactly once; the window is never larger than the
@@ -156,11 +156,6 @@ pub enum Command {
     /// Return the messages with these sequence numbers, listed in the order in which they were
     /// read, to the buffer so that they are read again.
     GiveBack(Vec<u64>),
-    /// All messages below this sequence number have their final outcome and can be removed from the
-    /// buffer.
-    Trim {
-        below: u64,
-    },
     Close,
     Report {
         state: ConnectionState,

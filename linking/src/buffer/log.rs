@@ -15,8 +15,8 @@ use super::log_name::{self, LogName};
 use super::record::Buffered;
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
-/// refused or dropped). At most this many are resent after a kill -9, which the remote's
-/// deduplication window covers (W-44).
+/// refused or dropped). The position is that of the oldest unsettled message, so a restart also
+/// resends all settled messages behind that one.
 const SETTLED_PER_MARK: u32 = 64;
 /// Minimum interval between saves of the send position when the log becomes empty. Without it, a
 /// link that keeps up would cause an extra disk write every few messages.

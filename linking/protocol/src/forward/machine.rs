@@ -26,7 +26,7 @@ pub struct Forwarder {
     state: State,
     retry: Retry,
     attempt: u64,
-    /// Messages fetched from the link's buffer and not yet deleted from it, in fetch order.
+    /// Messages fetched from the link's buffer, in fetch order, from the oldest unsettled one on.
     queue: VecDeque<WindowSlot>,
     /// Number of entries at the front of `queue` that need not be sent: they are in flight on this
     /// connection, or already have their final outcome.
@@ -262,7 +262,7 @@ impl Forwarder {
             if self.queue.front().is_some_and(|oldest| oldest.settled) {
                 self.moved_at = Some(now);
             }
-            self.trim(out);
+            self.pop_settled();
             self.pump(now, out);
         }
     }
@@ -315,7 +315,7 @@ impl Forwarder {
             self.cursor += 1;
         }
         self.is_full |= self.inflight >= window.size();
-        self.trim(out);
+        self.pop_settled();
         let held = if self.settings.has_classes { window.size() } else { window.held() };
         let count = held.saturating_sub(self.queue.len());
         if self.more && !self.fetching && count > 0 {
@@ -355,20 +355,14 @@ impl Forwarder {
         out.push(Command::Settle { seq, outcome });
     }
 
-    /// Removes the messages that have their final outcome from the front of the queue, and tells
-    /// the link's buffer to delete them.
-    fn trim(&mut self, out: &mut Vec<Command>) {
-        let mut below = None;
-        while let Some(entry) = self.queue.pop_front_if(|entry| entry.settled) {
-            below = Some(entry.item.seq.saturating_add(1));
+    /// Removes the messages that have their final outcome from the front of the queue.
+    fn pop_settled(&mut self) {
+        while let Some(_entry) = self.queue.pop_front_if(|entry| entry.settled) {
             #[cfg(feature = "mutants")]
-            if entry.item.qos != Qos::AtMostOnce {
-                self.acknowledged.push(entry.item);
+            if _entry.item.qos != Qos::AtMostOnce {
+                self.acknowledged.push(_entry.item);
             }
             self.cursor = self.cursor.saturating_sub(1);
-        }
-        if let Some(below) = below {
-            out.push(Command::Trim { below });
         }
     }
 
@@ -411,7 +405,7 @@ impl Forwarder {
                 out.push(Command::Settle { seq: entry.item.seq, outcome });
             }
         }
-        self.trim(out);
+        self.pop_settled();
     }
 
     /// Counts the QoS 0 messages that TCP has not acknowledged as failed, because they are never

@@ -99,13 +99,6 @@ fn settled(commands: &[Command]) -> Vec<(u64, Outcome)> {
     commands.iter().filter_map(of).collect()
 }
 
-fn trimmed(commands: &[Command]) -> Option<u64> {
-    commands.iter().find_map(|command| match command {
-        Command::Trim { below } => Some(*below),
-        _ => None,
-    })
-}
-
 #[test]
 fn new_connection_reads_enough_buffered_messages_to_fill_its_inflight_window() {
     let mut rig = Rig::new(100);
@@ -121,16 +114,15 @@ fn with_a_full_inflight_window_each_puback_lets_one_more_message_be_sent() {
     assert_eq!(rig.forwarder.inflight(), 2);
     let commands = rig.ack(1, 0);
     assert_eq!(settled(&commands), [(1, Outcome::Held)]);
-    assert_eq!(trimmed(&commands), Some(2));
     assert_eq!(published(&commands), [(3, false)]);
 }
 
 #[test]
-fn the_buffer_is_trimmed_only_below_the_oldest_unacknowledged() {
+fn message_is_settled_at_once_although_an_older_one_is_unacknowledged() {
     let (mut rig, _) = Rig::with(3, items(1..=3));
-    assert_eq!(trimmed(&rig.ack(2, 0)), None);
-    assert_eq!(trimmed(&rig.ack(1, 0)), Some(3));
-    assert_eq!(trimmed(&rig.ack(3, 0)), Some(4));
+    for seq in [2, 1, 3] {
+        assert_eq!(settled(&rig.ack(seq, 0)), [(seq, Outcome::Held)]);
+    }
 }
 
 #[test]
@@ -187,7 +179,6 @@ fn batch_of_pubacks_causes_only_one_read_from_the_link_buffer() {
     let commands = rig.feed(Event::Acks(vec![(1, 0.into()), (2, 0x97.into()), (9, 0.into())]));
     let refused = Outcome::Refused(0x97.into());
     assert_eq!(settled(&commands), [(1, Outcome::Held), (2, refused)]);
-    assert_eq!(trimmed(&commands), Some(3));
     let fetches = commands.iter().filter(|command| matches!(command, Command::Fetch { .. }));
     assert_eq!(fetches.collect::<Vec<_>>(), [&Command::Fetch { count: 2 }]);
     assert_eq!(rig.forwarder.counters().late_reply, 1);
@@ -209,7 +200,6 @@ fn qos_0_message_needs_no_puback_and_keeps_its_order_among_other_messages() {
         matches!(command, Command::Publish { carrier_qos: Qos::ExactlyOnce, .. })
     });
     assert_eq!(carriers.count(), 0, "the hop is at most QoS 1");
-    assert_eq!(trimmed(&commands), Some(2));
     let commands = rig.ack(2, 0);
     assert_eq!(published(&commands), [(4, false), (5, false)]);
 }
@@ -227,7 +217,6 @@ fn expired_and_oversized_messages_are_dropped_unsent() {
         [(1, Outcome::Refused(EXPIRED)), (2, Outcome::Refused(ReasonCode::PACKET_TOO_LARGE))]
     );
     assert_eq!(published(&commands), [(3, false)]);
-    assert_eq!(trimmed(&commands), Some(3));
 }
 
 #[test]
@@ -313,19 +302,6 @@ fn qos_0_succeeds_on_tcp_ack_and_fails_on_connection_loss() {
 }
 
 #[test]
-fn silent_remote_drops_no_message_because_a_later_one_expired_in_flight() {
-    let mut rig = Rig::new(8);
-    rig.connect();
-    let expiring = Item { expires_at: Some(rig.now + SECOND), ..item(2, Qos::AtLeastOnce) };
-    rig.feed(Event::Fetched(vec![item(1, Qos::AtLeastOnce), expiring]));
-    for _ in 0..10 {
-        assert_eq!(settled(&rig.after(WATCHDOG_MIN)), []);
-        rig.now += 10 * SECOND;
-        assert_eq!(published(&rig.connect()), [(1, true)]);
-    }
-}
-
-#[test]
 fn unacknowledged_message_is_dropped_only_if_later_ones_are_acked() {
     let (mut rig, _) = Rig::with(8, items(1..=2));
     for _ in 0..10 {
@@ -341,6 +317,19 @@ fn unacknowledged_message_is_dropped_only_if_later_ones_are_acked() {
         rig.connect();
     }
     assert_eq!(settled(&rig.after(WATCHDOG_MIN)), [(1, Outcome::Refused(UNACKNOWLEDGED))]);
+}
+
+#[test]
+fn silent_remote_drops_no_message_because_a_later_one_expired_in_flight() {
+    let mut rig = Rig::new(8);
+    rig.connect();
+    let expiring = Item { expires_at: Some(rig.now + SECOND), ..item(2, Qos::AtLeastOnce) };
+    rig.feed(Event::Fetched(vec![item(1, Qos::AtLeastOnce), expiring]));
+    for _ in 0..10 {
+        assert_eq!(settled(&rig.after(WATCHDOG_MIN)), []);
+        rig.now += 10 * SECOND;
+        assert_eq!(published(&rig.connect()), [(1, true)]);
+    }
 }
 
 #[test]
