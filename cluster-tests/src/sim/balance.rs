@@ -218,6 +218,7 @@ impl World {
         for at in 0..self.nodes.len() {
             self.set_available(at, false);
             self.run(15)?;
+            self.nodes[at].incarnation += 1;
             self.set_available(at, true);
             self.run(5)?;
         }

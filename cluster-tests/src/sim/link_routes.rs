@@ -2,7 +2,10 @@
 //! network.
 //!
 //! Checked property: once the network has recovered, the upstream holds exactly the intersections
-//! of the live subscriptions with the link's topics, regardless of earlier faults.
+//! of the live subscriptions with the link's topics, regardless of earlier faults. The routes of
+//! older incarnations may stay until the next sweep.
+
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,8 +15,9 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use spanmq_link_protocol::binding::{ClientIdentity, InboundRule};
 use spanmq_link_protocol::config::TopicList;
+use spanmq_link_protocol::expiry;
 use spanmq_link_protocol::interest::{Interest, LocalSubscription, Source};
-use spanmq_link_protocol::message::{RouteAction, RouteKey, RouteOp};
+use spanmq_link_protocol::message::RouteKey;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_link_protocol::replication::{
     self, PacketToken, Phase, RESYNC_INTERVAL, Replication, ReplicationSettings,
@@ -23,48 +27,14 @@ use spanmq_link_protocol::upstream::{
     self, InitOutcome, LinkFacts, PublishToken, RoutePublish, RoutesOutcome, UpstreamConnection,
 };
 
+use self::store::{ACTOR, CLUSTER, Store};
 use super::Trace;
 
 const BAD_STEPS: usize = 300;
 /// The routes must converge within this time after the network recovers.
 const HEALED: Duration = Duration::from_secs(20);
-
-/// The simulated upstream cluster's store of the routes that it has received (W-13, W-15).
-#[derive(Default)]
-struct Store {
-    actors: BTreeMap<String, (u64, BTreeSet<RouteKey>)>,
-}
-
-impl Store {
-    fn init(&mut self, actor: &str, incarnation: u64) -> InitOutcome {
-        match self.actors.get(actor).map(|(stored, _)| *stored) {
-            Some(stored) if stored == incarnation => {
-                InitOutcome::Accepted { need_bootstrap: false }
-            }
-            Some(stored) if stored > incarnation => InitOutcome::Stale,
-            _ => {
-                self.actors.insert(actor.to_owned(), (incarnation, BTreeSet::new()));
-                InitOutcome::Accepted { need_bootstrap: true }
-            }
-        }
-    }
-
-    fn apply(&mut self, actor: &str, incarnation: u64, ops: Vec<RouteOp>) -> RoutesOutcome {
-        let Some((stored, routes)) = self.actors.get_mut(actor) else {
-            return RoutesOutcome::Stale;
-        };
-        if *stored != incarnation {
-            return RoutesOutcome::Stale;
-        }
-        for op in ops {
-            match op.action {
-                RouteAction::Add => routes.insert(op.key),
-                RouteAction::Delete => routes.remove(&op.key),
-            };
-        }
-        RoutesOutcome::Applied { invalid: 0 }
-    }
-}
+/// The routes of older incarnations must be gone this much later.
+const SWEPT: Duration = replication::HEARTBEAT_INTERVAL.saturating_add(expiry::BOOTSTRAP_QUIET);
 
 /// An event in flight to the replication actor.
 enum ToActor {
@@ -112,7 +82,12 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     // correct only when the actor periodically resends all of them.
     let resync = if world.always_false { RESYNC_INTERVAL } else { Duration::ZERO };
     world.heal(resync + HEALED);
-    world.verify()?;
+    world.verify(false)?;
+    // Frequent batches prevent the sweep. That is a known issue, which the ignored test shows.
+    if world.resync == RESYNC_INTERVAL {
+        world.heal(SWEPT);
+        world.verify(true)?;
+    }
     Ok(world.trace)
 }
 
@@ -153,7 +128,7 @@ impl World {
             interest: Interest::new(topics()),
             live: BTreeSet::new(),
             link_enabled: true,
-            store: Store::default(),
+            store: Store::new(now),
             connection: None,
             to_upstream: VecDeque::new(),
             to_actor: VecDeque::new(),
@@ -172,7 +147,7 @@ impl World {
             | small(self.to_upstream.len()) << 7
             | small(self.to_actor.len()) << 10
             | small(self.answers.len()) << 13
-            | small(self.store.actors.len()) << 16
+            | self.store.actor().map_or(0, |it| 1 + it.stale_routes.min(1)) << 16
             | u64::from(self.connection.is_some()) << 19;
         self.trace.event(&[state, self.incarnation]);
         self.trace.state(state);
@@ -242,7 +217,7 @@ impl World {
         use upstream::Command as C;
         match command {
             C::ActorInit { token, actor, incarnation, .. } => {
-                let mut outcome = self.store.init(&actor.actor, incarnation);
+                let mut outcome = self.store.init(self.now, actor, incarnation);
                 if self.always_false && matches!(outcome, InitOutcome::Accepted { .. }) {
                     outcome = InitOutcome::Accepted { need_bootstrap: false };
                 }
@@ -253,7 +228,7 @@ impl World {
                 let outcome = if over {
                     RoutesOutcome::OverCap
                 } else {
-                    self.store.apply(&actor.actor, incarnation, ops)
+                    self.store.apply(self.now, actor, incarnation, ops)
                 };
                 self.upstream(upstream::Event::RoutesDone { token, outcome });
             }
@@ -266,7 +241,13 @@ impl World {
                 self.answers.push((correlation_data, payload));
             }
             C::Disconnect { .. } => self.cut(),
-            C::Heartbeat { .. } | C::Note(_) => {}
+            C::Heartbeat { actor, incarnation } => {
+                if self.store.actor().is_none_or(|it| it.incarnation != incarnation) {
+                    return self.cut();
+                }
+                self.store.tell_leader(self.now, expiry::Event::Heartbeat { actor, incarnation });
+            }
+            C::Note(_) => {}
         }
     }
 
@@ -280,7 +261,7 @@ impl World {
         let (response_topic, correlation) = packet.answer.unzip();
         self.upstream(upstream::Event::Publish(RoutePublish {
             token,
-            cluster: "cl.a".into(),
+            cluster: CLUSTER.into(),
             link: Some(LinkFacts {
                 enabled: self.link_enabled,
                 inbound: InboundRule::default(),
@@ -314,8 +295,7 @@ impl World {
         self.feed(replication::Event::Answer { correlation_data, payload });
     }
 
-    fn toggle_subscription(&mut self) {
-        let number = self.random.random_range(0..SUBSCRIPTIONS);
+    fn toggle_subscription(&mut self, number: u64) {
         let ops = if self.live.remove(&number) {
             self.interest.set(&subscription(number), false)
         } else {
@@ -335,25 +315,33 @@ impl World {
         }
     }
 
+    fn tick(&mut self) {
+        self.store.tell_leader(self.now, expiry::Event::Tick);
+        self.feed(replication::Event::Tick);
+    }
+
     fn step(&mut self) {
         match self.random.random_range(0..40) {
             0 => self.cut(),
             1 if self.random.random_ratio(1, 3) => self.restart_actor(),
             2 if self.random.random_ratio(1, 4) => {
                 // The upstream loses all its routes, like a cluster that was stopped.
-                self.store = Store::default();
+                self.store = Store::new(self.now);
                 self.cut();
             }
             3 => self.link_enabled = self.random.random_ratio(1, 2),
             4 => self.answers.clear(),
-            5..12 => self.toggle_subscription(),
+            5..12 => {
+                let number = self.random.random_range(0..SUBSCRIPTIONS);
+                self.toggle_subscription(number);
+            }
             12..20 => self.deliver_to_upstream(),
             20..28 => self.deliver_to_actor(),
             28..33 => self.deliver_answer(),
             _ => {
                 let ms = if self.random.random_ratio(1, 3) { 4000 } else { 30 };
                 self.now += Duration::from_millis(self.random.random_range(0..ms));
-                self.feed(replication::Event::Tick);
+                self.tick();
             }
         }
     }
@@ -375,24 +363,25 @@ impl World {
             }
             let next = self.actor.next_deadline().unwrap_or(end).max(self.now);
             self.now = next.min(end);
-            self.feed(replication::Event::Tick);
+            self.tick();
         }
     }
 
-    fn verify(&self) -> Result<(), String> {
+    fn verify(&self, with_stale: bool) -> Result<(), String> {
         let (phase, _) = self.actor.phase();
         if phase != Phase::Online {
             return Err(format!("the actor is {phase:?} long after the network recovered"));
         }
-        let (learnt, wanted) = (self.learnt(), self.wanted());
+        let (learnt, wanted) = (self.learnt(with_stale), self.wanted());
         if learnt == wanted {
             return Ok(());
         }
         Err(format!("the upstream has {learnt:?}, expected {wanted:?}"))
     }
 
-    fn learnt(&self) -> BTreeSet<RouteKey> {
-        self.store.actors.values().flat_map(|(_, routes)| routes.clone()).collect()
+    fn learnt(&self, with_stale: bool) -> BTreeSet<RouteKey> {
+        let routes = self.store.routes().into_iter().filter(|it| with_stale || !it.stale);
+        routes.map(|it| RouteKey::new(&it.filter, &it.id)).collect()
     }
 
     fn wanted(&self) -> BTreeSet<RouteKey> {
@@ -410,9 +399,9 @@ impl World {
 
 fn start_actor(incarnation: u64, resync: Duration, seed: u64, now: Instant) -> Replication {
     let settings = ReplicationSettings {
-        local_cluster: "cl.a".into(),
+        local_cluster: CLUSTER.into(),
         remote_cluster: "cl.b".into(),
-        actor: "n1@h".into(),
+        actor: ACTOR.into(),
         resync_interval: Some(resync),
         heartbeat_interval: replication::HEARTBEAT_INTERVAL,
         // A small limit, so that the pending route changes overflow in some schedules.
@@ -425,6 +414,21 @@ fn start_actor(incarnation: u64, resync: Duration, seed: u64, now: Instant) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[ignore = "fails: frequent route batches prevent the sweep (docs/dev/known-issues.md)"]
+    fn routes_of_an_old_incarnation_are_swept_while_subscriptions_keep_changing() {
+        let mut world = World::new(1);
+        world.toggle_subscription(0);
+        world.heal(HEALED);
+        world.live.clear();
+        world.restart_actor();
+        for _ in 0..3_600 {
+            world.toggle_subscription(1);
+            world.heal(Duration::from_secs(1));
+        }
+        assert_eq!(world.verify(true), Ok(()));
+    }
 
     #[test]
     fn simulation_covers_actor_restarts_and_resending_all_routes() {

@@ -6,8 +6,9 @@
 //! - No message is delivered twice, unless the sender or the receiver restarted in between.
 //! - First deliveries are in order within each lane.
 //! - The sender reports the outcome of each message once, unless it crashes first.
+//! - The spool is empty once the queue is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,8 +30,14 @@ const DRAIN_STEPS: usize = 4_000;
 enum Due {
     Frame { wire: u64, stream: u64, items: Vec<Item> },
     Answers { wire: u64, stream: u64, outcomes: Vec<RangeOutcome> },
-    Spooled { run: u64, upto: u64, items: Vec<Item>, fails: bool },
+    SpoolWork { run: u64 },
     Stored { run: u64, stream: u64, item: Item },
+}
+
+/// A disk operation on the spool.
+enum Work {
+    Append(Vec<Item>),
+    Forget(u64),
 }
 
 struct World {
@@ -42,7 +49,9 @@ struct World {
     sender: Sender<u64>,
     sender_run: u64,
     stream: u64,
-    spool: Vec<Item>,
+    spool: VecDeque<Item>,
+    /// Pending operations, which run in order as in `node/transport/src/spool_work.rs`.
+    spool_work: VecDeque<Work>,
     receiver: Receiver,
     receiver_run: u64,
     /// The number of the current connection, or `None` while it is down.
@@ -94,7 +103,8 @@ impl World {
             sender: Sender::new(Limits::default(), first_sequence(0)),
             sender_run: 0,
             stream: 1,
-            spool: Vec::new(),
+            spool: VecDeque::new(),
+            spool_work: VecDeque::new(),
             receiver: Receiver::default(),
             receiver_run: 0,
             wire: None,
@@ -185,7 +195,8 @@ impl World {
         self.sender_run += 1;
         self.trace.event(&[6, self.sender_run]);
         self.wire = None;
-        let held = self.spool.clone();
+        self.spool_work.clear();
+        let held = Vec::from(self.spool.clone());
         if held.is_empty() {
             self.stream += 1;
         }
@@ -206,8 +217,7 @@ impl World {
             Due::Frame { wire, stream, items } if self.wire == Some(wire) => {
                 let received = self.receiver.items(stream, items);
                 for item in received.deliver {
-                    let run = self.receiver_run;
-                    self.stored_later(Due::Stored { run, stream, item });
+                    self.stored_later(stream, item);
                 }
                 if !received.answers.is_empty() {
                     self.on_wire(Due::Answers { wire, stream, outcomes: received.answers });
@@ -226,23 +236,48 @@ impl World {
                 }
                 Ok(())
             }
-            Due::Spooled { run, upto, items, fails } if run == self.sender_run => {
-                if fails {
-                    return self.event(Event::SpoolFailed(upto));
-                }
-                self.spool.extend(items);
-                self.event(Event::Spooled(upto))
-            }
+            Due::SpoolWork { run } if run == self.sender_run => self.work_on_spool(),
             _ => Ok(()),
         }
     }
 
-    /// Schedules the completion of a store write after the earlier ones, because the store is FIFO.
-    fn stored_later(&mut self, due: Due) {
-        let last = self.due.iter().rev().find(|(_, d)| matches!(d, Due::Stored { .. }));
+    /// Performs the oldest pending operation on the spool. A failed append also fails all appends
+    /// that wait behind it.
+    fn work_on_spool(&mut self) -> Result<(), String> {
+        let last = |items: &[Item]| items.last().map_or(0, |item| item.sequence);
+        match self.spool_work.pop_front() {
+            Some(Work::Append(items)) if !self.healed && self.random.random_ratio(1, 12) => {
+                let mut failed = vec![last(&items)];
+                for work in std::mem::take(&mut self.spool_work) {
+                    match work {
+                        Work::Append(items) => failed.push(last(&items)),
+                        Work::Forget(_) => self.spool_work.push_back(work),
+                    }
+                }
+                failed.into_iter().try_for_each(|upto| self.event(Event::SpoolFailed(upto)))
+            }
+            Some(Work::Append(items)) => {
+                let upto = last(&items);
+                self.spool.extend(items);
+                self.event(Event::Spooled(upto))
+            }
+            Some(Work::Forget(upto)) => {
+                while self.spool.pop_front_if(|item| item.sequence <= upto).is_some() {}
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Schedules the completion of a delivery after the earlier ones of its lane. Other lanes may
+    /// overtake it, because they go to other workers.
+    fn stored_later(&mut self, stream: u64, item: Item) {
+        let is_ahead =
+            |due: &Due| matches!(due, Due::Stored { item: it, .. } if it.lane == item.lane);
+        let last = self.due.iter().rev().find(|(_, due)| is_ahead(due));
         let at = last.map_or(0, |(at, _)| at.0).max(self.now_ms + self.random.random_range(1..=40));
         self.order += 1;
-        self.due.insert((at, self.order), due);
+        self.due.insert((at, self.order), Due::Stored { run: self.receiver_run, stream, item });
     }
 
     fn event(&mut self, event: Event<u64>) -> Result<(), String> {
@@ -258,16 +293,11 @@ impl World {
                         self.on_wire(Due::Frame { wire, stream: self.stream, items });
                     }
                 }
-                Command::Spool(items) => {
-                    let upto = items.last().map_or(0, |item| item.sequence);
-                    let fails = !self.healed && self.random.random_ratio(1, 12);
-                    let run = self.sender_run;
-                    self.spooled_later(Due::Spooled { run, upto, items, fails });
-                }
+                Command::Spool(items) => self.spool_later(Work::Append(items)),
                 Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
                     return Err(format!("unexpected eviction or group redelivery of {items:?}"));
                 }
-                Command::Forget(upto) => self.spool.retain(|item| item.sequence > upto),
+                Command::Forget(upto) => self.spool_later(Work::Forget(upto)),
                 Command::Done(token, outcome) => {
                     if !self.answered.insert(token) {
                         return Err(format!("message {token} was answered twice"));
@@ -290,11 +320,11 @@ impl World {
         Ok(())
     }
 
-    fn spooled_later(&mut self, due: Due) {
-        let last = self.due.iter().rev().find(|(_, d)| matches!(d, Due::Spooled { .. }));
-        let at = last.map_or(0, |(at, _)| at.0).max(self.now_ms + self.random.random_range(1..=20));
+    fn spool_later(&mut self, work: Work) {
+        self.spool_work.push_back(work);
+        let at = self.now_ms + self.random.random_range(1..=20);
         self.order += 1;
-        self.due.insert((at, self.order), due);
+        self.due.insert((at, self.order), Due::SpoolWork { run: self.sender_run });
     }
 
     fn verify(&self) -> Result<(), String> {
@@ -317,9 +347,10 @@ impl World {
         if let Some(lost) = self.held.iter().find(|message| !first.contains_key(message)) {
             return Err(format!("message {lost} was answered as held and never delivered"));
         }
-        match self.sender.stats().waiting {
-            0 => Ok(()),
-            waiting => Err(format!("{waiting} items remain queued")),
+        match (self.sender.stats().waiting, self.spool.len()) {
+            (0, 0) => Ok(()),
+            (0, left) => Err(format!("{left} delivered items remain in the spool")),
+            (waiting, _) => Err(format!("{waiting} items remain queued")),
         }
     }
 }

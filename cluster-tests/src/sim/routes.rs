@@ -26,6 +26,8 @@ struct NodeRoutes {
     incarnation: u64,
     /// Whether the node must announce its full set of routes before it sends further changes.
     replaces: bool,
+    /// Whether the leader has removed the node's routes since its last announcement.
+    has_lost_lease: bool,
 }
 
 struct World {
@@ -57,7 +59,10 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
         world.step()?;
     }
     for node in 1..=NODES {
-        world.announce(node)?;
+        // Announce only if a real node would, because that also repairs any wrong route.
+        if world.nodes[&node].replaces || world.nodes[&node].has_lost_lease {
+            world.announce(node)?;
+        }
     }
     for replica in 0..world.replicas.len() {
         world.apply(replica, usize::MAX)?;
@@ -120,7 +125,7 @@ impl World {
         let (incarnation, filters) = (wants.incarnation, wants.filters.clone());
         let all: Vec<RouteChange> =
             filters.into_iter().map(|f| RouteChange::Add(name(f))).collect();
-        wants.replaces = false;
+        (wants.replaces, wants.has_lost_lease) = (false, false);
         let parts: Vec<&[RouteChange]> =
             if all.is_empty() { vec![&[]] } else { all.chunks(3).collect() };
         for (part, entries) in parts.iter().enumerate() {
@@ -138,9 +143,11 @@ impl World {
     }
 
     /// The leader removes the routes of a node whose lease has expired. The node finds out at its
-    /// next proposal.
+    /// next proposal, or when it regains the lease.
     fn gone(&mut self, node: u64) -> Result<(), String> {
-        let incarnation = self.nodes.get(&node).map_or(0, |wants| wants.incarnation);
+        let wants = self.nodes.entry(node).or_default();
+        wants.has_lost_lease = true;
+        let incarnation = wants.incarnation;
         self.propose(node, RouteCommand::NodeGone { node, incarnation })
     }
 
