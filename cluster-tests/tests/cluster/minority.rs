@@ -69,3 +69,17 @@ fn losing_the_majority_refuses_all_pending_subscribes_to_a_filter() -> anyhow::R
     }
     Ok(())
 }
+
+/// Some clients repeat a SUBSCRIBE whose SUBACK is late.
+#[test]
+fn repeated_subscribe_is_not_granted_when_the_first_is_rolled_back() -> anyhow::Result<()> {
+    let (_cluster, mut client, _publisher) = alone("repeated", "available")?;
+    client.send(&[1, 2].map(|id| subscribe(Version::V5, id, &[], &[(b"new", 1)])).concat())?;
+    for _ in 0..2 {
+        match client.receive(SETTLE * 3)? {
+            Some(Packet::SubAck { codes, .. }) => assert_eq!(codes, [0x80]),
+            other => anyhow::bail!("{other:?}"),
+        }
+    }
+    Ok(())
+}

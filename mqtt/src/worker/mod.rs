@@ -52,6 +52,7 @@ mod store_gate;
 mod subscribe;
 pub(crate) mod sys_topics;
 pub(crate) mod takeover;
+mod tentative;
 pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
@@ -80,6 +81,7 @@ use self::shared::Shared;
 use self::slot::Slots;
 use self::store_gate::StoreGate;
 use self::subscribe::PendingSuback;
+use self::tentative::Tentative;
 use self::ticket::Tickets;
 use self::timers::Timers;
 use crate::ids::MessageIds;
@@ -112,6 +114,7 @@ pub(crate) struct Worker {
     groups: Groups,
     replayer: Replayer,
     route_waits: RouteWaits<PendingSuback>,
+    tentative: Tentative<(SlotKey, spanmq_topic::Subscription)>,
     awaiting_lease: VecDeque<AwaitingLease>,
     /// The value of `now` when the lease was last found to be held.
     leased_at: Option<Instant>,
@@ -192,6 +195,7 @@ impl Worker {
             groups: Groups::new(&shared),
             replayer: Replayer::new(shared.ports.retained.clone()),
             route_waits: RouteWaits::new(),
+            tentative: Tentative::new(),
             awaiting_lease: VecDeque::new(),
             leased_at: None,
             qos2_history: qos2_history::Qos2History::default(),

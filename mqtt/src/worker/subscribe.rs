@@ -58,7 +58,7 @@ pub(super) struct PendingSuback {
     codes: Vec<ReasonCode>,
     /// The number of the batch of route changes that publishers must see before the SUBACK is sent.
     batch: u64,
-    /// New subscriptions to roll back if the route changes fail: index in `codes`, and filter.
+    /// Tentative subscriptions to refuse if the route changes fail: index in `codes`, and filter.
     added: Vec<(usize, Subscription)>,
     granted: SmallVec<[Subscription; 1]>,
     /// Sequence number of the SUBSCRIBE. It identifies the retained-message replays to start after
@@ -180,8 +180,9 @@ impl Worker {
                 }
                 Err(error) => return Ok(error.reason_code()),
             };
-        if subscribed.before.is_none() {
-            self.shared.metrics.subscriptions.add(1);
+        let is_new = subscribed.before.is_none();
+        self.shared.metrics.subscriptions.add(is_new.into());
+        if self.tentative.request((key, filter.clone()), pending.number, is_new) {
             pending.added.push((pending.codes.len(), filter.clone()));
         }
         if slot.session.is_persistent() {
@@ -195,10 +196,7 @@ impl Worker {
         }
         if subscribed.wants_retained && self.shared.config.rules.retainer.keeps {
             let context = self.replayer.context(self.now, &slot.session);
-            let (is_new, local) = (
-                subscribed.before.is_none(),
-                self.shared.sys_retained(slot.node.as_ref(), filter.filter()),
-            );
+            let local = self.shared.sys_retained(slot.node.as_ref(), filter.filter());
             let replays = slot.replays.get_or_insert_default();
             replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
         }
@@ -301,8 +299,11 @@ impl Worker {
     }
 
     /// Sends the SUBACK once the links that cover its filters have announced them to their remotes.
-    fn await_links(&mut self, pending: PendingSuback, outcome: RouteOutcome) {
+    fn await_links(&mut self, mut pending: PendingSuback, outcome: RouteOutcome) {
         let (key, connection) = (pending.key, pending.connection);
+        if outcome == RouteOutcome::Visible {
+            pending.added.drain(..).for_each(|(_, filter)| self.tentative.grant(&(key, filter)));
+        }
         let announced =
             self.slots.get(key).filter(|_| outcome == RouteOutcome::Visible).and_then(|slot| {
                 let session = (!slot.transient).then_some(&*slot.client.client_id);
@@ -349,20 +350,29 @@ impl Worker {
         }
     }
 
-    /// Rolls back a SUBSCRIBE whose routes could not be committed: its new subscriptions are
-    /// removed and refused (0x80). Returns whether there were any.
+    /// Rolls back a SUBSCRIBE whose routes could not be committed: its tentative subscriptions are
+    /// refused (0x80), and removed unless another SUBSCRIBE relies on them. Returns whether there
+    /// were any.
     fn roll_back(&mut self, pending: &mut PendingSuback) -> bool {
         let was_new = !pending.added.is_empty();
         if let Some(replays) = self.slots.replays(pending.key) {
             replays.cancel(pending.number);
         }
+        let mut removed = Vec::new();
         for (place, filter) in std::mem::take(&mut pending.added) {
-            self.unsubscribe_one(pending.key, &filter);
+            if self.tentative.refuse(&(pending.key, filter.clone()), pending.number)
+                && self.unsubscribe_one(pending.key, &filter)
+            {
+                removed.push(SubscriptionChange::Remove(filter.to_string().into()));
+            }
             if let Some(code) = pending.codes.get_mut(place) {
                 *code = ReasonCode::UNSPECIFIED_ERROR;
             }
         }
         self.journal(pending.key);
+        if self.slots.get(pending.key).is_some_and(|slot| slot.session.is_persistent()) {
+            self.store_subscriptions(pending.key, removed);
+        }
         was_new
     }
 

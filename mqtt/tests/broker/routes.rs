@@ -1,5 +1,7 @@
 //! A successful SUBACK guarantees that the route exists, even if the cluster fails mid-subscribe.
 
+use spanmq_test_client::Client;
+
 use crate::support::node::Step;
 use crate::support::{TestBroker, client, eventually};
 
@@ -42,4 +44,14 @@ fn pipelined_subscribes_are_throttled_and_all_acknowledged() {
     for id in 1..=SENT {
         assert_eq!(eager.read_suback().unwrap().id, id);
     }
+}
+
+#[test]
+fn refused_subscription_is_removed_from_the_directory() {
+    let broker = TestBroker::start();
+    let mut keeper = Client::connect(broker.address().port(), &client::resume("a", 600)).unwrap().0;
+    assert_eq!(keeper.try_subscribe("earlier", 0).unwrap(), 0);
+    drop(broker.node.stall(Step::Visible, || keeper.send_subscribe(2, &[("t", 0)], &[]).unwrap()));
+    assert_eq!(keeper.read_suback().unwrap().codes, [0x80]);
+    eventually("the removal", || broker.node.subscriptions_of("a") == 1);
 }
