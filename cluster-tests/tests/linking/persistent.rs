@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::{SETTLE, Setup, linked, routes_learnt, running};
-use cluster_tests::harness::{Cluster, eventually};
+use cluster_tests::harness::{Cluster, Node, eventually};
 use serde_json::Value;
 
 const TTL: Duration = Duration::from_secs(6);
@@ -66,4 +66,37 @@ fn route_removed_during_an_outage_is_dropped_after_both_sides_restart() -> anyho
     running(&a, "b")?;
     routes_learnt(&b.nodes[0], "a", 1)?;
     announced_by(&b, "a", "g/2", &[&a.nodes[0].options.name])
+}
+
+/// A filter that the worker already has is granted without a quorum, so only the journal records it.
+#[test]
+fn subscription_that_missed_the_directory_is_announced_after_a_crash() -> anyhow::Result<()> {
+    let setup = Setup::default().config("session.copies = 1\nnode.workers = 1");
+    let (mut a, b) = linked(&setup, 3, 1, &["g/#"])?;
+    let connect = |cluster: &Cluster, id| {
+        let (port, connect) = (cluster.nodes[0].mqtt_port(), Connect::new(id).persistent());
+        eventually(SETTLE, || Ok(Client::connect(port, &connect)?.0))
+    };
+    let (mut first, mut second) = (connect(&a, "first")?, connect(&a, "second")?);
+    first.subscribe("g/1", 1)?;
+    a.nodes[1..].iter_mut().for_each(Node::kill);
+    eventually(SETTLE, || {
+        let status = a.nodes[0].rest().get("/status")?.expect(200)?;
+        anyhow::ensure!(status["quorum"] == false, "{status}");
+        Ok(())
+    })?;
+    second.subscribe("g/1", 1)?;
+    a.nodes[0].kill();
+    // The other two elect a leader first, which discards the uncommitted end of the log.
+    a.nodes[1..].iter_mut().try_for_each(Node::spawn)?;
+    a.nodes[1..].iter_mut().try_for_each(Node::wait_ready)?;
+    a.nodes[0].start()?;
+    let mut first = connect(&a, "first")?;
+    first.unsubscribe("g/1")?;
+    eventually(SETTLE, || first.subscribe("g/2", 1))?;
+    let names = Vec::from_iter(a.nodes.iter().map(|node| node.options.name.as_str()));
+    ["g/2", "g/1"].iter().try_for_each(|filter| announced_by(&b, "a", filter, &names))?;
+    assert_eq!(Client::simple(b.nodes[0].mqtt_port(), "pub")?.publish("g/1", b"kept", 1)?, 0);
+    assert_eq!(connect(&a, "second")?.payload()?, b"kept");
+    Ok(())
 }

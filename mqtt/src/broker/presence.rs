@@ -105,6 +105,19 @@ impl BrokerHandle {
         self.epochs(|slot| slot.recovered && slot.conn.is_none()).await
     }
 
+    /// Proposes the subscription changes of recovered sessions that their former primary could not
+    /// store in the directory. This node's copy of the directory must be up to date.
+    pub async fn repair_recovered_subscriptions(&self) {
+        for mailbox in &self.all_workers() {
+            for page in 0.. {
+                let repaired = ask(mailbox, move |it| it.repair_recovered_subscriptions(page));
+                if repaired.await.flatten().is_none() {
+                    break;
+                }
+            }
+        }
+    }
+
     async fn epochs(&self, wanted: fn(&Slot) -> bool) -> Vec<(Arc<str>, Epoch)> {
         let mut all = Vec::new();
         for mailbox in &self.all_workers() {

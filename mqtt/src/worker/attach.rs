@@ -26,7 +26,7 @@ pub(crate) struct Attach {
     pub(crate) epoch: Epoch,
     /// The session to resume, if this node has it.
     pub(crate) session: Option<Box<Detached>>,
-    /// The subscriptions recorded in the directory, used if the session state itself is lost.
+    /// The subscriptions recorded in the directory. They apply only if the session state is lost.
     pub(crate) subscriptions: Vec<StoredSubscription>,
     pub(crate) conn: ConnStart,
     pub(crate) connack: ConnAck,
@@ -64,6 +64,7 @@ impl Worker {
         self.shared.metrics.clients.add(1);
         self.shared.metrics.connects_accepted.inc();
         self.store.journal_whole(&mut self.slots, key, &messages);
+        self.repair_subscriptions(key, &subscriptions);
         let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
         if let Some((buffer, seen)) = moved {
             let buffer = self.take_buffer(buffer);

@@ -215,9 +215,9 @@ pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: E
         return;
     }
     tracing::debug!(%client_id, "registered a live connection in the directory");
-    let known = claimed.session_present;
+    let stored = if claimed.session_present { claimed.subscriptions } else { Vec::new() };
     let renew = move |worker: &mut crate::worker::Worker| {
-        worker.renew(&client_id, epoch, claimed.epoch, known);
+        worker.renew(&client_id, epoch, claimed.epoch, &stored);
     };
     // Ignore the result: the request fails only if the worker has stopped.
     let _ = ask(mailbox, renew).await;

@@ -1,13 +1,14 @@
-//! Registers live connections again after the session directory has marked them as ended.
+//! Registers live connections again after the session directory has marked them as ended, and
+//! repairs the subscriptions that it lists.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::{SessionExpiry, Will};
+use spanmq_session::{Session, SessionExpiry, Will};
 use spanmq_state::Epoch;
-use spanmq_state::command::SubscriptionChange;
+use spanmq_state::command::{Subscription, SubscriptionChange};
 
 use super::Worker;
 use super::close_reason::Close;
@@ -24,7 +25,40 @@ pub(crate) struct Presence {
 /// Delay before subscriptions whose proposal has failed are proposed again.
 const STORE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// The changes that turn the directory's `stored` subscriptions into those of the session.
+fn differences(session: &Session, stored: &[Subscription]) -> Vec<SubscriptionChange> {
+    let mut stored: HashMap<_, _> = stored.iter().map(|it| (&it.filter, it)).collect();
+    let wanted = session.subscriptions().map(|(filter, it)| stored_form(filter, *it));
+    let wanted = Vec::from_iter(wanted);
+    let missing = wanted.iter().filter(|it| stored.remove(&it.filter) != Some(it));
+    let missing = Vec::from_iter(missing.cloned().map(SubscriptionChange::Put));
+    stored.into_keys().cloned().map(SubscriptionChange::Remove).chain(missing).collect()
+}
+
 impl Worker {
+    /// Proposes the subscription changes that the directory has missed. The retries of a failed
+    /// proposal end with the session's slot, so this must follow a reconnect or a recovery.
+    pub(super) fn repair_subscriptions(&mut self, key: SlotKey, stored: &[Subscription]) {
+        if let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) {
+            self.store_subscriptions(key, differences(&slot.session, stored));
+        }
+    }
+
+    /// Repairs the subscriptions of the recovered sessions on one page of slots. `None` past the
+    /// last page.
+    pub(crate) fn repair_recovered_subscriptions(&mut self, page: usize) -> Option<()> {
+        self.begin();
+        for (client_id, _) in self.epochs(page, |slot| slot.recovered)? {
+            if let Some(known) = self.shared.ports.propose.session_here(&client_id)
+                && let Some(place) = self.shared.clients.place(&client_id)
+                && place.worker == self.id
+            {
+                self.repair_subscriptions(place.key, &known.subscriptions);
+            }
+        }
+        Some(())
+    }
+
     /// Makes the directory list exactly the subscriptions of a persistent session.
     fn store_all_subscriptions(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) else {
@@ -84,17 +118,21 @@ impl Worker {
         Some(Presence { client, expiry: slot.session.meta().expiry, will })
     }
 
-    /// Moves a live connection's session from `epoch` to the epoch `new`. A persistent session's
-    /// subscriptions are stored in the directory again, unless `known` says that it still has them.
-    pub(crate) fn renew(&mut self, client_id: &str, epoch: Epoch, new: Epoch, known: bool) {
+    /// Moves a live connection's session from `epoch` to the epoch `new`, whose claim found the
+    /// subscriptions `stored` in the directory.
+    pub(crate) fn renew(
+        &mut self,
+        client_id: &str,
+        epoch: Epoch,
+        new: Epoch,
+        stored: &[Subscription],
+    ) {
         self.begin();
         let Some(key) = self.connected_as(client_id, epoch) else { return };
         let Some(slot) = self.slots.get_mut(key) else { return };
         slot.session.renew(new, &mut self.scratch.ops);
         self.journal(key);
-        if !known {
-            self.store_all_subscriptions(key);
-        }
+        self.repair_subscriptions(key, stored);
         if epoch != crate::ports::UNCLAIMED {
             // Announce the client as connected again, because the cluster has wrongly reported it
             // as `disconnected`.

@@ -167,6 +167,9 @@ impl Worker {
         self.store.journal_whole(&mut self.slots, key, &messages);
         let buffer = self.take_buffer(buffer);
         self.deliver_buffered(buffer, key, seen);
+        if let Some(known) = self.shared.ports.propose.session_here(&client.client_id) {
+            self.repair_subscriptions(key, &known.subscriptions);
+        }
         Some(key)
     }
 

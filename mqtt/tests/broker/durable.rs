@@ -299,3 +299,18 @@ fn subscription_changes_reach_the_directory_although_their_first_proposal_fails(
     drop(node.stall(Step::Propose, || second.unsubscribe("t").unwrap()));
     eventually("the second subscription is removed", || node.subscriptions_of("second") == 0);
 }
+
+#[test]
+fn reconnect_stores_the_subscription_changes_that_the_directory_missed() {
+    let (node, dir) = (OneNode::new(), tempfile::tempdir().unwrap());
+    let broker = start(&node, dir.path(), Durability::Local);
+    let (mut first, _) = resume(&broker, "first");
+    first.subscribe("t", 1).unwrap();
+    let (mut second, _) = resume(&broker, "second");
+    let _unanswered = node.stall(Step::Propose, || second.subscribe("t", 1).unwrap());
+    let (mut second, _) = resume(&broker, "second");
+    eventually("the subscription is stored", || node.subscriptions_of("second") == 1);
+    let _unanswered = node.stall(Step::Propose, || second.unsubscribe("t").unwrap());
+    let _second = resume(&broker, "second");
+    eventually("the subscription is removed", || node.subscriptions_of("second") == 0);
+}

@@ -183,7 +183,7 @@ impl DirectoryFollower {
                 entry.map(|entry| entry.owner)
             };
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
-            // and `forget_ended` handles them.
+            // and `reconcile_recovered` handles them.
             if let Some(owner) = owner.filter(|it| it.node != self.home) {
                 self.broker.forget_session(client_id, owner.epoch).await;
             }
@@ -203,14 +203,14 @@ impl DirectoryFollower {
                 // Ignore a failure: the client's next connection replaces the claim.
                 let _ = follower.raft.propose(commands).await;
             }
-            follower.forget_ended().await;
+            follower.reconcile_recovered().await;
         });
     }
 
     /// Drops recovered sessions that ended while the home was not served. Only an up-to-date
     /// directory can decide that: the clock may have been changed since, and a lagging state may not
-    /// know a session yet.
-    async fn forget_ended(&self) {
+    /// know a session yet. Then repairs the directory's subscriptions of the others.
+    async fn reconcile_recovered(&self) {
         let waiting = self.broker.recovered_sessions().await;
         if waiting.is_empty() {
             return;
@@ -232,5 +232,6 @@ impl DirectoryFollower {
         for (client_id, epoch) in ended {
             self.broker.forget_session(client_id, epoch.saturating_add(1)).await;
         }
+        self.broker.repair_recovered_subscriptions().await;
     }
 }
