@@ -93,6 +93,9 @@ impl Running {
         self.report(News::Step("linking them"));
         let mut traffic = Traffic::listen(&layout.mqtt[1], self.ledger.clone())?;
         clusters.link(&layout)?;
+        self.waiter.until("the services have not subscribed", || {
+            Ok(traffic.is_subscribed().then_some(()))
+        })?;
         clusters.wait_for_routes(&layout, usize::from(CLIENTS))?;
         traffic.publish(&layout.mqtt[0], self.rate)?;
         self.report(News::Ready);

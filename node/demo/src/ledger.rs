@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// An acknowledged message that has not arrived after this time is overdue.
+/// An acknowledged message that has not arrived after this time is overdue, if a later one from its
+/// device has. Otherwise the whole stream is late, as on a busy machine.
 const OVERDUE: Duration = Duration::from_secs(10);
 
 /// Identifies a message by its device and its sequence number.
@@ -29,6 +30,11 @@ impl Seen {
         true
     }
 
+    /// Whether the set has a higher number than the missing `number`.
+    fn has_later_than(&self, number: u64) -> bool {
+        self.above.last().is_some_and(|last| *last > number)
+    }
+
     fn contains(&self, number: u64) -> bool {
         number < self.below || self.above.contains(&number)
     }
@@ -45,7 +51,7 @@ pub(crate) struct Numbers {
     pub(crate) duplicated: u64,
     /// Messages that were acknowledged but have not arrived yet.
     pub(crate) waiting: u64,
-    /// The subset of `waiting` that was acknowledged more than ten seconds ago.
+    /// The subset of `waiting` that was acknowledged more than ten seconds ago, and overtaken.
     pub(crate) overdue: u64,
 }
 
@@ -87,10 +93,13 @@ impl Ledger {
     }
 
     pub(crate) fn numbers(&self, now: Instant) -> Numbers {
-        let late = |since: &&Instant| now.saturating_duration_since(**since) > OVERDUE;
+        let late = |((device, number), since): &(&Key, &Instant)| {
+            now.saturating_duration_since(**since) > OVERDUE
+                && self.arrived.get(device).is_some_and(|seen| seen.has_later_than(*number))
+        };
         Numbers {
             waiting: self.waiting.len() as u64,
-            overdue: self.waiting.values().filter(late).count() as u64,
+            overdue: self.waiting.iter().filter(late).count() as u64,
             ..self.numbers
         }
     }
@@ -120,6 +129,16 @@ mod tests {
         assert_eq!(ledger.numbers(t0 + OVERDUE * 2).overdue, 1);
         ledger.arrived((1, 0), LATENCY);
         assert_eq!(ledger.numbers(t0 + OVERDUE * 2).waiting, 0);
+    }
+
+    #[test]
+    fn messages_of_a_delayed_stream_are_not_overdue() {
+        let (mut ledger, t0) = (Ledger::default(), Instant::now());
+        (0..3).for_each(|number| ledger.acknowledged(t0, (0, number)));
+        ledger.arrived((0, 0), LATENCY);
+        ledger.arrived((1, 9), LATENCY);
+        let numbers = ledger.numbers(t0 + OVERDUE * 2);
+        assert_eq!((numbers.waiting, numbers.overdue), (2, 0));
     }
 
     #[test]

@@ -34,6 +34,8 @@ struct Shared {
     ledger: Arc<Mutex<Ledger>>,
     publishing: AtomicBool,
     running: AtomicBool,
+    /// For each service, whether the broker has granted its subscription.
+    subscribed: [AtomicBool; CLIENTS as usize],
 }
 
 impl Shared {
@@ -58,13 +60,20 @@ impl Traffic {
     /// ports.
     pub(crate) fn listen(ports: &[u16], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<Self> {
         let (publishing, running) = (AtomicBool::new(true), AtomicBool::new(true));
-        let shared = Arc::new(Shared { ledger, publishing, running });
+        let shared =
+            Arc::new(Shared { ledger, publishing, running, subscribed: Default::default() });
         let mut traffic = Self { shared, trucks: Vec::new(), services: Vec::new() };
         for number in 0..CLIENTS {
             let (shared, ports) = (traffic.shared.clone(), ports.to_vec());
             traffic.services.push(spawn("service", move || serve(&shared, &ports, number))?);
         }
         Ok(traffic)
+    }
+
+    /// Whether all services have their SUBACK. A route can reach the other cluster earlier, even
+    /// that of a subscription that is then refused.
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.shared.subscribed.iter().all(|it| it.load(Ordering::Relaxed))
     }
 
     /// Starts the demo's publishers (the trucks), which together send `rate` messages per second.
@@ -214,14 +223,14 @@ impl Truck {
 
 fn serve(shared: &Shared, ports: &[u16], number: u8) {
     let id = format!("service-{number}");
-    let mut subscribed = false;
+    let subscribed = &shared.subscribed[usize::from(number)];
     for node in usize::from(number).. {
         if !shared.is_running() {
             return;
         }
         let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
-        let listened = connection.and_then(|c| listen(shared, c, number, &mut subscribed));
-        if listened.is_err() || !subscribed {
+        let listened = connection.and_then(|c| listen(shared, c, number, subscribed));
+        if listened.is_err() || !subscribed.load(Ordering::Relaxed) {
             std::thread::sleep(RECONNECT_DELAY);
         }
     }
@@ -231,9 +240,10 @@ fn listen(
     shared: &Shared,
     mut connection: MqttConnection,
     number: u8,
-    subscribed: &mut bool,
+    subscribed: &AtomicBool,
 ) -> Result<(), Failure> {
-    if !(*subscribed && connection.session_present) {
+    subscribed.fetch_and(connection.session_present, Ordering::Relaxed);
+    if !subscribed.load(Ordering::Relaxed) {
         let filter = Filter::new(format!("fleet/truck-{number}/#"), QoS::AtLeastOnce);
         let mut subscribe = Subscribe::new_many([filter], None);
         subscribe.pkid = 1;
@@ -242,8 +252,9 @@ fn listen(
     while shared.is_running() {
         match connection.receive(Some(Instant::now() + POLL_PERIOD))? {
             Some(Packet::SubAck(ack)) => {
-                *subscribed = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
-                if !*subscribed {
+                let is_granted = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
+                subscribed.store(is_granted, Ordering::Relaxed);
+                if !is_granted {
                     // A node without a quorum refuses the subscription; reconnect and retry.
                     break;
                 }
@@ -298,6 +309,7 @@ mod tests {
             stream.write_all(&[0x90, 4, 0, 1, 0, 0x80])?;
             assert_eq!(read_packet(&mut stream)?, disconnect);
         }
+        assert!(!traffic.is_subscribed());
         // Close the listener first, or the subscribers would wait for a CONNACK before they stop.
         drop(server);
         drop(traffic);
