@@ -17,7 +17,7 @@ use crate::traffic::{CLIENTS, Traffic};
 use crate::wait::Waiter;
 
 /// How long the demo waits for in-flight messages after publishing has stopped, when it must
-/// account for every message.
+/// account for every message. The wait is repeated for as long as messages arrive.
 const DRAIN: Duration = Duration::from_secs(20);
 /// How long to wait for in-flight messages when the user quits.
 const DRAIN_BRIEFLY: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ impl Running {
                         clusters.killed().into_iter().for_each(|p| self.restart(clusters, p));
                     }
                     let limit = if thorough { DRAIN } else { DRAIN_BRIEFLY };
-                    traffic.finish(limit, &self.waiter);
+                    while traffic.finish(limit, &self.waiter) && thorough {}
                     self.report(News::Finished);
                 }
             }

@@ -88,10 +88,11 @@ impl Traffic {
     }
 
     /// Stops publishing and waits up to `limit` for all acknowledged messages to arrive. Returns
-    /// early if `waiter` is cancelled.
-    pub(crate) fn finish(&self, limit: Duration, waiter: &Waiter) {
+    /// early if `waiter` is cancelled. The result tells whether any message arrived meanwhile.
+    pub(crate) fn finish(&self, limit: Duration, waiter: &Waiter) -> bool {
         self.shared.publishing.store(false, Ordering::Relaxed);
-        let start = Instant::now();
+        let crossed = || self.shared.ledger.lock().numbers(Instant::now()).crossed;
+        let (start, before) = (Instant::now(), crossed());
         let is_open = || {
             let waiting = self.shared.ledger.lock().numbers(Instant::now()).waiting;
             waiting > 0 || self.trucks.iter().any(|truck| !truck.is_finished())
@@ -99,6 +100,7 @@ impl Traffic {
         while is_open() && start.elapsed() < limit && !waiter.is_over() {
             std::thread::sleep(Duration::from_millis(10));
         }
+        crossed() > before
     }
 }
 
