@@ -4,6 +4,7 @@ use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::Setup;
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
+use serde_json::json;
 
 const LISTENER: &str =
     r#"listeners.tcp.tenants { bind = "127.0.0.1:0", mountpoint = "t/${username}/" }"#;
@@ -90,5 +91,43 @@ fn session_keeps_its_mountpoint_after_a_crash_and_via_another_node() -> Result<(
     writer.publish("news", b"queued", 1)?;
     assert_eq!(tenant(other, &device)?.received()?.topic, "news");
     assert_eq!(tenant(other, &of("ann", "watcher").persistent())?.received()?.topic, "gone");
+    Ok(())
+}
+
+#[test]
+fn user_that_changes_its_mountpoint_gets_a_new_session() -> Result<()> {
+    let cluster = start(2, "{allow, all}.", "")?;
+    let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let ann = json!({ "user_id": "ann", "password": "secret" });
+    first
+        .rest()
+        .post("/authentication/password_based:built_in_database/users", &ann)?
+        .expect(201)?;
+    let device = Connect::new("device").login("ann", "secret").persistent();
+    let (mut old, _) = Client::connect(first.mqtt_port(), &device)?;
+    old.subscribe("#", 1)?;
+    let port = second.addresses().mqtt["tcp:tenants"].port();
+    // Retry until the new cluster has raised its feature level.
+    let (mut moved, is_resumed) = eventually(WAIT_TIMEOUT, || Client::connect(port, &device))?;
+    assert!(!is_resumed);
+    old.expect_close(WAIT_TIMEOUT)?;
+    moved.subscribe("own", 1)?;
+    let mut writer = Client::simple(first.mqtt_port(), "writer")?;
+    writer.publish("outside", b"", 1)?;
+    writer.publish("t/ann/own", b"", 1)?;
+    assert_eq!(moved.received()?.topic, "own");
+    Client::connect(first.mqtt_port(), &Connect::new("device").login("ann", "secret")).map(drop)
+}
+
+#[test]
+fn rest_unsubscribes_with_or_without_the_mountpoint() -> Result<()> {
+    let cluster = start(1, "{allow, all}.", "")?;
+    let (mut ann, rest) = (tenant(&cluster.nodes[0], &of("ann", "c"))?, cluster.nodes[0].rest());
+    ann.subscribe_with(&[("a", 1), ("t/ann/a", 1), ("b", 1), ("$share/g/c", 1)], &[])?;
+    for topic in ["t/ann/a", "b", "$share/g/t/ann/c"] {
+        rest.post("/clients/c/unsubscribe", &json!({ "topic": topic }))?.expect(204)?;
+    }
+    let left = rest.get("/clients/c/subscriptions")?.expect(200)?;
+    assert!(left[0]["topic"] == "t/ann/t/ann/a" && left[1].is_null(), "{left}");
     Ok(())
 }

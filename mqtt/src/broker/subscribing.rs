@@ -32,7 +32,7 @@ impl BrokerHandle {
         let shared = self.holder_of(client_id);
         let place = shared.clients.place(client_id)?;
         ask(&shared.workers[usize::from(place.worker)], move |worker| {
-            worker.unsubscribe(place.key, &[filter]).pop()
+            worker.unsubscribe_for(place.key, &filter)
         })
         .await?
     }

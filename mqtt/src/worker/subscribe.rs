@@ -394,6 +394,7 @@ impl Worker {
         id: NonZeroU16,
         filters: &[String],
     ) -> Result<(), Close> {
+        let filters = filters.iter().map(|text| self.filter_of(key, text)).collect();
         let codes = self.unsubscribe(key, filters);
         // Send the UNSUBACK without waiting for Raft. The route removal is proposed at the end of
         // this tick, before the UNSUBACK reaches the socket.
@@ -401,12 +402,26 @@ impl Worker {
         Ok(())
     }
 
+    /// Unsubscribes a session at an operator's request. `text` is the filter as the API lists it,
+    /// with the mountpoint, or else as the client wrote it.
+    pub(crate) fn unsubscribe_for(&mut self, key: SlotKey, text: &str) -> Option<ReasonCode> {
+        let session = &self.slots.get(key)?.session;
+        let is_listed = |filter: &Subscription| session.subscriptions().any(|it| it.0 == filter);
+        let listed = Subscription::parse(text).ok().filter(is_listed);
+        let filter = listed.map_or_else(|| self.filter_of(key, text), Ok);
+        self.unsubscribe(key, vec![filter]).pop()
+    }
+
     /// Removes subscriptions and returns the UNSUBACK reason code for each filter.
-    pub(crate) fn unsubscribe(&mut self, key: SlotKey, filters: &[String]) -> Vec<ReasonCode> {
+    fn unsubscribe(
+        &mut self,
+        key: SlotKey,
+        filters: Vec<Result<Subscription, ReasonCode>>,
+    ) -> Vec<ReasonCode> {
         let mut codes = Vec::with_capacity(filters.len());
         let mut stored = Vec::new();
-        for text in filters {
-            let code = match self.filter_of(key, text) {
+        for filter in filters {
+            let code = match filter {
                 Err(code) => code,
                 Ok(filter) if self.unsubscribe_one(key, &filter) => {
                     stored.push(SubscriptionChange::Remove(filter.to_string().into()));

@@ -60,6 +60,9 @@ pub const BANS_LEVEL: u32 = 8;
 /// The feature level that introduces balancing by plan, and moves that keep all of a session's state.
 pub const PLANNED_MOVES_LEVEL: u32 = 10;
 
+/// The feature level at which a user replaces its own session that has another mountpoint.
+pub const REMOUNT_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
 use crate::cluster::home::Home;
 use crate::command::{
-    BALANCE_LEVEL, Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered, Reply,
-    RouteCommand, RouteReply, SessionCommand, SessionReply,
+    BALANCE_LEVEL, Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered,
+    REMOUNT_LEVEL, Reply, RouteCommand, RouteReply, SessionCommand, SessionReply,
 };
 use crate::digest::Digest;
 use crate::links::command::LinkReply;
@@ -284,6 +284,10 @@ impl State {
                 Reply::Cluster(self.apply_cluster(index, command))
             }
             Command::Route(command) => Reply::Route(self.routes.apply(command, changes)),
+            Command::Session(claim @ SessionCommand::Claim { .. }) => {
+                let may_remount = self.cluster.features() >= REMOUNT_LEVEL;
+                Reply::Session(self.sessions.claim(claim, may_remount, changes))
+            }
             Command::Session(command) => Reply::Session(self.sessions.apply(command, changes)),
             Command::Link(command) => {
                 touched[1] = true;

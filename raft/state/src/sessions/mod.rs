@@ -99,7 +99,7 @@ impl Sessions {
         changes: &mut Changes,
     ) -> SessionReply {
         match command {
-            SessionCommand::Claim { .. } => self.claim(command, changes),
+            SessionCommand::Claim { .. } => self.claim(command, false, changes),
             SessionCommand::Installed { client_id, epoch, handover } => {
                 self.installed(client_id, *epoch, *handover)
             }

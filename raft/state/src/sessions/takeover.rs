@@ -9,10 +9,12 @@ use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
 
 impl Sessions {
-    /// Step 1 of a takeover: issues a new epoch to the claiming node.
-    pub(super) fn claim(
+    /// Step 1 of a takeover: issues a new epoch to the claiming node. With `may_remount`, a user
+    /// whose session has another mountpoint gets a new session instead of a refusal.
+    pub(crate) fn claim(
         &mut self,
         command: &SessionCommand,
+        may_remount: bool,
         changes: &mut Changes,
     ) -> SessionReply {
         let SessionCommand::Claim {
@@ -29,9 +31,12 @@ impl Sessions {
             return SessionReply::Unknown;
         };
         let before = self.get(client_id);
-        if before.is_some_and(|session| session.principal != *principal) {
+        let other = before.map(|session| &session.principal).filter(|owner| *owner != principal);
+        if other.is_some_and(|owner| !(may_remount && is_same_user(owner, principal))) {
             return SessionReply::PrincipalDiffers;
         }
+        // The subscriptions and messages below another mountpoint must not be inherited.
+        let clean_start = *clean_start || other.is_some();
         let previous = before.map(|session| session.owner);
         // A non-persistent session ends with its connection, which this claim closes (MQTT 5.0
         // §4.1). So it is never resumed, even without Clean Start.
@@ -131,6 +136,13 @@ impl Sessions {
             session.claim = None;
         });
     }
+}
+
+/// Whether two principals have the same login, which is the part before the mountpoint (decision
+/// 31). Anonymous clients have no login, and only their mountpoints keep them apart.
+fn is_same_user(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|it| it.split_once('\0').map_or(it, |(login, _)| login));
+    one == other && one != "anonymous"
 }
 
 fn fresh(principal: &Arc<str>, claim: &PendingClaim) -> Session {
