@@ -31,13 +31,18 @@ struct Listener {
 }
 
 impl Events {
+    /// Takes the next notification, if one is waiting.
+    pub fn try_next(&mut self) -> Option<StateNotification> {
+        self.0.waiting.lock().pop_front()
+    }
+
     /// Waits for the next notification. Cancel-safe.
     pub async fn next(&mut self) -> StateNotification {
         // Yield regularly, so that a long backlog does not starve other tasks on the listener's
         // thread.
         tokio::task::coop::consume_budget().await;
         loop {
-            if let Some(received) = self.0.waiting.lock().pop_front() {
+            if let Some(received) = self.try_next() {
                 return received;
             }
             self.0.wakeup.notified().await;

@@ -88,6 +88,11 @@ impl Proposer {
         if self.identity.cluster_id().is_none() {
             return Err(ProposeError::NotAMember);
         }
+        debug_assert_eq!(
+            commands.iter().find(|it| spanmq_state::backup::Coverage::of(it).is_none()),
+            None,
+            "decide in raft/state/src/backup.rs whether a backup holds this kind of data"
+        );
         let needed = commands.iter().map(Command::level).max().unwrap_or(0);
         let level = if needed > 0 { self.consensus.state().cluster().features() } else { 0 };
         if needed > level {

@@ -59,6 +59,11 @@ pub enum Event {
         /// The name of the ban's access record.
         name: Arc<str>,
     },
+    /// Access rules may have been added, changed or deleted.
+    Rules {
+        /// The name of their access record.
+        name: Arc<str>,
+    },
     /// Members, settings or homes may have changed.
     Cluster,
 }

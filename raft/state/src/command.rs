@@ -63,6 +63,9 @@ pub const PLANNED_MOVES_LEVEL: u32 = 10;
 /// The feature level at which a user replaces its own session that has another mountpoint.
 pub const REMOUNT_LEVEL: u32 = 10;
 
+/// The feature level that introduces access rules per user and client, and the import of users.
+pub const RULE_SETS_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

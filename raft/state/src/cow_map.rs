@@ -15,8 +15,9 @@ const PART_ENTRIES: usize = 128;
 
 type Part<V> = HashTable<(Arc<str>, V)>;
 
+/// A map with text keys whose clones share all parts that neither has changed.
 #[derive(Debug, Clone)]
-pub(crate) struct CowMap<V> {
+pub struct CowMap<V> {
     parts: Vec<Arc<Part<V>>>,
     len: usize,
     hasher: DefaultHashBuilder,
@@ -37,7 +38,18 @@ fn part_of(hash: u64, count: usize) -> usize {
 }
 
 impl<V: Clone> CowMap<V> {
-    pub(crate) fn get(&self, key: &str) -> Option<&V> {
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Looks up an entry.
+    pub fn get(&self, key: &str) -> Option<&V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
@@ -52,7 +64,8 @@ impl<V: Clone> CowMap<V> {
         part_mut(&mut self.parts, hash).find_mut(hash, |it| *it.0 == *key).map(|it| &mut it.1)
     }
 
-    pub(crate) fn insert(&mut self, key: Arc<str>, value: V) {
+    /// Adds or replaces an entry.
+    pub fn insert(&mut self, key: Arc<str>, value: V) {
         let (hash, hasher) = (self.hasher.hash_one(&*key), &self.hasher);
         let part = part_mut(&mut self.parts, hash);
         if let Some(known) = part.find_mut(hash, |it| it.0 == key) {
@@ -80,7 +93,8 @@ impl<V: Clone> CowMap<V> {
         self.parts.push(moves);
     }
 
-    pub(crate) fn remove(&mut self, key: &str) -> Option<V> {
+    /// Removes an entry and returns its value.
+    pub fn remove(&mut self, key: &str) -> Option<V> {
         let hash = self.hasher.hash_one(key);
         let found = part_mut(&mut self.parts, hash).find_entry(hash, |it| *it.0 == *key).ok()?;
         self.len -= 1;
@@ -96,7 +110,7 @@ impl<V: Clone> CowMap<V> {
     }
 
     /// All entries, in no particular order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
         self.parts.iter().flat_map(|part| part.iter()).map(|(key, value)| (key, value))
     }
 

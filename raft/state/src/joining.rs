@@ -2,6 +2,10 @@
 //! the cluster secret. It is stored as ordinary replicated settings and access-control records, so
 //! that members on older releases can store it too.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
 use crate::access::command::AccessCommand;
 use crate::cluster::command::ClusterCommand;
 use crate::command::Command;
@@ -20,7 +24,7 @@ fn set(key: String, value: Option<String>) -> Command {
 }
 
 /// The cluster's record of one join token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     /// The token's serial number. It is not secret.
     pub serial: u32,
@@ -77,6 +81,45 @@ impl TokenRecord {
     pub fn revoke_all(state: &State) -> Vec<Command> {
         let only_recorded = set(ONLY_RECORDED.into(), Some("true".into()));
         std::iter::once(only_recorded).chain(Self::all(state).map(|token| token.forget())).collect()
+    }
+}
+
+/// A cluster's records of its join tokens, as a backup holds them. A token is signed with the cluster
+/// secret, so without these records any cluster with that secret accepts it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tokens {
+    only_recorded: bool,
+    records: Vec<TokenRecord>,
+}
+
+impl Tokens {
+    /// The join tokens of `state`.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        let only_recorded = state.cluster().setting(ONLY_RECORDED).is_some();
+        Self { only_recorded, records: TokenRecord::all(state).collect() }
+    }
+
+    /// The commands that merge this backup into `state`. Afterwards a token is valid only if both
+    /// accepted it, so no order of restores undoes a revocation.
+    #[must_use]
+    pub fn restore(&self, state: &State) -> Vec<Command> {
+        let present = Self::of(state);
+        let mut unmatched: BTreeMap<_, _> =
+            present.records.iter().map(|it| (it.serial, it)).collect();
+        let mut commands = Vec::new();
+        for token in &self.records {
+            let is_news = match unmatched.remove(&token.serial) {
+                Some(known) => token.is_revoked && !known.is_revoked,
+                None => !present.only_recorded,
+            };
+            commands.extend(is_news.then(|| token.put()));
+        }
+        if self.only_recorded {
+            commands.push(set(ONLY_RECORDED.into(), Some("true".into())));
+            commands.extend(unmatched.values().map(|token| token.forget()));
+        }
+        commands
     }
 }
 

@@ -15,6 +15,7 @@
 
 mod access;
 mod alarms;
+pub mod backup;
 mod changes;
 mod cluster;
 mod codec;
@@ -52,6 +53,7 @@ pub use command::{
     Applied, Batch, COMMAND_VERSION, Command, Reply, decode_applied, decode_batch, encode_applied,
     encode_batch,
 };
+pub use cow_map::CowMap;
 pub use digest::Digest;
 pub use links::{Link, Links};
 pub use member_count::MemberCount;

@@ -309,7 +309,7 @@ impl State {
                 Reply::Retained(reply)
             }
             Command::Access(command) => {
-                changes.events.extend(command.ban().map(|name| Event::Ban { name: name.clone() }));
+                changes.events.extend(command.event());
                 Reply::Access(self.access.apply(index, command))
             }
             Command::Numbered(_) => Reply::Numbered { index },

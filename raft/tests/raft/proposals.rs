@@ -23,7 +23,7 @@ fn user(name: String) -> Command {
     let record = SecretText::new("hash");
     let put = AccessCommand::Put {
         kind: AccessKind::User,
-        name: name.into(),
+        name: format!("mqtt/{name}").into(),
         record,
         create_only: true,
         expected: None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::changes::Event;
 use crate::types::{AccessKind, Revision, SecretText};
 
 /// A change to a user, an API key or an ACL override.
@@ -54,9 +55,13 @@ pub enum AccessReply {
 }
 
 impl AccessCommand {
-    /// The name of the record, if it is a ban.
-    pub(crate) fn ban(&self) -> Option<&Arc<str>> {
+    /// The event that announces this change, if nodes have to act on it.
+    pub(crate) fn event(&self) -> Option<Event> {
         let (Self::Put { kind, name, .. } | Self::Delete { kind, name, .. }) = self;
-        (*kind == AccessKind::User && name.starts_with("ban/")).then_some(name)
+        match kind {
+            AccessKind::User if name.starts_with("ban/") => Some(Event::Ban { name: name.clone() }),
+            AccessKind::Acl => Some(Event::Rules { name: name.clone() }),
+            AccessKind::User | AccessKind::ApiKey => None,
+        }
     }
 }

@@ -116,13 +116,18 @@ pub fn join(seeds: &[&RaftNode]) -> StartMode {
     StartMode::Join { seeds, token: None, timeout: Some(TIMEOUT) }
 }
 
+/// Makes a key of a kind that `spanmq_state::backup` lists, because others cannot be proposed.
+fn listed(key: &str) -> String {
+    format!("links.owner/{key}")
+}
+
 pub fn setting(key: &str, value: &str) -> Command {
-    let (key, value) = (key.into(), Some(value.into()));
+    let (key, value) = (listed(key).into(), Some(value.into()));
     Command::Cluster(ClusterCommand::PutSetting { key, value })
 }
 
 pub fn value(node: &RaftNode, key: &str) -> Option<String> {
-    node.state().cluster().setting(key).map(|setting| setting.value.to_string())
+    node.state().cluster().setting(&listed(key)).map(|setting| setting.value.to_string())
 }
 
 /// Commands that register the node's route set and add a route for `filter`.
