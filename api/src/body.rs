@@ -49,14 +49,19 @@ impl<T: DeserializeOwned + 'static> FromRequest for Rows<T> {
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let reading = read(request, payload);
-        Box::pin(async move {
-            let value = reading.await?;
-            for (index, row) in value.as_array().into_iter().flatten().enumerate() {
-                must_be_object(&format!("Field [{index}]"), row)?;
-            }
-            checked(value).map(Self)
-        })
+        Box::pin(async move { rows(reading.await?).map(Self) })
     }
+}
+
+/// Deserializes a JSON array of objects.
+///
+/// # Errors
+/// As [`checked`].
+pub(crate) fn rows<T: DeserializeOwned>(value: Value) -> Result<Vec<T>, ApiError> {
+    for (index, row) in value.as_array().into_iter().flatten().enumerate() {
+        must_be_object(&format!("Field [{index}]"), row)?;
+    }
+    checked(value)
 }
 
 fn read(request: &HttpRequest, payload: &mut Payload) -> Extracted<Value> {
@@ -94,7 +99,7 @@ fn unsupported() -> ApiError {
     ApiError::new(415, "UNSUPPORTED_MEDIA_TYPE", "content-type: application/json is required")
 }
 
-fn too_large_or_broken(error: &actix_web::Error) -> ApiError {
+pub(crate) fn too_large_or_broken(error: &actix_web::Error) -> ApiError {
     match error.as_response_error().status_code().as_u16() {
         413 => ApiError::new(
             413,
@@ -121,6 +126,6 @@ pub(crate) fn if_match(request: &HttpRequest) -> Result<Option<Revision>, ApiErr
 ///
 /// # Errors
 /// 400 with the path of each invalid field.
-fn checked<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
+pub(crate) fn checked<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     T::deserialize(&value).map_err(|_| ApiError::bad_request(faults::<T>(value).join("; ")))
 }

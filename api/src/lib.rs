@@ -32,6 +32,7 @@ pub mod ports;
 mod question;
 mod records;
 mod route_table;
+pub mod rule_sets;
 mod server;
 mod shared;
 mod stale;
@@ -57,6 +58,6 @@ pub use server::{Api, Sockets, serve};
 /// REST types that the node's implementations of `Node` and `WaitingNode` use.
 pub use spanmq_api_model::{
     BalancingInfo, BalancingState, HomeCopy, HomeInfo, HomeMove, HomeState, HomesInfo, InitCluster,
-    JoinCluster, NodeLoad,
+    JoinCluster, NodeLoad, RuleDatabase,
 };
 pub use waiting::{WaitingNode, serve_waiting};

@@ -15,6 +15,7 @@ const LINEARIZABLE: &[&str] = &[
     "/api_key",
     "/authentication",
     "/authorization/rules",
+    "/authorization/sources",
     "/retainer",
     "/mqtt/retainer",
     "/sites",

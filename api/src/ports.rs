@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_access::{Action, ClientInfo, Decision, Scratch};
+use spanmq_access::{Action, ClientInfo, Decision, HashScheme, Scratch};
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_state::{Applied, Command, NodeId, State};
@@ -114,6 +114,10 @@ pub struct RulesView {
     pub cluster_revision: Option<u64>,
     /// The rule files in evaluation order.
     pub files: Vec<RuleFileView>,
+    /// The rules per user and client, unless this node has turned them off.
+    pub database: Option<crate::RuleDatabase>,
+    /// Likely mistakes in `files`.
+    pub warnings: Vec<String>,
 }
 
 /// A rule file as it was last loaded.
@@ -246,6 +250,11 @@ pub trait Node: Send + Sync + 'static {
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
     /// The access rules in force on this node.
     fn access_rules(&self) -> RulesView;
+    /// Waits until this node enforces the rule sets of its replicated state, also on the existing
+    /// subscriptions.
+    fn enforce_rule_sets(&self) -> BoxFuture<()>;
+    /// The scheme of imported password hashes (`password_hash_algorithm`).
+    fn import_scheme(&self) -> HashScheme;
     /// This node's Raft status, for the chaos suite (docs/dev/chaos.md).
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {

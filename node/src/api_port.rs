@@ -284,6 +284,14 @@ impl Node for ApiPort {
         self.access.rules()
     }
 
+    fn enforce_rule_sets(&self) -> BoxFuture<()> {
+        Box::pin(self.access.enforce_rule_sets(&self.raft))
+    }
+
+    fn import_scheme(&self) -> spanmq_access::HashScheme {
+        self.access.import_scheme()
+    }
+
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {
         debug::state(&self.raft.status())

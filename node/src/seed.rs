@@ -3,6 +3,7 @@
 pub(crate) mod bans;
 mod invitation;
 mod keys;
+pub(crate) mod rule_sets;
 
 use std::io::Write;
 use std::time::Duration;

@@ -172,6 +172,10 @@ impl Node {
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
+        tokio::select! {
+            stored = crate::seed::rule_sets::seed(&raft, &config) => stored?,
+            Err(error) = expelled(&raft) => return Err(error),
+        }
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);

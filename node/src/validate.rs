@@ -40,6 +40,7 @@ pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
         Ok(access) => (Some(access), vec![]),
         Err(wrong) => (None, wrong),
     };
+    wrong.extend(check_rules(&mut loaded, access.as_deref()));
     wrong.extend(other_errors(&loaded.config));
     match access {
         Some(access) if wrong.is_empty() => Ok(Checked { loaded, access }),
@@ -53,6 +54,19 @@ pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
             Err(ConfigErrors { errors, warnings: loaded.warnings })
         }
     }
+}
+
+/// Adds warnings about likely mistakes in the access rules. Returns the error in the file of rule
+/// sets, if it has one.
+fn check_rules(loaded: &mut Loaded, access: Option<&Access>) -> Option<(KeyPath, anyhow::Error)> {
+    let key = KeyPath::of("authorization.sources");
+    let (origin, of_sets) =
+        (origin_of(loaded, &key), crate::seed::rule_sets::check(&loaded.config));
+    let of_files = access.into_iter().flat_map(|access| access.rules().warnings);
+    for message in of_files.chain(of_sets.iter().flatten().cloned()) {
+        loaded.warnings.push(Warning::Advice { origin: origin.clone(), key: key.clone(), message });
+    }
+    Some((key, of_sets.err()?))
 }
 
 /// Returns warnings about likely mistakes in the API key and user files, each with its

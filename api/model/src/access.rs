@@ -228,7 +228,8 @@ pub struct MqttUsersQuery {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AccessCheckQuery {
-    /// Client ID.
+    /// Client ID. If this client is connected, its connection supplies the details that are left
+    /// out, unless `username` names another user.
     pub clientid: String,
     /// User name.
     pub username: Option<String>,
@@ -255,12 +256,26 @@ pub struct AccessDecision {
     pub result: String,
     /// The basis of the decision: `rule`, `superuser`, `reserved`, `no_match` or `malformed`.
     pub cause: String,
-    /// The file that contains the matching rule. Absent if no rule decided.
+    /// The file that contains the matching rule, or its rule set, such as
+    /// `built_in_database/users/ann`. Absent if no rule decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// The line on which the matching rule begins.
+    /// The line on which the matching rule begins, or its number in its rule set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<u32>,
+    /// The connection that supplied the client's details. Absent if none was used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<CheckedConnection>,
+}
+
+/// The connection that an access check was made for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CheckedConnection {
+    /// The node that has the session, and whose rules decided.
+    pub node: String,
+    /// The client's user name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
 }
 
 fn yes() -> bool {
@@ -279,6 +294,12 @@ pub struct AccessRules {
     pub cluster_revision: Option<u64>,
     /// The rule files in evaluation order. The first matching rule decides.
     pub files: Vec<RuleFile>,
+    /// The rules per user and client. Absent if this node does not apply them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built_in_database: Option<crate::RuleDatabase>,
+    /// Likely mistakes in `files`, each with its file and line.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// New cluster-wide access rules.

@@ -12,12 +12,10 @@ use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::paging::Paging;
 use crate::question::{Question, ask_all};
+use crate::records::RECORDS_MAX;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_s};
-
-/// New bans are refused once the cluster has this many users, keys and bans in total.
-const RECORDS_MAX: usize = 2_000_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
     let listing = op("bans", "Lists the active bans, sorted by kind and name.");

@@ -1,6 +1,7 @@
 //! Node-to-node requests ("questions") for data that only the target node has. Any node's API can
 //! send them, and the target's API replies.
 
+pub(crate) mod access;
 pub(crate) mod clients;
 pub(crate) mod drain;
 pub(crate) mod links;
@@ -75,6 +76,10 @@ pub(crate) enum Question {
     Unsubscribe(String, String),
     /// Disconnect clients, and end their sessions.
     KickAll(Vec<String>),
+    /// Catch up with the leader, then enforce the rule sets. Needs `RULE_SETS_LEVEL`.
+    EnforceRuleSets,
+    /// Check the access of a client that is connected to the node. Needs `RULE_SETS_LEVEL`.
+    CheckConnected(spanmq_api_model::AccessCheckQuery),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -250,6 +255,8 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             node.update_bans(name.clone()).await;
             Reply::Done(is_current)
         }
+        Question::EnforceRuleSets => Reply::Done(access::enforce_rule_sets(node).await),
+        Question::CheckConnected(query) => Reply::rows(&access::check_connected(node, query).await),
         Question::Audit { limit, source } => {
             let wanted = |entry: &spanmq_api_model::AuditEntry| {
                 source.as_ref().is_none_or(|source| *source == entry.source)
@@ -345,6 +352,8 @@ pub(crate) fn rules(node: &dyn Node) -> AccessRules {
         no_match: view.no_match.to_owned(),
         cluster_revision: view.cluster_revision,
         files: view.files.iter().map(file).collect(),
+        built_in_database: view.database,
+        warnings: view.warnings,
     }
 }
 

@@ -129,7 +129,21 @@ impl Node for TestNode {
         let files = vec![spanmq_api::ports::RuleFileView { file: "acl.conf".into(), text }];
         let rules = self.replicated.look(spanmq_api::ClusterRules::find);
         let cluster_revision = rules.map(|rules| rules.revision);
-        spanmq_api::ports::RulesView { no_match: "deny", cluster_revision, files }
+        spanmq_api::ports::RulesView {
+            no_match: "deny",
+            cluster_revision,
+            files,
+            database: Some(spanmq_api::RuleDatabase { position: 0, rule_sets: 0, max_rules: 100 }),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn enforce_rule_sets(&self) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
+
+    fn import_scheme(&self) -> spanmq_access::HashScheme {
+        spanmq_access::HashScheme::Plain
     }
 
     fn hash(&self, work: spanmq_api::ports::HashWork) -> BoxFuture<()> {

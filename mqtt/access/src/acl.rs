@@ -10,8 +10,10 @@ mod compile;
 mod error;
 mod json;
 mod lexer;
+mod lint;
 mod pattern;
 mod rule;
+mod set;
 mod term;
 
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use crate::client::{Action, ClientInfo, Subject};
 pub use error::{AclError, Place};
 pub use json::BadClientAcl;
 use rule::Rule;
+pub use set::{BadRule, RuleOwner, RuleSet};
 
 /// Maximum size of a rule file.
 const FILE_BYTES_MAX: usize = 4 << 20;
@@ -62,7 +65,8 @@ pub enum Cause<F = Arc<str>> {
 }
 
 impl Decision<&str> {
-    fn into_owned(self) -> Decision {
+    /// Copies the name of the rule's file.
+    pub fn into_owned(self) -> Decision {
         let cause = match self.cause {
             Cause::Rule { file, line } => Cause::Rule { file: file.into(), line },
             Cause::Superuser => Cause::Superuser,
@@ -146,6 +150,16 @@ impl Acl {
         self.for_messages.extend(next.for_messages);
     }
 
+    /// Describes the rules that are valid but probably do not mean what their author intended.
+    pub fn warnings(&self) -> Vec<String> {
+        lint::warnings(&self.rules)
+    }
+
+    /// The place of the first rule that matches every request, such as `{deny, all}`.
+    pub fn catch_all(&self) -> Option<String> {
+        self.rules.iter().find(|rule| lint::is_catch_all(rule)).map(lint::place)
+    }
+
     pub fn rule_count(&self) -> usize {
         self.rules.len()
     }
@@ -176,9 +190,9 @@ impl Acl {
         }
     }
 
-    /// Whether the subscribe rules let a client receive a message with this topic name.
-    pub fn may_receive(&self, client: &Subject<'_>, qos: u8, topic: &str) -> bool {
-        self.decide(client, Action::Subscribe { qos }, topic).is_allowed()
+    /// Checks whether the subscribe rules let a client receive a message with this topic name.
+    pub fn check_delivery(&self, client: &Subject<'_>, qos: u8, topic: &str) -> Decision<&str> {
+        self.decide(client, Action::Subscribe { qos }, topic)
     }
 
     /// Whether a rule depends on the listener or the certificate of a connection.
@@ -194,10 +208,7 @@ impl Acl {
         let is_message = matches!(action, Action::Publish { .. }) && !topic.starts_with('$');
         let rules = if is_message { &self.for_messages } else { &self.rules };
         match rules.iter().find(|rule| rule.applies(client, action, topic, reserved)) {
-            Some(rule) => {
-                let cause = Cause::Rule { file: &*rule.file, line: rule.line };
-                Decision { permission: rule.permission, cause }
-            }
+            Some(rule) => rule.decision(),
             None if reserved => Decision { permission: Permission::Deny, cause: Cause::Reserved },
             None => Decision { permission: self.no_match, cause: Cause::NoMatch },
         }

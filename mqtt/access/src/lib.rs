@@ -23,7 +23,10 @@ mod throttle;
 mod users;
 mod verified;
 
-pub use acl::{Acl, AclError, BadClientAcl, Cause, Decision, Permission, Place, is_reserved};
+pub use acl::{
+    Acl, AclError, BadClientAcl, BadRule, Cause, Decision, Permission, Place, RuleOwner, RuleSet,
+    is_reserved,
+};
 pub use api_key::{
     ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole,
     api_key_file_warnings, parse_api_keys,
@@ -39,6 +42,6 @@ pub use throttle::Throttle;
 pub use users::{
     BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
-    import_mosquitto, user_file_warning,
+    import_mosquitto, import_passwords, user_file_warning,
 };
 pub use verified::Verified;

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 pub use digest::{DigestName, MacName, SaltPosition};
 pub use hash::PasswordHash;
 pub use import::{
-    ImportError, ImportKind, ImportedUser, import_csv, import_json, user_file_warning,
+    ImportError, ImportKind, ImportedUser, import_csv, import_json, import_passwords,
+    user_file_warning,
 };
 pub use mosquitto::import_mosquitto;
 pub use scheme::{BadHash, HashScheme};

@@ -9,6 +9,7 @@ mod listeners;
 mod listing;
 mod presence;
 mod relay;
+mod rights;
 pub(crate) mod standby;
 mod subscribing;
 pub(crate) mod sys;

@@ -179,6 +179,12 @@ pub trait Authorize: Send + Sync + 'static {
     /// A number that changes with each ACL change. Results may be cached while it stays the same.
     fn revision(&self) -> u64;
 
+    /// Like [`Self::revision`], but unaffected by changes to the rules of other clients. It costs
+    /// more to compute, and guards results that are expensive to get again.
+    fn revision_for(&self, _client: &Client) -> u64 {
+        self.revision()
+    }
+
     /// Whether the operation is known to be denied without consulting an external service. If
     /// neither this nor `allows` is true, call [`Self::ask`]. When the rules change, existing
     /// subscriptions and wills are removed only if this returns true.

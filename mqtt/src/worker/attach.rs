@@ -84,14 +84,13 @@ impl Worker {
     }
 
     /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
-    /// because a new token or HTTP response may grant less than the previous one.
+    /// because a new token or HTTP response may grant less than the previous one, and the rules may
+    /// have changed while no worker had the session.
     pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
         }
-        if self.slots.get(key).is_some_and(|slot| slot.client.grant.is_some()) {
-            self.recheck_session(key);
-        }
+        self.recheck_session(key);
         self.announce_connected(key, clean_start);
     }
 

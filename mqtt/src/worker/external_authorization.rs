@@ -96,7 +96,8 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return false };
         let Some(conn) = slot.conn.as_mut() else { return false };
         let (rules, lookups) = (&self.shared.ports.authorize, conn.lookups.get_or_insert_default());
-        let (revision, is_answered) = (rules.revision(), std::mem::take(&mut lookups.is_answered));
+        let (revision, is_answered) =
+            (rules.revision_for(&slot.client), std::mem::take(&mut lookups.is_answered));
         if std::mem::replace(&mut lookups.revision, revision) != revision {
             lookups.rulings.clear();
         } else if is_answered {

@@ -178,6 +178,34 @@ impl Worker {
         redirected
     }
 
+    /// Like [`Self::recheck_rights`], for the affected clients on one page of sessions. Returns false
+    /// past the last page.
+    pub(crate) fn recheck_page(
+        &mut self,
+        page: usize,
+        is_affected: &dyn Fn(&Client) -> bool,
+    ) -> bool {
+        self.begin();
+        let Some(slots) = self.slots.page(page) else { return false };
+        let affected = slots.filter(|slot| is_affected(&slot.client));
+        let places: Vec<_> =
+            affected.filter_map(|slot| self.shared.clients.place(&slot.client.client_id)).collect();
+        for place in places {
+            if place.worker == self.id {
+                self.recheck_session(place.key);
+            }
+        }
+        true
+    }
+
+    /// The client of a session, if it is connected.
+    pub(crate) fn connected_client(&self, key: super::mail::SlotKey) -> Option<Client> {
+        self.slots
+            .get(key)
+            .filter(|slot| slot.conn.is_some())
+            .map(|slot| Client::clone(&slot.client))
+    }
+
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub(crate) fn recheck_rights(&mut self) {
         self.begin();

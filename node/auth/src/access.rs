@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use spanmq_access::{Action, ClientInfo, Decision, LoginIdentity, Scratch};
+use spanmq_access::{Action, ClientInfo, Decision, HashScheme, LoginIdentity, Scratch};
 use spanmq_api::ports::{AuthServiceView, HashWork, PasswordsView, RulesView};
 use spanmq_config::{Config, KeyPath};
 use spanmq_mqtt::mountpoint;
@@ -14,6 +14,7 @@ use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_state::command::BANS_LEVEL;
+use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
 use super::bans::Bans;
@@ -34,6 +35,10 @@ pub struct Access {
     pub(crate) bans: Arc<Bans>,
     /// The authorization rules.
     pub(crate) rules: Rules,
+    /// The rule sets of all log entries below this index are enforced.
+    pub(crate) enforced: watch::Sender<u64>,
+    /// Asks for `enforced` to be brought up to date.
+    pub(crate) enforce: Notify,
 }
 
 impl Access {
@@ -50,6 +55,8 @@ impl Access {
                 passwords: Passwords::new(),
                 bans: Arc::new(Bans::new(&config.flapping_detect)),
                 rules,
+                enforced: watch::Sender::new(0),
+                enforce: Notify::new(),
                 stats,
             })),
             (logins, rules) => {
@@ -75,6 +82,9 @@ impl Access {
         }
         let rules = self.rules.reload(config)?;
         self.logins.store(Arc::new(logins));
+        for warning in self.rules().warnings {
+            tracing::warn!(warning, "an access rule is probably mistaken");
+        }
         Ok(rules)
     }
 
@@ -117,10 +127,14 @@ impl Access {
         self.passwords.hash(work)
     }
 
-    /// Authorizes an action by the cluster's rules and the rule files, without asking HTTP
-    /// services.
+    /// Authorizes an action without asking HTTP services.
     pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
-        self.rules.in_force.load().acl.check(client, action, topic)
+        self.rules.in_force.load().check(&client.subject(), action, topic).into_owned()
+    }
+
+    /// The scheme of the password hashes that are imported over REST.
+    pub fn import_scheme(&self) -> HashScheme {
+        self.logins.load().import_scheme()
     }
 
     /// Reloads the named ban from the replicated state, or all bans if `name` is `None`. May block.

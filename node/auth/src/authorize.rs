@@ -1,14 +1,16 @@
-//! Authorizes publishes and subscriptions: first by the ACL granted at login, then the cluster's
-//! rules, then `authorization.sources` in order, then `no_match`.
+//! Authorizes publishes and subscriptions: first by the ACL granted at login, then by the sources
+//! in the order that `rules` gives them, then by `no_match`.
 
+use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
-use spanmq_access::{Action, ClientInfo, Decision, Permission, Subject, Values, is_reserved};
+use spanmq_access::{Acl, Action, ClientInfo, Decision, Subject, Values, is_reserved};
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
 use spanmq_session::{Message, QoS};
+use spanmq_topic::Subscription;
 
 use super::access::AccessPort;
 use super::chain::external_principal;
@@ -55,12 +57,18 @@ impl InForce {
         {
             return Ok(decision);
         }
-        for source in &self.until_last_service {
+        for source in &self.leading {
             match source {
                 Source::Rules(acl) => match acl.check_subject(&subject, action, topic) {
                     decision if decision.is_final() => return Ok(decision),
                     _ => {}
                 },
+                Source::Database if self.database.len() == 0 => {}
+                Source::Database => {
+                    if let Some(decision) = self.by_database(&subject, action, topic) {
+                        return Ok(decision);
+                    }
+                }
                 // Skip HTTP services for superusers and for `$LINK` topics; a service that allows
                 // everything must not grant access to those topics.
                 Source::Http(_)
@@ -69,6 +77,58 @@ impl InForce {
             }
         }
         Ok(self.acl.check_subject(&subject, action, topic))
+    }
+
+    /// The decision of the rules per user and client. A malformed topic matches none of them.
+    fn by_database(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+    ) -> Option<Decision<&str>> {
+        match action {
+            Action::Publish { .. } => {
+                spanmq_topic::check_name(topic).ok()?;
+                self.database.check(client, action, topic)
+            }
+            Action::Subscribe { .. } => {
+                self.database.check(client, action, Subscription::parse(topic).ok()?.filter())
+            }
+        }
+    }
+
+    /// The first decision of a source that is not an HTTP service.
+    fn decide_locally<'a>(
+        &'a self,
+        by_rules: impl Fn(&'a Acl) -> Decision<&'a str>,
+        by_database: impl Fn() -> Option<Decision<&'a str>>,
+    ) -> Decision<&'a str> {
+        let leading = self.leading.iter().find_map(|source| match source {
+            Source::Rules(acl) => Some(by_rules(acl)).filter(Decision::is_final),
+            Source::Database if self.database.len() > 0 => by_database(),
+            Source::Database | Source::Http(_) => None,
+        });
+        leading.unwrap_or_else(|| by_rules(&self.acl))
+    }
+
+    /// Authorizes an action without asking HTTP services.
+    pub(crate) fn check(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+    ) -> Decision<&str> {
+        self.decide_locally(
+            |acl| acl.check_subject(client, action, topic),
+            || self.by_database(client, action, topic),
+        )
+    }
+
+    fn check_delivery(&self, client: &Subject<'_>, qos: u8, topic: &str) -> Decision<&str> {
+        self.decide_locally(
+            |acl| acl.check_delivery(client, qos, topic),
+            || self.database.check(client, Action::Subscribe { qos }, topic),
+        )
     }
 
     async fn refusal(&self, client: &Client, action: Action, topic: &str) -> Option<Refused> {
@@ -112,13 +172,6 @@ impl AccessPort {
     /// Authorizes a will again when it is published (A6), using the client details that its node
     /// stored.
     pub fn allows_will(&self, message: &Message, principal: &str) -> bool {
-        if self.access.has_external_sources()
-            || self.access.rules.in_force.load().acl.needs_connection()
-        {
-            // Allow the will, relying on the check made at CONNECT: the rules need the client's
-            // token, listener or certificate, which only its own node knew.
-            return true;
-        }
         let publisher = &message.publisher;
         let nowhere = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let client = ClientInfo {
@@ -132,8 +185,13 @@ impl AccessPort {
             is_superuser: self.is_superuser(principal),
         };
         let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
-        let topic = self.access.rules.in_force.load().seen(principal, &message.topic);
-        self.access.check(&client, action, topic).permission == Permission::Allow
+        let (rules, client) = (self.access.rules.in_force.load(), client.subject());
+        // Rely on the check made at CONNECT if the rules need the client's token, listener or
+        // certificate, which only its own node knew.
+        self.access.has_external_sources()
+            || rules.acl.needs_connection()
+            || rules.database.needs_connection(&client)
+            || rules.check(&client, action, rules.seen(principal, &message.topic)).is_allowed()
     }
 
     /// Whether this client's subscriptions are authorized when a message is delivered, rather than
@@ -167,6 +225,8 @@ impl Authorize for AccessPort {
         // until the client reconnects.
         let is_unknown = client.grant.is_none() && external_principal(&client.principal).is_some();
         !is_unknown && self.is_allowed(client, action, topic) == Some(false)
+            // A session that was restored from disk does not say whether it is a superuser's.
+            && !(client.peer.is_none() && self.is_superuser(&client.principal))
     }
 
     fn why_not(&self, client: &Client, action: ports::Action, topic: &str) -> String {
@@ -180,6 +240,13 @@ impl Authorize for AccessPort {
 
     fn revision(&self) -> u64 {
         self.access.rules.revision()
+    }
+
+    fn revision_for(&self, client: &Client) -> u64 {
+        let (rules, mut hash) = (self.access.rules.in_force.load(), DefaultHasher::new());
+        hash.write_u64(rules.generation);
+        rules.database.revisions(&subject(client)).for_each(|revision| hash.write_u64(revision));
+        hash.finish()
     }
 
     fn rulings_max(&self) -> Option<usize> {
@@ -210,7 +277,7 @@ impl Authorize for AccessPort {
             return true;
         }
         let rules = self.access.rules.in_force.load();
-        rules.acl.may_receive(&subject(client), qos as u8, rules.seen(&client.principal, topic))
+        rules.check_delivery(&subject(client), qos as u8, rules.seen(&client.principal, topic)).is_allowed()
             // Look up superuser status by principal for a session restored from disk, which has no
             // other client details until the client reconnects.
             || client.peer.is_none() && self.is_superuser(&client.principal)

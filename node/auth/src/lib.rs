@@ -5,8 +5,8 @@
 //! crate adds the I/O: files, the replicated state, password threads and HTTP services.
 //!
 //! A login starts in `access`, which checks `bans` and then asks `sites`, the `chain` of HTTP and
-//! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` to
-//! publishes and subscriptions. `tasks` keeps all of them up to date.
+//! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` and
+//! the `database` of rules per user to publishes and subscriptions. `tasks` keeps them up to date.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod access;
@@ -14,6 +14,7 @@ mod auth_result;
 mod authorize;
 mod bans;
 mod chain;
+mod database;
 mod logins;
 mod passwords;
 mod rules;

@@ -6,7 +6,7 @@ use spanmq_access::{
     DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, User, UserIdType,
     UserStore, import_csv, import_json, import_mosquitto,
 };
-use spanmq_config::{Authenticator, BootstrapType, Config, HashName};
+use spanmq_config::{Authenticator, BootstrapType, Config, HashAlgorithm, HashName};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
@@ -24,6 +24,8 @@ pub(crate) struct Logins {
     /// password only if it also supplies the username.
     names_need_proof: bool,
     allow_anonymous: bool,
+    /// The algorithm of the last built-in entry, which the replicated users belong to.
+    algorithm: HashAlgorithm,
 }
 
 struct Users {
@@ -87,7 +89,10 @@ impl Logins {
                 external.is_some() || one.bootstrap_type == BootstrapType::Mosquitto;
             match external {
                 Some(external) => logins.external.push(external),
-                None => logins.files.push(load_users(number, one)?),
+                None => {
+                    logins.files.push(load_users(number, one)?);
+                    logins.algorithm = one.password_hash_algorithm.clone();
+                }
             }
         }
         Ok(logins)
@@ -165,6 +170,10 @@ impl Logins {
         self.files.iter().find_map(|users| Some(users.store.get(user_id)?.is_superuser))
     }
 
+    pub(crate) fn import_scheme(&self) -> HashScheme {
+        scheme_of(&self.algorithm)
+    }
+
     pub(crate) fn without_login(&self) -> Authenticated {
         match self.allow_anonymous {
             true => allowed(ANONYMOUS.to_owned(), false),
@@ -216,16 +225,19 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
 /// Returns the hash scheme for a user file. A plaintext file already reveals its passwords, so a
 /// fast in-memory scheme loses nothing, and avoids computing thousands of slow hashes at startup.
 fn scheme(authenticator: &Authenticator) -> HashScheme {
-    let algorithm = &authenticator.password_hash_algorithm;
+    match authenticator.bootstrap_type {
+        BootstrapType::Plain => HashScheme::Plain,
+        _ => scheme_of(&authenticator.password_hash_algorithm),
+    }
+}
+
+fn scheme_of(algorithm: &HashAlgorithm) -> HashScheme {
     let salt_position = match algorithm.salt_position {
         spanmq_config::SaltPosition::Prefix => SaltPosition::Prefix,
         spanmq_config::SaltPosition::Suffix => SaltPosition::Suffix,
         spanmq_config::SaltPosition::Disable => SaltPosition::Disable,
     };
     let digest = |name| HashScheme::Digest { name, salt_position };
-    if authenticator.bootstrap_type == BootstrapType::Plain {
-        return HashScheme::Plain;
-    }
     match algorithm.name {
         HashName::Argon2id => HashScheme::Argon2id,
         HashName::Plain => HashScheme::Plain,

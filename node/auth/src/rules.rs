@@ -1,5 +1,5 @@
 //! The access rules in force on this node: first the cluster's rules, then the node's files and
-//! HTTP services.
+//! HTTP services. The built-in database comes before them all, unless the configuration places it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,12 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use spanmq_access::{Acl, Permission};
-use spanmq_api::ClusterRules;
+use spanmq_access::{Acl, Permission, RuleOwner};
 use spanmq_api::ports::{RuleFileView, RulesView};
+use spanmq_api::{ClusterRules, RuleDatabase};
 use spanmq_config::{AclSourceType, Config, ConnectionCache};
 use spanmq_mqtt::mountpoint;
+use spanmq_raft::RaftNode;
+use spanmq_state::AccessKind;
 
+use super::database::Database;
 use super::services::{Service, Settings, Stats};
 
 /// The rules that apply with `--dev` if none are configured. They allow linking two clusters on one
@@ -47,6 +50,7 @@ pub(crate) struct Rules {
 pub(crate) enum Source {
     Rules(Arc<Acl>),
     Http(Arc<Service>),
+    Database,
 }
 
 struct Parts {
@@ -58,14 +62,20 @@ struct Parts {
     otherwise_allow: bool,
     includes_mountpoint: bool,
     dev: bool,
+    /// The `max_rules` of the built-in database, or `None` if that is turned off.
+    max_rules: Option<u32>,
 }
 
+#[derive(Clone)]
 pub(crate) struct InForce {
     /// The authorization sources in the order in which they are checked, up to and including the
-    /// last one that is an HTTP service. Empty if none is.
-    pub(crate) until_last_service: Vec<Source>,
+    /// last one that is an HTTP service or the database. `acl` stands for the rest.
+    pub(crate) leading: Vec<Source>,
+    pub(crate) database: Database,
+    /// Incremented after each change of anything but `database`.
+    pub(crate) generation: u64,
     /// The cluster's rules and the rule files combined, with `no_match` as the fallback.
-    pub(crate) acl: Acl,
+    pub(crate) acl: Arc<Acl>,
     pub(crate) cache: ConnectionCache,
     includes_mountpoint: bool,
     view: RulesView,
@@ -96,9 +106,10 @@ impl Rules {
             otherwise_allow: false,
             includes_mountpoint: false,
             dev: config.dev,
+            max_rules: None,
         };
         let rules = Self {
-            in_force: ArcSwap::from_pointee(parts.combined()),
+            in_force: ArcSwap::from_pointee(parts.combined(None)),
             parts: Mutex::new(parts),
             revision: AtomicU64::new(0),
             has_services: false.into(),
@@ -120,7 +131,8 @@ impl Rules {
         self.checks_on_delivery.store(config.authorization.check_on_delivery, Ordering::Release);
         parts.includes_mountpoint = config.authorization.include_mountpoint;
         parts.otherwise_allow = is_allowed_otherwise(config);
-        let combined = Arc::new(parts.combined());
+        parts.max_rules = max_rules(config);
+        let combined = Arc::new(parts.combined(Some(&self.in_force.load_full())));
         self.put_in_force(combined.clone());
         Ok(combined.acl.rule_count())
     }
@@ -146,14 +158,38 @@ impl Rules {
             });
             (rules, acl)
         });
-        self.put_in_force(Arc::new(parts.combined()));
+        let combined = parts.combined(Some(&self.in_force.load_full()));
+        self.put_in_force(Arc::new(combined));
         true
+    }
+
+    /// Reloads the named rule sets from the replicated state, or all if `names` is `None`. Returns
+    /// the names of those that have changed. May block.
+    pub(crate) fn update_database(
+        &self,
+        raft: &RaftNode,
+        names: Option<Vec<Arc<str>>>,
+    ) -> Vec<Arc<str>> {
+        let _updating = self.parts.lock();
+        let mut next = InForce::clone(&self.in_force.load());
+        // Work on a clone, so that a long comparison does not block the replicated state.
+        let stored = raft.state().access().clone();
+        let mut names = names.unwrap_or_else(|| next.database.names_with(&stored));
+        names.retain(|name| {
+            let record = stored.get(AccessKind::Acl, name).cloned();
+            RuleOwner::parse(name).is_some_and(|owner| next.database.set(owner, record))
+        });
+        if !names.is_empty() {
+            self.put_in_force(Arc::new(next));
+        }
+        names
     }
 
     /// Activates `rules`. The revision is incremented last, so that decisions cached under the old
     /// revision are evaluated again.
     fn put_in_force(&self, rules: Arc<InForce>) {
-        self.has_services.store(!rules.until_last_service.is_empty(), Ordering::Release);
+        let has_services = rules.leading.iter().any(|source| matches!(source, Source::Http(_)));
+        self.has_services.store(has_services, Ordering::Release);
         self.in_force.store(rules);
         self.revision.fetch_add(1, Ordering::Release);
     }
@@ -171,7 +207,10 @@ impl Rules {
     }
 
     pub(crate) fn view(&self) -> RulesView {
-        self.in_force.load().view.clone()
+        let rules = self.in_force.load();
+        let mut view = rules.view.clone();
+        view.database.iter_mut().for_each(|database| database.rule_sets = rules.database.len());
+        view
     }
 }
 
@@ -189,20 +228,21 @@ fn deny_all() -> Acl {
 impl Parts {
     /// Combines all rule sources into the rules in force. With `--dev` and no configured rules,
     /// everything is allowed except the reserved topics (D-5); local links may still use `$LINK/`.
-    fn combined(&self) -> InForce {
+    fn combined(&self, former: Option<&InForce>) -> InForce {
         let first = self.of_cluster.as_ref().map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
         let mut sources: Vec<Source> = first.into_iter().chain(self.sources.clone()).collect();
         let is_dev = self.dev && sources.is_empty();
+        let (database, unreachable) = self.place_database(&mut sources);
         let local = sources.iter().filter_map(|source| match source {
             Source::Rules(acl) => Some(Acl::clone(acl)),
-            Source::Http(_) => None,
+            Source::Http(_) | Source::Database => None,
         });
         let acl = local.reduce(|mut all, more| {
             all.append(more);
             all
         });
-        let last_service = sources.iter().rposition(|source| matches!(source, Source::Http(_)));
-        sources.truncate(last_service.map_or(0, |index| index + 1));
+        let last = sources.iter().rposition(|source| !matches!(source, Source::Rules(_)));
+        sources.truncate(last.map_or(0, |index| index + 1));
         // `--dev` allows requests that match no rule only if no rules are configured at all.
         let allow = self.otherwise_allow || is_dev;
         let no_match = if allow { Permission::Allow } else { Permission::Deny };
@@ -223,15 +263,48 @@ impl Parts {
             no_match: if allow { "allow" } else { "deny" },
             cluster_revision: of_cluster.map(|rules| rules.revision),
             files: first.into_iter().chain(self.files.iter().cloned()).chain(of_dev).collect(),
+            database,
+            warnings: acl.warnings().into_iter().chain(unreachable).collect(),
         };
         InForce {
             includes_mountpoint: self.includes_mountpoint,
-            until_last_service: sources,
-            acl,
+            leading: sources,
+            database: former.map(|it| it.database.clone()).unwrap_or_default(),
+            generation: former.map_or(0, |it| it.generation + 1),
+            acl: Arc::new(acl),
             cache: self.cache.clone(),
             view,
         }
     }
+
+    /// Puts the database first, unless it is listed or turned off. Returns its description, and a
+    /// warning if no request can reach it.
+    fn place_database(&self, sources: &mut Vec<Source>) -> (Option<RuleDatabase>, Option<String>) {
+        let Some(max_rules) = self.max_rules else { return (None, None) };
+        let listed = sources.iter().position(|source| matches!(source, Source::Database));
+        if listed.is_none() {
+            sources.insert(0, Source::Database);
+        }
+        let mut ahead = sources[..listed.unwrap_or(0)].iter().filter_map(|source| match source {
+            Source::Rules(acl) => Some(acl),
+            Source::Http(_) | Source::Database => None,
+        });
+        let database = RuleDatabase { position: ahead.clone().count(), rule_sets: 0, max_rules };
+        let warning = ahead.find_map(|acl| acl.catch_all()).map(|place| {
+            format!(
+                "{place}: this rule matches everything, so the source built_in_database is never \
+                 reached; remove the rule and set authorization.no_match"
+            )
+        });
+        (Some(database), warning)
+    }
+}
+
+fn max_rules(config: &Config) -> Option<u32> {
+    let listed =
+        config.authorization.sources.iter().filter(|it| it.kind == AclSourceType::BuiltInDatabase);
+    let source = listed.max_by_key(|source| source.enable).cloned().unwrap_or_default();
+    source.enable.then_some(source.max_rules)
 }
 
 fn is_allowed_otherwise(config: &Config) -> bool {
@@ -250,6 +323,8 @@ fn read_sources(
             let service =
                 Settings::authorization(source, &config.authorization.node_cache).build(stats);
             sources.push(Source::Http(service.with_context(|| format!("entry {number}"))?));
+        } else if source.kind == AclSourceType::BuiltInDatabase {
+            sources.push(Source::Database);
         } else if let Some(path) = &source.path {
             let file = path.display().to_string();
             let text = spanmq_text::read(path).map_err(|error| {

@@ -320,6 +320,7 @@ fn named_files(config: &Config) -> Vec<(KeyPath, PathBuf)> {
         let at = KeyPath::of("authorization.sources").child((index + 1).to_string());
         if source.enable {
             add(at.child("path"), &source.path);
+            add(at.child("bootstrap_file"), &source.bootstrap_file);
         }
     }
     for (index, source) in config.authentication.iter().enumerate() {

@@ -20,8 +20,8 @@ fn element(list: &str, index: usize) -> KeyPath {
     KeyPath::of(list).child((index + 1).to_string())
 }
 
-/// Whether a problem can be ignored because it is in a disabled HTTP or JWT entry, which may
-/// contain any EMQX setting.
+/// Whether a problem can be ignored because it is in a disabled HTTP, JWT or rule database entry,
+/// which may contain any EMQX setting.
 pub(crate) fn is_in_disabled_entry(config: &Config, problem: &Problem) -> bool {
     let key = match problem {
         Problem::UnknownKey { key, .. } | Problem::BadValue { key, .. } => Some(key),
@@ -33,7 +33,7 @@ pub(crate) fn is_in_disabled_entry(config: &Config, problem: &Problem) -> bool {
         let is_external = one.mechanism == Mechanism::Jwt || one.backend == AuthBackend::Http;
         !one.enable && is_external && is_in("authentication", index)
     }) || config.authorization.sources.iter().enumerate().any(|(index, one)| {
-        !one.enable && one.kind == AclSourceType::Http && is_in("authorization.sources", index)
+        !one.enable && one.kind != AclSourceType::File && is_in("authorization.sources", index)
     })
 }
 
@@ -58,11 +58,21 @@ pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findin
         entry(&element("authentication", index), &kind, &needs, &one.ssl, origin, findings);
     }
     let authorization = &config.authorization;
+    let mut has_database = false;
     for (index, one) in authorization.sources.iter().enumerate().filter(|(_, one)| one.enable) {
         let is_http = one.kind == AclSourceType::Http;
-        let needs = [("path", one.path.is_some(), !is_http), ("url", one.url.is_some(), is_http)];
+        let is_database = one.kind == AclSourceType::BuiltInDatabase;
+        let needs = [
+            ("path", one.path.is_some(), one.kind == AclSourceType::File),
+            ("url", one.url.is_some(), is_http),
+            ("bootstrap_file", one.bootstrap_file.is_some() && !is_database, false),
+        ];
         let (at, kind) = (element("authorization.sources", index), one.kind.as_str());
         entry(&at, &format!("a rule source of type {kind}"), &needs, &one.ssl, origin, findings);
+        if is_database && std::mem::replace(&mut has_database, true) {
+            findings
+                .conflict(origin(&at), "there is only one built-in database; remove this source");
+        }
         if is_http && authorization.check_on_delivery {
             let message = "`authorization.check_on_delivery` does not work with a source of type http; turn one of them off";
             findings.conflict(origin(&at), message);

@@ -4,10 +4,12 @@ mod backup;
 mod backup_messages;
 mod check;
 mod first;
+mod import_users;
 mod keys;
 pub(crate) mod login;
 mod mqtt_users;
 mod oidc;
+mod rule_sets;
 mod rules;
 mod users;
 
@@ -16,12 +18,12 @@ pub(crate) use oidc::Oidc;
 
 use spanmq_access::Role;
 use spanmq_api_model::RoleName;
-use spanmq_state::command::{AccessCommand, AccessReply};
-use spanmq_state::{AccessKind, Command, Reply, Revision};
+use spanmq_state::command::{AccessCommand, AccessReply, RULE_SETS_LEVEL};
+use spanmq_state::{AccessKind, Command, Reply, Revision, State};
 
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
-use crate::records::put_command;
+use crate::records::{RECORDS_MAX, put_command};
 use crate::table::Table;
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -30,6 +32,8 @@ pub(crate) fn endpoints(table: &mut Table) {
     users::endpoints(table);
     keys::endpoints(table);
     mqtt_users::endpoints(table);
+    import_users::endpoints(table);
+    rule_sets::endpoints(table);
     check::endpoints(table);
     rules::endpoints(table);
     backup::endpoints(table);
@@ -71,6 +75,30 @@ pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResul
         }
         _ => Err(ApiError::internal("Unexpected reply from the replicated state")),
     }
+}
+
+/// Checks that all members support rule sets and imported users, and that `new` more records fit.
+fn check_can_provision(state: &State, new: usize) -> ApiResult<()> {
+    if let Some(old) = state.cluster().member_below(RULE_SETS_LEVEL) {
+        let message = format!(
+            "{old} does not support rules per user and client, or imported users; upgrade it first"
+        );
+        // Not 409, which provisioning scripts take to mean that the rules exist already.
+        return Err(ApiError::bad_request(message));
+    }
+    if new > 0 && state.access().iter().len() + new > RECORDS_MAX {
+        return Err(ApiError::bad_request(format!(
+            "The cluster holds at most {RECORDS_MAX} users, rule sets and bans; delete some"
+        )));
+    }
+    Ok(())
+}
+
+/// Runs CPU-heavy work off the HTTP workers.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> ApiResult<T> + Send + 'static,
+) -> ApiResult<T> {
+    actix_web::web::block(work).await.map_err(|error| ApiError::internal(error.to_string()))?
 }
 
 fn role_name(role: Role) -> RoleName {

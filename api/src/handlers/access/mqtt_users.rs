@@ -16,7 +16,7 @@ use crate::table::{Table, op};
 const ID: &str = "password_based:built_in_database";
 const USERS: &str = "/authentication/{id}/users";
 const USER: &str = "/authentication/{id}/users/{user_id}";
-const USER_ID_BYTES_MAX: usize = 1_024;
+pub(super) const USER_ID_BYTES_MAX: usize = 1_024;
 
 pub(super) fn endpoints(table: &mut Table) {
     table.get(
@@ -56,7 +56,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
 }
 
-fn check_id(id: &str) -> ApiResult<()> {
+pub(super) fn check_id(id: &str) -> ApiResult<()> {
     match id {
         ID => Ok(()),
         _ => Err(ApiError::not_found(format!("Authenticator not found: {id}; use {ID}"))),
@@ -118,7 +118,7 @@ async fn add(
 
 /// Validates an MQTT user's password by length only. Its strength is not checked, because devices
 /// often have fixed passwords.
-fn check_password(password: &str) -> ApiResult<()> {
+pub(super) fn check_password(password: &str) -> ApiResult<()> {
     match password.len() {
         1..=1_024 => Ok(()),
         _ => Err(ApiError::bad_request("password: use 1 to 1024 bytes")),

@@ -142,6 +142,35 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /authorization/rules", "", r#"{"text":"{allow, all}."}"#, 0),
     ("GET /authorization/rules", "", "", 0),
     ("DELETE /authorization/rules", "", "", 0),
+    (
+        "POST /authentication/{id}/import_users",
+        "?type=plain",
+        r#"[{"user_id":"NAME-2","password":"p"}]"#,
+        0,
+    ),
+    (
+        "POST /authorization/sources/built_in_database/rules/users",
+        "",
+        r#"[{"username":"NAME","rules":[]}]"#,
+        0,
+    ),
+    ("GET /authorization/sources/built_in_database/rules/users", "", "", 0),
+    ("PUT /authorization/sources/built_in_database/rules/users/{username}", "", RULES, 0),
+    ("GET /authorization/sources/built_in_database/rules/users/{username}", "", "", 0),
+    ("DELETE /authorization/sources/built_in_database/rules/users/{username}", "", "", 0),
+    (
+        "POST /authorization/sources/built_in_database/rules/clients",
+        "",
+        r#"[{"clientid":"NAME","rules":[]}]"#,
+        0,
+    ),
+    ("GET /authorization/sources/built_in_database/rules/clients", "", "", 0),
+    ("PUT /authorization/sources/built_in_database/rules/clients/{clientid}", "", RULES, 0),
+    ("GET /authorization/sources/built_in_database/rules/clients/{clientid}", "", "", 0),
+    ("DELETE /authorization/sources/built_in_database/rules/clients/{clientid}", "", "", 0),
+    ("POST /authorization/sources/built_in_database/rules/all", "", RULES, 0),
+    ("GET /authorization/sources/built_in_database/rules/all", "", "", 0),
+    ("DELETE /authorization/sources/built_in_database/rules/all", "", "", 0),
     ("POST /backup/export", "", "{}", 0),
     ("POST /backup/retained", "", "{}", 0),
     ("POST /backup/import", "", r#"{"version":1}"#, 0),
@@ -155,6 +184,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
 
 const LINK: &str =
     r#"{"name":"NAME","server":"127.0.0.1:1","clientid":"NAME","topics":["t/#"],"enable":false}"#;
+const RULES: &str = r#"{"rules":[{"permission":"deny","action":"all","topic":"unused"}]}"#;
 const MESSAGE: &str = r#"{"topic":"NAME","payload":"x","qos":1,"retain":true}"#;
 
 /// Non-GET operations that need no Raft commit, and so do not have to fail without a majority.

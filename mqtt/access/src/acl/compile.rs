@@ -12,7 +12,7 @@ use super::rule::{ActionMatcher, ClientMatcher, Rule, Text, Topics};
 use super::term::{Kind, Term};
 
 /// Maximum memory of one compiled regular expression.
-const REGEX_BYTES_MAX: usize = 1 << 20;
+pub(super) const REGEX_BYTES_MAX: usize = 1 << 20;
 
 const WHO: &str = "a client condition (Who): all, {username, X}, {clientid, X}, {ipaddr, \"CIDR\"}, {ipaddrs, [\"CIDR\"]}, \
     {client_attr, \"Name\", X}, {zone, X}, {listener, X}, anonymous, {'and', [Who]} or {'or', [Who]}";
@@ -98,8 +98,11 @@ fn compile_operands(term: &Term) -> Result<Vec<ClientMatcher>, AclError> {
 fn compile_net(term: &Term) -> Result<IpNet, AclError> {
     const EXPECTED: &str = "an address such as \"10.0.0.0/8\", \"192.0.2.7\" or \"2001:db8::/32\"";
     let text = term.text(EXPECTED)?;
-    let net = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-    net.ok_or_else(|| term.unexpected(EXPECTED))
+    parse_net(text).ok_or_else(|| term.unexpected(EXPECTED))
+}
+
+pub(super) fn parse_net(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
 fn compile_text(term: &Term) -> Result<Text, AclError> {

@@ -46,7 +46,7 @@ pub enum AclError {
     #[error("{file}: the file has no rules; write at least {{deny, all}}.")]
     Empty { file: Arc<str> },
     #[error(
-        "{file}: the file has {bytes} bytes, but the limit is {bytes_max}; move rules for individual clients to the user database"
+        "{file}: the file has {bytes} bytes, but the limit is {bytes_max}; move rules for individual clients to the built-in database (docs/provisioning.md)"
     )]
     TooLarge { file: Arc<str>, bytes: usize, bytes_max: usize },
 }

@@ -63,19 +63,28 @@ fn rule(file: &Arc<str>, number: u32, json: &Value) -> Result<Rule, BadClientAcl
     if let Some(field) = conditions.into_iter().find(|field| !json[field].is_null()) {
         return Err(bad(field));
     }
+    unconditional_rule(file, number, json).map_err(bad)
+}
+
+/// Compiles the permission, action and topics of a rule. The error is the name of an invalid field.
+pub(super) fn unconditional_rule(
+    file: &Arc<str>,
+    number: u32,
+    json: &Value,
+) -> Result<Rule, &'static str> {
     let permission = match json["permission"].as_str() {
         Some("allow") => Permission::Allow,
         Some("deny") => Permission::Deny,
-        _ => return Err(bad("permission")),
+        _ => return Err("permission"),
     };
-    let mut actions = json["action"].as_str().and_then(actions).ok_or(bad("action"))?;
+    let mut actions = json["action"].as_str().and_then(actions).ok_or("action")?;
     if !json["qos"].is_null() {
-        actions.qos = qos(&json["qos"]).ok_or(bad("qos"))?;
+        actions.qos = qos(&json["qos"]).ok_or("qos")?;
     }
     if !json["retain"].is_null() && json["retain"] != "all" {
-        actions.retain = Some(boolean(&json["retain"]).ok_or(bad("retain"))?);
+        actions.retain = Some(boolean(&json["retain"]).ok_or("retain")?);
     }
-    let topics = json.get("topic").or(json.get("topics")).and_then(topics).ok_or(bad("topic"))?;
+    let topics = json.get("topic").or(json.get("topics")).and_then(topics).ok_or("topic")?;
     Ok(Rule {
         file: file.clone(),
         line: number,
@@ -115,5 +124,7 @@ fn topics(value: &Value) -> Option<Topics> {
         Some(text) => Some(TopicPattern::verbatim(text)),
         None => TopicPattern::parse(topic.as_str()?, false).ok(),
     };
-    one_or_many(value).iter().map(pattern).collect::<Option<_>>().map(Topics::List)
+    let mut patterns: Vec<_> = one_or_many(value).iter().map(pattern).collect::<Option<_>>()?;
+    patterns.shrink_to_fit();
+    Some(Topics::List(patterns))
 }

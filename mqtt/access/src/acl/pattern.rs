@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use spanmq_topic::{BadFilter, TopicFilter};
+use spanmq_topic::{BadFilter, TopicFilter, is_subset};
 
 use crate::client::Subject;
 
@@ -12,14 +12,14 @@ const FILLED_BYTES: usize = 128;
 /// A topic filter of a rule, with placeholders.
 #[derive(Debug, Clone)]
 pub(super) struct TopicPattern {
-    pieces: Vec<Piece>,
+    pieces: Box<[Piece]>,
     /// The text before the first wildcard or placeholder.
     prefix: Box<str>,
     /// True for `{eq, …}`: compare for string equality instead of matching wildcards.
     literal: bool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 enum Piece {
     Text(String),
     Value(Placeholder),
@@ -80,7 +80,7 @@ impl TopicPattern {
     fn new(pieces: Vec<Piece>, literal: bool) -> Self {
         let text = if let Some(Piece::Text(text)) = pieces.first() { text.as_str() } else { "" };
         let prefix = text.split(['+', '#']).next().unwrap_or_default().into();
-        Self { pieces, prefix, literal }
+        Self { pieces: pieces.into(), prefix, literal }
     }
 
     pub(super) fn needs_connection(&self) -> bool {
@@ -118,22 +118,39 @@ impl TopicPattern {
         }
         let pattern = Self::new(pieces, literal);
         // Validate the pattern as a topic filter, with a dummy value for each placeholder.
-        let sample: String = pattern
-            .pieces
-            .iter()
-            .map(|piece| match piece {
-                Piece::Text(text) => text.as_str(),
-                Piece::Value(_) => "x",
-            })
-            .collect();
-        TopicFilter::new(sample).map_err(BadPattern::Filter)?;
+        TopicFilter::new(pattern.sample("x")).map_err(BadPattern::Filter)?;
         Ok(pattern)
+    }
+
+    /// The pattern's text, with `value` in place of each placeholder.
+    pub(super) fn sample(&self, value: &str) -> String {
+        let texts = self.pieces.iter().map(|piece| match piece {
+            Piece::Text(text) => text.as_str(),
+            Piece::Value(_) => value,
+        });
+        texts.collect()
+    }
+
+    pub(super) fn is_literal(&self) -> bool {
+        self.literal
+    }
+
+    /// Whether this pattern is known to match every topic that `other` matches.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        // Fill in two values that real filters do not use, so that only a wildcard covers a placeholder.
+        match self.literal {
+            true => other.literal && self.pieces == other.pieces,
+            false => {
+                self.pieces == other.pieces
+                    || is_subset(&other.sample("\x01"), &self.sample("\x02"))
+            }
+        }
     }
 
     /// Whether the first topic level is fixed text without placeholders. Only such a pattern may
     /// allow `$SYS/#` or `$LINK/#`, so that a user named `$LINK` gains no access.
     pub(super) fn has_fixed_first_level(&self) -> bool {
-        match self.pieces.as_slice() {
+        match &*self.pieces {
             [Piece::Text(_)] => true,
             [Piece::Text(text), ..] => text.contains('/'),
             _ => false,
@@ -162,7 +179,7 @@ impl TopicPattern {
     /// Substitutes the client's values for the placeholders. Returns `None` if a value is missing,
     /// empty, or contains `/`, `+` or `#`, which could widen the rule (A6).
     fn fill(&self, client: &Subject<'_>) -> Option<Cow<'_, str>> {
-        if let [Piece::Text(text)] = self.pieces.as_slice() {
+        if let [Piece::Text(text)] = &*self.pieces {
             return Some(Cow::Borrowed(text));
         }
         let mut filter = String::with_capacity(FILLED_BYTES);

@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use regex::Regex;
 use spanmq_topic::{is_subset, matches};
 
-use super::Permission;
 use super::pattern::TopicPattern;
+use super::{Cause, Decision, Permission};
 use crate::client::{Action, Subject};
 
 #[derive(Debug, Clone)]
@@ -115,6 +115,13 @@ pub(super) enum Topics {
 }
 
 impl Rule {
+    pub(super) fn decision(&self) -> Decision<&str> {
+        Decision {
+            permission: self.permission,
+            cause: Cause::Rule { file: &self.file, line: self.line },
+        }
+    }
+
     pub(super) fn needs_connection(&self) -> bool {
         self.who.needs_connection()
             || matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::needs_connection))

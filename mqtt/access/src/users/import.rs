@@ -96,6 +96,13 @@ pub fn import_csv(
     scheme: &HashScheme,
     salts: impl FnMut() -> [u8; 16],
 ) -> Result<Vec<User>, ImportError> {
+    collect(csv_rows(text, kind)?, kind, scheme, salts)
+}
+
+/// The users of a file with their positions, or the errors in their lines.
+type Rows = Vec<Result<(ImportedUser, Row), ImportError>>;
+
+fn csv_rows(text: &str, kind: ImportKind) -> Result<Rows, ImportError> {
     let Table { text, delimiter } = Table::of(text, columns(kind));
     let mut reader = csv::ReaderBuilder::new()
         .delimiter(delimiter)
@@ -142,7 +149,7 @@ pub fn import_csv(
         };
         Ok((ImportedUser::Line(line), row))
     });
-    collect(rows, kind, scheme, salts)
+    Ok(rows.collect())
 }
 
 /// Returns a warning if an ignored column or key looks like a misspelling of `is_superuser`.
@@ -198,12 +205,30 @@ pub fn import_json(
     scheme: &HashScheme,
     salts: impl FnMut() -> [u8; 16],
 ) -> Result<Vec<User>, ImportError> {
+    collect(json_rows(text)?, kind, scheme, salts)
+}
+
+/// Reads users with plain passwords from JSON or CSV, and leaves the slow hashing to the caller.
+/// Each user comes with its password, and with a hash that matches no password.
+///
+/// # Errors
+/// As [`import_csv`].
+pub fn import_passwords(text: &str, is_json: bool) -> Result<Vec<(User, Secret)>, ImportError> {
+    let rows = if is_json { json_rows(text) } else { csv_rows(text, ImportKind::Plain) }?;
+    let passwords =
+        Vec::from_iter(rows.iter().flatten().filter_map(|(_, row)| row.password.clone()));
+    let users = collect(rows, ImportKind::Plain, &HashScheme::Plain, || [0; 16])?;
+    let locked = users.into_iter().map(|user| User { password: HashScheme::Plain.decoy(), ..user });
+    Ok(locked.zip(passwords).collect())
+}
+
+fn json_rows(text: &str) -> Result<Rows, ImportError> {
     let rows: Vec<Row> =
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             ImportError::BadJson { line: error.line() as u64, column: error.column() as u64 }
         })?;
     let rows = (1..).zip(rows).map(|(index, row)| Ok((ImportedUser::Element(index), row)));
-    collect(rows, kind, scheme, salts)
+    Ok(rows.collect())
 }
 
 fn columns(kind: ImportKind) -> &'static [&'static str] {
@@ -214,7 +239,7 @@ fn columns(kind: ImportKind) -> &'static [&'static str] {
 }
 
 fn collect(
-    rows: impl Iterator<Item = Result<(ImportedUser, Row), ImportError>>,
+    rows: Rows,
     kind: ImportKind,
     scheme: &HashScheme,
     mut salts: impl FnMut() -> [u8; 16],

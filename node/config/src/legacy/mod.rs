@@ -194,7 +194,7 @@ const KINDS: [(&str, Fields, &str); 2] = [
     ),
     (
         "authorization.sources",
-        &[("type", &["file", "http"])],
+        &[("type", &["file", "built_in_database", "http"])],
         "use a rule file, `spanmq acl`, or an HTTP service in front of your database",
     ),
 ];

@@ -94,7 +94,8 @@ settings! {
         /// The CONNECT field that identifies the user, who owns the session. Use `clientid` if
         /// users are stored by client ID, or if usernames change between connections.
         "user_id_type" => user_id_type: UserIdType = UserIdType::Username,
-        /// With `bootstrap_type = hash`: how the passwords in `bootstrap_file` were hashed.
+        /// How the passwords were hashed that `import_users` receives, and those in
+        /// `bootstrap_file` with `bootstrap_type = hash`.
         "password_hash_algorithm" => password_hash_algorithm: HashAlgorithm =
             HashAlgorithm::default(),
         /// CSV or JSON file with users, read at each start and reload.
@@ -194,6 +195,7 @@ choice! {
     /// The type of a rule source.
     pub enum AclSourceType {
         File = "file",
+        BuiltInDatabase = "built_in_database",
         Http = "http",
     }
 }
@@ -201,7 +203,8 @@ choice! {
 settings! {
     /// Access rules for the publishes and subscriptions of MQTT clients.
     pub struct AuthorizationConfig {
-        /// Rule files and HTTP services, tried in this order.
+        /// Rule files, HTTP services and the built-in database, tried in this order. The database
+        /// comes before all other rules unless it is listed here.
         "sources" => sources: Vec<AclSource> = vec![],
         /// The decision when no rule matches. Use `allow` if your rules list only what is
         /// forbidden; it never allows `$SYS/#` or `$LINK/#`.
@@ -230,12 +233,19 @@ settings! {
 settings! {
     /// A source of rules.
     pub struct AclSource {
-        /// Whether the rules come from a file or from an HTTP service.
+        /// Whether the rules come from a file, from the rules per user and client that the cluster
+        /// stores, or from an HTTP service.
         "type" => kind: AclSourceType = AclSourceType::File,
         /// Set to false to skip this source.
         "enable" => enable: bool = true,
         /// File: path of the rule file, in the format of EMQX's `acl.conf`.
         "path" => path: Option<PathBuf> = None,
+        /// Built-in database: the most rules that the API accepts for one user, one client ID or
+        /// all clients. A client's rules are tried one by one, so long lists slow its publishes.
+        "max_rules" => max_rules: u32 = 100 => 1..=u32::MAX,
+        /// Built-in database: JSON file with rule sets. Those that the cluster lacks are added at
+        /// the first start after each change of the file. Use it to import existing rules.
+        "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
         /// HTTP: URL of the service. Its path and query may contain placeholders.
         "url" => url: Option<String> = None,
         /// HTTP: `post` sends `body` as JSON or as a form, and `get` sends it as the query.

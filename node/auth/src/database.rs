@@ -1,0 +1,147 @@
+//! This node's index of the rules per user and client (decision 45). A check costs two hash lookups
+//! and the client's own rules, however many other clients have rules.
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+
+use spanmq_access::{Action, Decision, RuleOwner, RuleSet, Subject};
+use spanmq_state::{Access, AccessKind, AccessRecord, CowMap};
+
+/// A stored rule set. It is compiled at its first use, so sets of absent clients cost little.
+struct Entry {
+    stored: AccessRecord,
+    compiled: OnceLock<RuleSet>,
+}
+
+impl Entry {
+    fn rules(&self, owner: RuleOwner<'_>) -> &RuleSet {
+        self.compiled.get_or_init(|| {
+            spanmq_api::rule_sets::compile(owner, self.stored.record.reveal()).unwrap_or_else(
+                || {
+                    tracing::error!(
+                        ?owner,
+                        "a rule set cannot be read here, and denies everything"
+                    );
+                    RuleSet::deny_all(owner)
+                },
+            )
+        })
+    }
+}
+
+/// The rule sets by owner. A clone shares all parts that do not change.
+#[derive(Clone, Default)]
+pub(crate) struct Database {
+    clients: CowMap<Arc<Entry>>,
+    users: CowMap<Arc<Entry>>,
+    all: Option<Arc<Entry>>,
+}
+
+/// The owners whose rule sets have changed.
+#[derive(Default)]
+pub(crate) struct Affected {
+    clients: HashSet<String>,
+    users: HashSet<String>,
+    all: bool,
+}
+
+impl Affected {
+    pub(crate) fn add(&mut self, owner: RuleOwner<'_>) {
+        match owner {
+            RuleOwner::Client(id) => drop(self.clients.insert(id.to_owned())),
+            RuleOwner::User(name) => drop(self.users.insert(name.to_owned())),
+            RuleOwner::All => self.all = true,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.all && self.clients.is_empty() && self.users.is_empty()
+    }
+
+    pub(crate) fn contains(&self, client_id: &str, username: Option<&str>) -> bool {
+        self.all
+            || self.clients.contains(client_id)
+            || username.is_some_and(|it| self.users.contains(it))
+    }
+}
+
+impl Database {
+    pub(crate) fn len(&self) -> usize {
+        self.clients.len() + self.users.len() + usize::from(self.all.is_some())
+    }
+
+    fn get(&self, owner: RuleOwner<'_>) -> Option<&Arc<Entry>> {
+        match owner {
+            RuleOwner::Client(id) => self.clients.get(id),
+            RuleOwner::User(name) => self.users.get(name),
+            RuleOwner::All => self.all.as_ref(),
+        }
+    }
+
+    /// Adds, replaces or removes a set. Returns whether that changed anything.
+    pub(crate) fn set(&mut self, owner: RuleOwner<'_>, stored: Option<AccessRecord>) -> bool {
+        if self.get(owner).map(|entry| &entry.stored.record) == stored.as_ref().map(|it| &it.record)
+        {
+            return false;
+        }
+        let entry = stored.map(|stored| Arc::new(Entry { stored, compiled: OnceLock::new() }));
+        match (owner, entry) {
+            (RuleOwner::Client(id), Some(entry)) => self.clients.insert(id.into(), entry),
+            (RuleOwner::Client(id), None) => drop(self.clients.remove(id)),
+            (RuleOwner::User(name), Some(entry)) => self.users.insert(name.into(), entry),
+            (RuleOwner::User(name), None) => drop(self.users.remove(name)),
+            (RuleOwner::All, entry) => self.all = entry,
+        }
+        true
+    }
+
+    /// The names of all records in which this index and `stored` may differ.
+    pub(crate) fn names_with(&self, stored: &Access) -> Vec<Arc<str>> {
+        let clients = self.clients.iter().map(|(id, _)| RuleOwner::Client(id));
+        let users = self.users.iter().map(|(name, _)| RuleOwner::User(name));
+        let known = clients.chain(users).chain([RuleOwner::All]).map(|it| it.to_string().into());
+        let stored = stored.iter().filter(|((kind, _), _)| *kind == AccessKind::Acl);
+        known.chain(stored.map(|((_, name), _)| name.clone())).collect()
+    }
+
+    /// The sets that apply to a client, in the order in which they are checked.
+    fn sets_of<'a, 'b>(
+        &'a self,
+        client: &Subject<'b>,
+    ) -> impl Iterator<Item = (RuleOwner<'b>, &'a Arc<Entry>)> + use<'a, 'b> {
+        [
+            Some(RuleOwner::Client(client.client_id)),
+            client.username.map(RuleOwner::User),
+            Some(RuleOwner::All),
+        ]
+        .into_iter()
+        .filter_map(|owner| Some((owner?, self.get(owner?)?)))
+    }
+
+    /// The decision of the first matching rule. `topic` is a valid name or plain filter.
+    pub(crate) fn check(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+    ) -> Option<Decision<&str>> {
+        if client.is_superuser {
+            return None;
+        }
+        self.sets_of(client)
+            .find_map(|(owner, entry)| entry.rules(owner).check(client, action, topic))
+    }
+
+    /// Whether one of the client's rules depends on the listener or certificate of its connection.
+    pub(crate) fn needs_connection(&self, client: &Subject<'_>) -> bool {
+        self.sets_of(client).any(|(owner, entry)| entry.rules(owner).needs_connection())
+    }
+
+    /// The revisions of the client's sets.
+    pub(crate) fn revisions<'a>(
+        &'a self,
+        client: &Subject<'a>,
+    ) -> impl Iterator<Item = u64> + use<'a> {
+        self.sets_of(client).map(|(_, entry)| entry.stored.revision)
+    }
+}
