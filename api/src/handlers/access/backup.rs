@@ -1,5 +1,6 @@
 //! `/backup`: exports and restores links with their secrets and certificates, users, API keys, the
-//! cluster's access rules and description, and retained messages.
+//! cluster's access rules, join tokens and description, and retained messages. `spanmq_state::backup`
+//! lists what is left out.
 //!
 //! Only web UI administrators may use it, because a restore can create credentials for any user.
 
@@ -10,18 +11,21 @@ use std::path::{Path, PathBuf};
 use actix_web::{HttpResponse, web};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use spanmq_access::{Acl, Ban, User};
+use spanmq_access::{Acl, Ban, RuleOwner, User};
 use spanmq_sites::Site;
+use spanmq_state::backup::Coverage;
 use spanmq_state::command::{AccessCommand, AccessReply};
+use spanmq_state::joining::Tokens;
 use spanmq_state::{AccessKind, Command, Reply, SecretText, State};
 use utoipa::ToSchema;
 
 use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
-use super::login;
+use super::{blocking, check_can_provision, login};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::nodes;
 use crate::records::{ClusterRules, DashboardUser, StoredKey};
+use crate::rule_sets;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -34,15 +38,17 @@ const PEM: &str = "-----BEGIN ";
 const PEM_BYTES_MAX: u64 = 1 << 20;
 const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";
+/// The kind and name of the record that holds the join tokens.
+const JOIN_TOKENS: (&str, &str) = ("cluster", "join_tokens");
 
-/// A user, an API key or the cluster's access rules, in stored form.
+/// A user, an API key, access rules or the records of join tokens, in stored form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BackupRecord {
-    /// `user`, `api_key` or `acl`.
+    /// `user`, `api_key`, `acl` or `cluster`.
     kind: String,
-    /// The record's name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the API key, or
-    /// `rules`.
+    /// The record's name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the API key,
+    /// `rules`, `built_in_database/…` or `join_tokens`.
     name: String,
     /// The stored record, including the hash of its secret. It never appears in the audit log.
     secret_record: String,
@@ -76,7 +82,7 @@ pub(crate) struct Backup {
     links: Vec<Value>,
     /// The files that links refer to by path. Inline certificates are part of `links`.
     certificates: Vec<LinkCertificate>,
-    /// Users, bans, API keys and access rules.
+    /// Users, bans, API keys, access rules and the records of join tokens.
     records: Vec<BackupRecord>,
 }
 
@@ -88,6 +94,7 @@ pub(crate) struct Restore {
     /// Version of the backup format: 1.
     version: u32,
     /// At most 500 records. Existing records are replaced, and replaced users are logged out.
+    /// Join tokens are merged: a token stays valid only if neither side has revoked it.
     #[serde(default)]
     records: Vec<BackupRecord>,
     /// At most 500 retained messages. They replace existing messages with the same topic.
@@ -130,11 +137,10 @@ pub(super) fn endpoints(table: &mut Table) {
 
 async fn export(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     shared.node.barrier().await?;
-    let (links, records) = shared.node.get(|state| {
-        let links = state.links().list().map(|link| stored_link(link));
-        (links.collect::<ApiResult<Vec<_>>>(), stored_records(state))
-    });
-    let links = links?;
+    let state = shared.node.get(State::clone);
+    let links =
+        state.links().list().map(|link| stored_link(link)).collect::<ApiResult<Vec<_>>>()?;
+    let records = blocking(move || Ok(stored_records(&state))).await?;
     let named: Vec<_> = links.iter().flat_map(named_files).collect();
     // Read the files on the blocking pool, so that a slow disk does not stall an HTTP worker.
     let own = shared.config.own_secrets.clone();
@@ -155,23 +161,29 @@ fn stored_link(link: &spanmq_state::Link) -> ApiResult<Value> {
 }
 
 fn stored_records(state: &State) -> Vec<BackupRecord> {
-    let of_kind = |kind: AccessKind, name: &str| match kind {
-        AccessKind::User if name.starts_with(MQTT) || name.starts_with(DASHBOARD) => Some("user"),
-        AccessKind::User => [Site::RECORD_PREFIX, Ban::RECORD_PREFIX]
-            .iter()
-            .any(|it| name.starts_with(it))
-            .then_some("user"),
-        AccessKind::ApiKey => Some("api_key"),
-        AccessKind::Acl => Some("acl"),
-    };
-    let rows = state.access().iter().filter_map(|((kind, name), record)| {
-        Some(BackupRecord {
-            kind: of_kind(*kind, name)?.to_owned(),
+    let covered = state
+        .access()
+        .iter()
+        .filter(|((kind, name), _)| Coverage::of_record(*kind, name) == Some(Coverage::Record));
+    let records = covered.map(|((kind, name), record)| {
+        let kind = match kind {
+            AccessKind::User => "user",
+            AccessKind::ApiKey => "api_key",
+            AccessKind::Acl => "acl",
+        };
+        BackupRecord {
+            kind: kind.to_owned(),
             name: name.to_string(),
             secret_record: record.record.reveal().to_owned(),
-        })
+        }
     });
-    rows.collect()
+    let tokens = Some(Tokens::of(state)).filter(|tokens| *tokens != Tokens::default());
+    let tokens = tokens.map(|tokens| BackupRecord {
+        kind: JOIN_TOKENS.0.to_owned(),
+        name: JOIN_TOKENS.1.to_owned(),
+        secret_record: json!(tokens).to_string(),
+    });
+    tokens.into_iter().chain(records).collect()
 }
 
 /// The certificate and key files that a link refers to by path.
@@ -222,27 +234,21 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
             return Err(ApiError::bad_request(message));
         }
     }
-    let mut commands = Vec::with_capacity(records.len() + retained.len());
-    let mut users = Vec::new();
-    for (index, record) in records.into_iter().enumerate() {
-        let kind = validated_kind(&record).ok_or_else(|| {
-            ApiError::bad_request(format!("records[{index}]: not a valid user, API key or rule"))
-        })?;
-        users.extend(record.name.strip_prefix(DASHBOARD).map(str::to_owned));
-        commands.push(Command::Access(AccessCommand::Put {
-            kind,
-            name: record.name.into(),
-            record: SecretText::new(record.secret_record),
-            create_only: false,
-            expected: None,
-        }));
-    }
+    let users = records.iter().filter_map(|record| record.name.strip_prefix(DASHBOARD));
+    let (users, has_records) = (Vec::from_iter(users.map(str::to_owned)), !records.is_empty());
+    // A stale state could lack a revocation, which the merge of join tokens would then undo.
+    shared.node.barrier().await?;
+    let state = shared.node.get(State::clone);
+    let mut commands = blocking(move || record_commands(&state, records)).await?;
     commands.extend(backup_messages::commands(retained)?);
     let applied = shared.node.propose(commands).await?;
     let failed =
         |reply: &Reply| matches!(reply, Reply::Access(r) if !matches!(r, AccessReply::Done { .. }));
     if applied.replies.iter().any(failed) {
         return Err(ApiError::internal("Unexpected reply from the replicated state"));
+    }
+    if has_records {
+        super::rule_sets::enforce(&shared).await;
     }
     for user in users {
         login::end_all(&shared, &user).await?;
@@ -251,15 +257,47 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// The commands that restore records into `state`.
+fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<Command>> {
+    let mut commands = Vec::with_capacity(records.len());
+    for (index, record) in records.into_iter().enumerate() {
+        let invalid = || {
+            ApiError::bad_request(format!("records[{index}]: not a valid user, API key or rule"))
+        };
+        if (&*record.kind, &*record.name) == JOIN_TOKENS {
+            let tokens: Tokens =
+                serde_json::from_str(&record.secret_record).map_err(|_| invalid())?;
+            commands.extend(tokens.restore(state));
+            continue;
+        }
+        let kind = validated_kind(&record).ok_or_else(invalid)?;
+        if kind == AccessKind::Acl && record.name != ClusterRules::NAME {
+            check_can_provision(state, 0)?;
+        }
+        commands.push(Command::Access(AccessCommand::Put {
+            kind,
+            name: record.name.into(),
+            record: SecretText::new(record.secret_record),
+            create_only: false,
+            expected: None,
+        }));
+    }
+    Ok(commands)
+}
+
 /// Validates a backup record and returns its table. Returns `None` if this version cannot parse the
 /// record, or if its name does not match its content.
 fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
     let text = &record.secret_record;
     let (kind, same) = match record.kind.as_str() {
+        "acl" if record.name != ClusterRules::NAME => {
+            rule_sets::compile(RuleOwner::parse(&record.name)?, text)?;
+            (AccessKind::Acl, rule_sets::rules(text).is_some())
+        }
         "acl" => {
             let rules = ClusterRules::from_record(text)?;
             Acl::parse(ClusterRules::FILE, &rules).ok()?;
-            (AccessKind::Acl, record.name == ClusterRules::NAME)
+            (AccessKind::Acl, true)
         }
         "api_key" => (AccessKind::ApiKey, StoredKey::from_record(text)?.key.key == record.name),
         "user" if record.name.starts_with(Site::RECORD_PREFIX) => {

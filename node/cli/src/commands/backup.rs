@@ -2,6 +2,7 @@
 
 pub(crate) mod file;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
@@ -18,14 +19,14 @@ use file::{Backup, VERSION, Writer};
 
 /// Records per request. This stays far below the nodes' limit on the body size.
 const BATCH_RECORDS_MAX: usize = 200;
-/// Message bytes per request. This leaves space for the surrounding JSON.
+/// Bytes of messages or records per request. This leaves space for the surrounding JSON.
 const BATCH_BYTES_MAX: usize = 512 * 1_024;
 /// Maximum number of records that a node accepts in one request. All web UI users must fit into one
 /// request, because restoring them ends their logins.
 const WEB_USERS_MAX: usize = 500;
 
 /// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
-/// the cluster's access rules and description, and retained messages.
+/// the cluster's access rules, join tokens and description, and retained messages.
 ///
 /// The file contains link passwords and keys in plain text, and the password hashes of users. It is
 /// created with mode 0600; protect it like a private key.
@@ -53,7 +54,8 @@ pub(crate) struct BackupArgs {
 ///
 /// Existing items with the same name are replaced; everything else is kept. Restored links include
 /// the certificates that were files on the old nodes. Web UI users are restored last; afterwards,
-/// log in with their restored passwords.
+/// log in with their restored passwords. A join token stays valid only if neither the backup nor
+/// the cluster has revoked it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -148,10 +150,11 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let mut progress = Progress::new();
     restore_links(&client, document, &present, &mut progress)?;
     restore_description(&client, document, &present)?;
-    for (done, records) in others.chunks(BATCH_RECORDS_MAX).enumerate() {
-        import(&client, "records", records)?;
-        progress
-            .update(|| format!("{} of {} users and keys", done * BATCH_RECORDS_MAX, others.len()));
+    let mut done = 0;
+    for records in batches_by_size(others.iter().copied()) {
+        import(&client, "records", &records)?;
+        done += records.len();
+        progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
     }
     let too_long = restore_messages(&client, &backup, &mut progress)?;
     import(&client, "records", &web)?;
@@ -190,19 +193,20 @@ fn restore_messages(
     Ok(too_long)
 }
 
-/// Splits messages into groups that fit into one request. An oversized message gets its own group.
-fn batches_by_size(messages: &[Value]) -> Vec<Vec<&Value>> {
+/// Splits messages or records into groups that fit into one request. An oversized one goes alone.
+fn batches_by_size<'a>(rows: impl IntoIterator<Item = &'a Value>) -> Vec<Vec<&'a Value>> {
     let mut groups: Vec<Vec<&Value>> = Vec::new();
     let mut bytes = usize::MAX;
-    for message in messages {
-        let length = message["secret_message"].as_str().map_or(0, str::len);
+    for row in rows {
+        // A record is JSON text, which grows when it is escaped.
+        let length = row["secret_message"].as_str().map_or_else(|| row.to_string().len(), str::len);
         bytes = bytes.saturating_add(length);
         match groups.last_mut() {
             Some(group) if bytes <= BATCH_BYTES_MAX && group.len() < BATCH_RECORDS_MAX => {
-                group.push(message);
+                group.push(row);
             }
             _ => {
-                groups.push(vec![message]);
+                groups.push(vec![row]);
                 bytes = length;
             }
         }
@@ -225,20 +229,22 @@ fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
             items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
         (action(link, found), format!("link {}", cell(&link["name"])))
     });
+    let existing = records_by_key(present);
     let records = items(&wanted["records"]).iter().map(|record| {
         (
-            action(record, same_record(record, present)),
+            action(record, existing.get(&key(record)).copied()),
             format!("{} {}", cell(&record["kind"]), cell(&record["name"])),
         )
     });
     links.chain(records).collect()
 }
 
-fn same_record<'a>(record: &Value, present: &'a Value) -> Option<&'a Value> {
-    let same = |existing: &&Value| {
-        existing["kind"] == record["kind"] && existing["name"] == record["name"]
-    };
-    items(&present["records"]).iter().find(same)
+fn key(record: &Value) -> [Option<&str>; 2] {
+    [record["kind"].as_str(), record["name"].as_str()]
+}
+
+fn records_by_key(document: &Value) -> HashMap<[Option<&str>; 2], &Value> {
+    items(&document["records"]).iter().map(|record| (key(record), record)).collect()
 }
 
 fn action(wanted: &Value, found: Option<&Value>) -> &'static str {
@@ -297,10 +303,13 @@ fn restore_links(
 /// Returns the new or changed records as (web UI users, all others). Web UI users must be restored
 /// last and in one request, because that ends their logins, including the one used for the restore.
 fn changed_records<'a>(document: &'a Value, present: &Value) -> (Vec<&'a Value>, Vec<&'a Value>) {
-    let records = items(&document["records"]).iter();
-    let changed =
-        records.filter(|&record| action(record, same_record(record, present)) != "unchanged");
+    let (records, existing) = (items(&document["records"]).iter(), records_by_key(present));
+    let mut changed =
+        Vec::from_iter(records.filter(|record| existing.get(&key(record)) != Some(record)));
+    // Restore the rules first, so that no user can log in without its deny rules.
+    changed.sort_by_key(|record| record["kind"] != "acl");
     changed
+        .into_iter()
         .partition(|record| record["name"].as_str().unwrap_or_default().starts_with("dashboard/"))
 }
 
