@@ -133,3 +133,17 @@ fn http_authorizer_outage_refuses_requests_without_trying_later_rules() -> Resul
     assert_eq!(watch.payload()?, b"undisturbed");
     Ok(())
 }
+
+#[test]
+fn rule_set_of_another_user_keeps_cached_http_decisions() -> Result<()> {
+    use super::provisioning::{put, rule};
+    let (server, cluster, _watch) = setup(1)?;
+    let node = &cluster.nodes[0];
+    let mut ann = connect(node, &user("ann", ""))?;
+    assert_eq!(ann.publish("ok/a", b"", 1)?, 0);
+    put(node, "users/bob", &[rule("deny", "#")])?;
+    assert_eq!((ann.publish("ok/a", b"", 1)?, server.count("ok/a")), (0, 1));
+    put(node, "users/ann", &[rule("deny", "#")])?;
+    assert_eq!(ann.publish("ok/a", b"", 1)?, 0x87);
+    Ok(())
+}

@@ -69,7 +69,7 @@ fn users_and_rules_imported_from_an_emqx_export_behave_the_same() -> Result<()> 
     assert!(report.contains("stomp:global") && !report.contains("planted"), "{report}");
     assert!(etc.import("emqx.conf", None, 1)?.contains("is not empty"));
     etc.assert_settings(&["max_inflight = 7", "allow_anonymous = false"])?;
-    let cluster = etc.start(1)?;
+    let mut cluster = etc.start(1)?;
     let node = &cluster.nodes[0];
     let mut ann = connect(node, &user("ann", "her-secret"))?;
     assert_eq!(
@@ -90,6 +90,13 @@ fn users_and_rules_imported_from_an_emqx_export_behave_the_same() -> Result<()> 
         [connack(node, &user("gate", "her-secret"))?, connack(node, &user("ann", "x"))?],
         [0x86; 2]
     );
+    // The imported rules are those that REST manages, and a restart does not bring them back.
+    let rules = format!("{}/users/ann", super::provisioning::RULES);
+    node.rest().get(&rules)?.expect_text(200, "eq x/#")?;
+    node.rest().delete(&rules)?.expect(204)?;
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start()?;
+    cluster.nodes[0].rest().get(&rules)?.expect(404)?;
     Ok(())
 }
 

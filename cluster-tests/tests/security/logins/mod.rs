@@ -9,6 +9,7 @@ mod import_stays_closed;
 mod jwt;
 mod mosquitto;
 mod moving;
+mod provisioning;
 mod quirks;
 mod server;
 

@@ -63,10 +63,24 @@ pub(crate) fn fetch(
 /// As [`fetch`].
 pub(crate) fn list(
     remote: &RemoteArgs,
-    (path, query): (&str, &Query<'_>),
+    request: (&str, &Query<'_>),
     paging: PagingArgs,
     header: &[&str],
     row: impl Fn(&Value) -> Vec<String>,
+) -> Result<Exit, Failure> {
+    list_rows(remote, request, paging, header, |item| vec![row(item)])
+}
+
+/// Like [`list`], for items that take several rows of the table.
+///
+/// # Errors
+/// As [`fetch`].
+pub(crate) fn list_rows(
+    remote: &RemoteArgs,
+    (path, query): (&str, &Query<'_>),
+    paging: PagingArgs,
+    header: &[&str],
+    rows: impl Fn(&Value) -> Vec<Vec<String>>,
 ) -> Result<Exit, Failure> {
     let page = fetch(&Client::new(remote)?, path, query, paging)?;
     for node in items(&page["meta"]["unreachable"]) {
@@ -75,7 +89,7 @@ pub(crate) fn list(
     if remote.output != Format::Table {
         return Ok(out::document(&page, remote.output));
     }
-    let printed = table(header, items(&page["data"]).iter().map(row));
+    let printed = table(header, items(&page["data"]).iter().flat_map(rows));
     if page["meta"]["hasnext"] == true {
         out::notice(
             "there are more rows; use --limit N or --all to see them, or narrow the list with a \

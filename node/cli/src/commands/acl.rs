@@ -1,22 +1,27 @@
 //! `spanmq acl ls | set | rm | check`.
 
+mod rule_sets;
+
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use spanmq_access::RuleOwner;
 
 use crate::Exit;
 use crate::api::client::Client;
+use crate::api::paging::PagingArgs;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
+use rule_sets::OwnerArgs;
 
 /// Shows, changes and tests access rules.
 ///
-/// Each node checks the cluster's rules first, then the rules in its own files
-/// (`authorization.sources`). The first matching rule decides. If none matches,
-/// `authorization.no_match` applies.
+/// Each node checks the rules per client ID and user first, then the cluster's rules, then the rules
+/// in its own files (`authorization.sources`, which can change the order). The first matching rule
+/// decides. If none matches, `authorization.no_match` applies.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AclArgs {
     #[command(subcommand)]
@@ -40,31 +45,53 @@ pub(crate) enum AclCommand {
 #[command(after_help = "\
 Examples:
   spanmq acl ls
+  spanmq acl ls --username truck-7
+  spanmq acl ls --users --all
   spanmq acl ls -o json")]
-pub(crate) struct LsArgs {}
+pub(crate) struct LsArgs {
+    #[command(flatten)]
+    pub owner: OwnerArgs,
+    /// List the rules of each user
+    #[arg(long, group = "owner")]
+    pub users: bool,
+    /// List the rules of each client ID
+    #[arg(long, group = "owner")]
+    pub clients: bool,
+    #[command(flatten)]
+    pub paging: PagingArgs,
+}
 
 /// Replaces the cluster's rules with the rules in a file, effective immediately on all nodes.
 ///
 /// The file uses the syntax of acl.conf. Subscriptions that the new rules deny are removed.
+///
+/// With --username, --client or --everyone, it replaces that rule set instead. The file is then a
+/// JSON list such as `[{"permission": "allow", "action": "publish", "topic": "fleet/7/#"}]`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq acl set rules.conf
+  spanmq acl set truck-7.json --username truck-7
   echo '{allow, {user, \"ann\"}, all, [\"fleet/#\"]}.' | spanmq acl set -")]
 pub(crate) struct SetArgs {
     /// Rule file; `-` reads standard input
     pub file: PathBuf,
+    #[command(flatten)]
+    pub owner: OwnerArgs,
 }
 
-/// Removes the cluster's rules; the rules in the nodes' files remain.
+/// Removes the cluster's rules, or those of one user or client ID; the rules in the nodes' files remain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  spanmq acl rm --yes")]
+  spanmq acl rm --yes
+  spanmq acl rm --username truck-7 --yes")]
 pub(crate) struct RmArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub owner: OwnerArgs,
 }
 
 /// The client operation to check.
@@ -77,6 +104,8 @@ pub(crate) enum Action {
 
 /// Checks whether a client may publish or subscribe, and shows the deciding rule; exits with 5 if
 /// denied.
+///
+/// If the client is connected, its connection supplies the details that you leave out.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -113,20 +142,29 @@ pub(crate) struct CheckArgs {
 pub(crate) fn run_acl(args: &AclArgs) -> Result<Exit, Failure> {
     let remote = &args.remote;
     match &args.command {
-        AclCommand::Ls(_) => run_ls(remote),
+        AclCommand::Ls(ls) => run_ls(ls, remote),
         AclCommand::Set(set) => run_set(set, remote),
         AclCommand::Rm(rm) => run_rm(rm, remote),
         AclCommand::Check(check) => run_check(check, remote),
     }
 }
 
-fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
+fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    if let Some(owner) = args.owner.get() {
+        return rule_sets::show(owner, remote);
+    }
+    if args.users || args.clients {
+        return rule_sets::list(args.users, args.paging, remote);
+    }
     let nodes = Client::new(remote)?.get("/authorization/rules")?;
     Ok(show(&nodes, remote.output))
 }
 
 fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let text = super::link::settings::read(&args.file)?;
+    if let Some(owner) = args.owner.get() {
+        return rule_sets::set(owner, &args.file, &text, remote);
+    }
     let nodes = Client::new(remote)?.put("/authorization/rules", &json!({ "text": text }))?;
     let printed = show(&nodes, remote.output);
     out::notice("these rules now apply on all nodes");
@@ -134,21 +172,45 @@ fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    if let Some(owner) = args.owner.get() {
+        return rule_sets::remove(owner, args.yes, remote);
+    }
     confirm(args.yes, "Remove the cluster's access rules?", "nothing was changed")?;
     Client::new(remote)?.delete("/authorization/rules")?;
-    out::notice("the cluster's rules were removed; only the nodes' rule files apply now");
+    out::notice(
+        "the cluster's rules were removed; the nodes' rule files and the rules per user remain",
+    );
     Ok(Exit::Ok)
 }
 
-/// Prints the rules of all nodes, grouping nodes that have the same rules.
+/// Prints the rules of all nodes, grouping nodes that have the same rules, and then their warnings.
 fn show(nodes: &Value, format: Format) -> Exit {
+    let printed = print_rules(nodes, format);
+    let mut seen = std::collections::HashSet::new();
+    let warnings = items(nodes).iter().flat_map(|node| items(&node["warnings"]));
+    warnings.filter(|it| seen.insert(it.as_str())).for_each(|it| out::warning(None, cell(it)));
+    printed
+}
+
+/// The line for the rules per user and client, if there are any and they follow this many files.
+fn database_line(rules: &Value, position: usize) -> String {
+    let database = &rules["built_in_database"];
+    match &database["rule_sets"] {
+        count if database["position"] == position && *count != 0 => {
+            format!("  rule sets: {count} (see --clients, --users and --everyone)\n")
+        }
+        _ => String::new(),
+    }
+}
+
+fn print_rules(nodes: &Value, format: Format) -> Exit {
     if format != Format::Table {
         return out::document(nodes, format);
     }
     let mut groups: Vec<(Vec<String>, &Value)> = Vec::new();
     for node in items(nodes) {
         let same = |rules: &Value| {
-            rules["files"] == node["files"] && rules["no_match"] == node["no_match"]
+            ["files", "no_match", "built_in_database"].iter().all(|part| rules[part] == node[part])
         };
         match groups.iter_mut().find(|(_, rules)| same(rules)) {
             Some((names, _)) => names.push(cell(&node["node"])),
@@ -158,7 +220,8 @@ fn show(nodes: &Value, format: Format) -> Exit {
     let mut text = String::new();
     for (names, rules) in groups {
         text += &format!("On {}:\n", names.join(", "));
-        for file in items(&rules["files"]) {
+        for (position, file) in items(&rules["files"]).iter().enumerate() {
+            text += &database_line(rules, position);
             let from = match file["file"].as_str() {
                 Some("cluster") => "rules of the cluster".to_owned(),
                 _ => cell(&file["file"]),
@@ -169,6 +232,7 @@ fn show(nodes: &Value, format: Format) -> Exit {
                 text += &format!("    {:>4}  {}\n", number + 1, printable(line));
             }
         }
+        text += &database_line(rules, items(&rules["files"]).len());
         text += &format!("  otherwise: {}\n", cell(&rules["no_match"]));
     }
     out::print(text)
@@ -200,7 +264,10 @@ fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
             let rules = remote.command(&["acl", "ls"]);
             format!("line {} of the cluster's rules (`{rules}`)", decision["line"])
         }
-        "rule" => format!("rule {}:{}", cell(&decision["file"]), decision["line"]),
+        "rule" => match decision["file"].as_str().and_then(RuleOwner::parse) {
+            Some(owner) => format!("rule {} of {}", decision["line"], rule_sets::describe(owner)),
+            None => format!("rule {}:{}", cell(&decision["file"]), decision["line"]),
+        },
         "superuser" => "superusers are exempt from the rules".to_owned(),
         "reserved" => "the topic is reserved, for example for links".to_owned(),
         "no_match" => "no rule matches; authorization.no_match decides".to_owned(),
@@ -209,5 +276,17 @@ fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     };
     let word = if allowed { "allow" } else { "deny" };
     out::print(format!("{word}: {because}\n"));
+    match decision.get("connection").map(|it| it["username"].as_str()) {
+        Some(Some(name)) => {
+            out::notice(format!("checked as the connected client, with the user name {name:?}"))
+        }
+        Some(None) => out::notice("checked as the connected client, which has no user name"),
+        None if args.username.is_none() => {
+            out::notice(
+                "checked without a user name, as no such connection was found; see --username",
+            );
+        }
+        None => {}
+    }
     Ok(exit)
 }

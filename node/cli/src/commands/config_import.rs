@@ -14,6 +14,7 @@ mod mosquitto_acl;
 mod mosquitto_options;
 mod mosquitto_plugins;
 mod prune;
+mod rule_sets;
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write as _;

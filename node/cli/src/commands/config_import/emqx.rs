@@ -227,10 +227,8 @@ fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<(
         match export {
             _ if entry["type"] != BUILT_IN => sources.push(entry),
             Some(export) => {
-                let rules = export.rules()?;
-                sources.extend(
-                    (!rules.is_empty()).then(|| draft.rule_file("built-in-acl.conf", &rules)),
-                );
+                entry["bootstrap_file"] = export.rules()?.write(draft).into();
+                sources.push(entry);
             }
             None => {
                 draft.note(Level::Action, "authorization.sources", NO_EXPORT);

@@ -6,9 +6,11 @@ use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
+use spanmq_access::RuleOwner;
 
-use super::draft::{Draft, Level, quoted};
+use super::draft::{Draft, Level};
 use super::emqx::{NO_EXPORT, same_behaviour};
+use super::rule_sets::{self, RuleSets};
 use super::{lines, locate, read};
 
 /// Listener settings that only tune performance and do not restrict access.
@@ -180,23 +182,17 @@ fn exported_rules(
     sources: &mut Vec<Value>,
 ) -> anyhow::Result<()> {
     let mut rules: Vec<_> = rules.iter().collect();
-    rules.sort_by_key(|rule| {
-        (
-            rule["type"] == "all",
-            rule["type"] == "username",
-            std::cmp::Reverse(rule["created_at"].as_u64()),
-        )
-    });
-    let rules = rules
-        .into_iter()
-        .map(rule)
-        .collect::<Option<String>>()
-        .context("a rule is not in the format of EMQX 4.3 or 4.4")?;
+    rules.sort_by_key(|rule| std::cmp::Reverse(rule["created_at"].as_u64()));
+    let mut sets = RuleSets::default();
+    for json in &rules {
+        let (owner, rule) = rule(json).context("a rule is not in the format of EMQX 4.3 or 4.4")?;
+        sets.push(owner, rule);
+    }
     if !rules.is_empty() {
-        sources.push(draft.rule_file("built-in-acl.conf", &rules));
+        sources.push(json!({ "type": "built_in_database", "bootstrap_file": sets.write(draft) }));
         draft.note(
             Level::Action,
-            "built-in-acl.conf",
+            rule_sets::FILE,
             "ordered by client ID, username, all, each newest first; check rules that overlap",
         );
     }
@@ -219,21 +215,21 @@ fn user(json: &Value) -> Option<((&str, &'static str), Value)> {
     ))
 }
 
-fn rule(json: &Value) -> Option<String> {
-    let who = match json["type"].as_str()? {
-        "all" => "all".to_owned(),
-        kind => format!("{{{kind}, {}}}", quoted(json["type_value"].as_str()?)),
+fn rule(json: &Value) -> Option<(RuleOwner<'_>, Value)> {
+    let owner = match json["type"].as_str()? {
+        "all" => RuleOwner::All,
+        "clientid" => RuleOwner::Client(json["type_value"].as_str()?),
+        "username" => RuleOwner::User(json["type_value"].as_str()?),
+        _ => return None,
     };
     let action = match json["action"].as_str()? {
         "pub" => "publish",
         "sub" => "subscribe",
-        both => both,
+        "pubsub" => "all",
+        other => other,
     };
-    Some(format!(
-        "{{{}, {who}, {action}, [{}]}}.\n",
-        json["access"].as_str()?,
-        quoted(json["topic"].as_str()?)
-    ))
+    let (permission, topic) = (json["access"].as_str()?, json["topic"].as_str()?);
+    Some((owner, json!({ "permission": permission, "action": action, "topic": topic })))
 }
 
 fn ban(json: &Value) -> Option<[String; 6]> {

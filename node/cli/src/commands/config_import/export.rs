@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::draft::{Draft, Level};
 use super::mnesia::{self, Term};
+use super::rule_sets::RuleSets;
 
 const BYTES_MAX: u64 = 1 << 30;
 const USERS: &str = "emqx_authn_mnesia";
@@ -95,34 +96,14 @@ impl Export {
         Ok(users.into())
     }
 
-    /// Converts the exported access rules to a rule file, in the order in which they apply: rules
-    /// by client ID, by username, then for all clients.
-    pub(super) fn rules(&self) -> anyhow::Result<String> {
-        let mut groups = [const { String::new() }; 3];
+    /// Converts the exported access rules.
+    pub(super) fn rules(&self) -> anyhow::Result<RuleSets> {
+        let mut sets = RuleSets::default();
         for (number, row) in (1..).zip(self.rows(RULES)?) {
             let unknown = || format!("rule set {number} of the export has an unknown format");
-            let [owner, Term::List(rules)] = &row[..] else { bail!(unknown()) };
-            let (group, who) = match (owner, owner.fields()) {
-                (_, [Term::Int(2), id]) => (0, format!("{{clientid, {id}}}")),
-                (_, [Term::Int(1), name]) => (1, format!("{{username, {name}}}")),
-                (Term::Int(0), _) => (2, "all".to_owned()),
-                _ => bail!(unknown()),
-            };
-            for rule in rules {
-                let (permission, who, action, topic) = match rule.fields() {
-                    [permission, action, topic] => (permission, who.clone(), action, topic),
-                    [permission, all, action, topic] if all.text() == Some("all") => {
-                        (permission, who.clone(), action, topic)
-                    }
-                    [permission, also, action, topic] => {
-                        (permission, format!("{{'and', [{who}, {also}]}}"), action, topic)
-                    }
-                    _ => bail!(unknown()),
-                };
-                groups[group] += &format!("{{{permission}, {who}, {action}, [{topic}]}}.\n");
-            }
+            sets.push_row(&row).with_context(unknown)?;
         }
-        Ok(groups.concat())
+        Ok(sets)
     }
 
     /// Sets `banned.bootstrap_file`, if there are bans.
