@@ -85,9 +85,43 @@ async function mqttUsers({ page, A2_MQTT }) {
   await gone("dialog");
   await eventually(() => connect("second password"));
   await assert.rejects(connect("first password"));
+  await userRules(page, name, await client(A2_MQTT, "van", { username: name, password: "second password" }));
   await button(`Delete ${name}`).click();
   await confirmed("Delete");
   await gone(".vrow");
+}
+
+async function userRules(page, name, van) {
+  const { see, gone, fill, field, button, confirmed, menu } = controls(page);
+  step("a user's rules apply to its connected client, and an unreachable one gets a warning");
+  page.expectRefusal("/rules/users/", 404);
+  await button(`Rules ${name}`).click();
+  await see("dialog", "No rules.");
+  for (const [permission, filter] of [["allow", "depot/#"], ["deny", "depot/keys"]]) {
+    await field("permission").selectOption(permission);
+    await fill({ filter });
+    await confirmed("Add rule");
+    await see("dialog td", filter);
+  }
+  await see("dialog .notice", "never reached");
+  await checkAxe(page, "rules of a user");
+  await confirmed("Move up 2");
+  await gone("dialog .notice");
+  await eventually(() => assert.rejects(van.subscribe("depot/keys")));
+  await confirmed("Close");
+  await menu("Access Rules");
+  await fill({ clientid: "van", topic: "depot/keys", name });
+  await button("Check").click();
+  await see(".decision", `Denied · User ${name}, rule 1`);
+  await button("Show rules").click();
+  await confirmed("Delete 1");
+  await gone("dialog td", "depot/keys");
+  await eventually(() => van.subscribe("depot/keys"));
+  await confirmed("Delete 1");
+  await see("dialog", "No rules.");
+  await confirmed("Close");
+  van.end();
+  await menu("MQTT Users");
 }
 
 async function rules({ page, A2_MQTT, restA }) {

@@ -1,5 +1,5 @@
 /** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
-import { call } from "./client";
+import { call, Refusal } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { LoginAnswer, Page } from "./types";
 
@@ -32,6 +32,27 @@ export interface NodeRules {
   no_match: string;
   cluster_revision?: number;
   files: { file: string; text: string }[];
+  warnings?: string[];
+}
+
+/** A rule of the built-in database. Further fields are conditions on the client. */
+export interface Rule {
+  permission: string;
+  action: string;
+  topic: string;
+  qos: number[];
+  retain: boolean | string;
+}
+
+export interface RuleSet {
+  rules: Rule[];
+  warnings?: string[];
+}
+
+/** Whose rules a set holds. `scope` is `users`, `clients` or `all`, which has no name. */
+export interface Owner {
+  scope: string;
+  name: string;
 }
 
 export interface Decision {
@@ -39,6 +60,7 @@ export interface Decision {
   cause: string;
   file?: string;
   line?: number;
+  connection?: { username?: string };
 }
 
 export interface AuditEntry {
@@ -57,6 +79,8 @@ const one = (list: string, name: string) => `${list}/${encodeURIComponent(name)}
 const post = <T>(path: string, body: unknown) => call<T>(path, { method: "POST", body });
 const put = (path: string, body: unknown) => call<unknown>(path, { method: "PUT", body });
 const remove = (path: string) => call<void>(path, { method: "DELETE" });
+const RULE_SETS = "/authorization/sources/built_in_database/rules";
+const setOf = ({ scope, name }: Owner) => (scope === "all" ? `${RULE_SETS}/all` : one(`${RULE_SETS}/${scope}`, name));
 
 export const access = {
   oidc: () => call<{ enabled: boolean; label: string }>("/login/oidc", { anonymous: true }),
@@ -88,6 +112,13 @@ export const access = {
       headers: { "if-match": `"${revision}"` },
       ...(text.trim() === "" ? { method: "DELETE" } : { method: "PUT", body: { text } }),
     }),
+  ruleSet: (owner: Owner, o: Call = {}) =>
+    call<RuleSet>(setOf(owner), { ...o, query: { warnings: true } }).catch((error: unknown): RuleSet => {
+      if (error instanceof Refusal && error.status === 404) return { rules: [] };
+      throw error;
+    }),
+  /** An empty list removes the set. */
+  saveRuleSet: (owner: Owner, rules: Rule[]) => (rules.length === 0 ? remove(setOf(owner)) : (owner.scope === "all" ? post : put)(setOf(owner), { rules })),
   check: (query: Record<string, string>) => call<Decision>("/authorization/check", { query }),
 
   audit: async (o: Call) => {

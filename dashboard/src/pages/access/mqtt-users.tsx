@@ -9,13 +9,18 @@ import { Button, Tag } from "../../ui/controls";
 import { FormDialog, optionsOf } from "../../ui/form";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
+import { RuleSetDialog } from "./rule-set";
 
 export function MqttUsers() {
   const search = useListSearch();
   const [open, setOpen] = useState<Partial<MqttUser>>();
+  const [ruled, setRuled] = useState<MqttUser>();
   const rows = usePages(({ limit, cursor }, signal) => access.mqttUsers({ limit, cursor, like_user_id: search.settled }, { signal }), search.settled);
   const actions = (user: MqttUser) => (
     <>
+      <Button small kind="quiet" label={`${t("rule_set.open")} ${user.user_id}`} onClick={() => setRuled(user)}>
+        {t("rule_set.open")}
+      </Button>
       <EditButton name={user.user_id} onClick={() => setOpen(user)} />
       <DeleteButton name={user.user_id} question="mqtt_users.delete" remove={access.deleteMqttUser} done={rows.refresh} />
     </>
@@ -47,6 +52,7 @@ export function MqttUsers() {
         rowKey={(user) => user.user_id}
         phoneRowHeight={48}
       />
+      {ruled ? <RuleSetDialog owner={{ scope: "users", name: ruled.user_id }} superuser={ruled.is_superuser} onClose={() => setRuled(undefined)} /> : null}
       {open ? (
         <FormDialog
           title={open.user_id ?? t("mqtt_users.create")}

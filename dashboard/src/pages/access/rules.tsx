@@ -1,6 +1,6 @@
 /** The access rules page: check a request, edit the cluster's rules, and view the nodes' rule files. */
 import { useState } from "preact/hooks";
-import { access, type Decision, type NodeRules } from "../../api/access";
+import { access, type Decision, type NodeRules, type Owner } from "../../api/access";
 import { t, word } from "../../i18n";
 import { topicProblem } from "../../model/messages";
 import { param } from "../../router";
@@ -11,6 +11,7 @@ import { Card, Failure, Notice, PageHead } from "../../ui/blocks";
 import { Button, Skeleton } from "../../ui/controls";
 import { Form, optionsOf } from "../../ui/form";
 import { useLeaving } from "../../ui/leaving";
+import { ownerText, RuleSetDialog, scopes } from "./rule-set";
 
 /** The file name under which the API lists the cluster's rules. */
 const CLUSTER = "cluster";
@@ -30,8 +31,32 @@ export function Rules() {
       <PageHead title={t("menu.rules")} lead={t("rules.lead")} />
       <Failure error={error} retry={refresh} />
       {loading ? <Skeleton /> : null}
-      {value ? [<Check nodes={value} />, <Editor nodes={value} onSaved={refresh} />, <Files nodes={value} />] : null}
+      {value ? [<Check nodes={value} />, <RuleSets />, <Editor nodes={value} onSaved={refresh} />, <Files nodes={value} />] : null}
     </>
+  );
+}
+
+function causeOf({ cause, file, line = 0 }: Decision): string {
+  if (!file) return word("cause", cause);
+  const [, scope, name = ""] = /^built_in_database\/(users|clients|all)(?:\/(.*))?$/s.exec(file) ?? [];
+  return scope ? t("check.set", { line, owner: ownerText({ scope, name }) }) : t("check.rule", { line, file: file === CLUSTER ? t("rules.cluster") : file });
+}
+
+/** Opens any rule set, including those of users that the cluster does not store. */
+function RuleSets() {
+  const [owner, setOwner] = useState<Owner>();
+  return (
+    <Card title={t("rule_set.title")}>
+      <Form
+        submit={t("rule_set.show")}
+        onSubmit={setOwner}
+        fields={[
+          { name: "scope", label: "rule_set.scope", options: scopes() },
+          { name: "name", label: "rule_set.name", required: true, when: (all) => all["scope"] !== "all" },
+        ]}
+      />
+      {owner ? <RuleSetDialog owner={owner} onClose={() => setOwner(undefined)} /> : null}
+    </Card>
   );
 }
 
@@ -41,7 +66,7 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
   // Any node may have answered, and files of the same name can differ, so collect the matching line from all nodes.
   const lines = [...new Set(nodes.map((node) => textOf(node, answer?.file).split("\n")[(answer?.line ?? 0) - 1]))];
   return (
-    <Card title={t("check.title")} note={t("cause.superuser")}>
+    <Card title={t("check.title")} note={t("check.note")}>
       <Form
         submit={t("check.run")}
         onEdit={() => setAnswer(undefined)}
@@ -51,8 +76,8 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
           { name: "username", label: "form.username", initial: param("username") },
           { name: "action", label: "action", initial: param("action") || "publish", options: optionsOf("action", ["publish", "subscribe"]) },
           { name: "topic", label: "form.topic", required: true, initial: param("topic"), check: (text, all) => topicProblem(text, all["action"] === "publish" ? "name" : "filter") },
-          { name: "ip_address", label: "check.address", initial: param("ip_address") || "127.0.0.1" },
-          { name: "listener", label: "client.listener", initial: param("listener") || "tcp:default" },
+          { name: "ip_address", label: "check.address", initial: param("ip_address") },
+          { name: "listener", label: "client.listener", initial: param("listener") },
           { name: "cert_common_name", label: "check.cn" },
           { name: "qos", label: "qos", options: optionsOf("qos", ["0", "1", "2"]) },
           { name: "retain", label: "console.retain", options: optionsOf("yes", ["false", "true"]) },
@@ -62,7 +87,8 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
         {answer?.revision === revision ? (
           <Notice tone={answer.result === "allow" ? "good" : "bad"}>
             <strong>{word("verdict", answer.result)}</strong> ·{" "}
-            {answer.file ? t("check.rule", { line: answer.line ?? 0, file: answer.file === CLUSTER ? t("rules.cluster") : answer.file }) : word("cause", answer.cause)}
+            {causeOf(answer)}
+            {answer.connection ? <p>{t("check.connected", { name: answer.connection.username ?? "–" })}</p> : null}
             {lines.length === 1 && lines[0] ? <pre class="code">{lines[0]}</pre> : null}
           </Notice>
         ) : null}
@@ -85,6 +111,9 @@ function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void })
   };
   return (
     <Card title={t("rules.cluster")} class="rules">
+      {[...new Set(nodes.flatMap((node) => node.warnings ?? []))].map((text) => (
+        <Notice tone="warn">{text}</Notice>
+      ))}
       <Form
         key={round}
         writes
