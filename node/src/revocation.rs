@@ -1,6 +1,8 @@
 //! Keeps the listeners' certificate revocation lists (CRLs) up to date, and tracks problems with
 //! them.
 
+mod download;
+
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -8,18 +10,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls_pki_types::CertificateDer;
-use spanmq_config::CrlCache;
+use spanmq_config::{Config, CrlCache};
 use spanmq_mqtt::{BrokerHandle, Revocation};
 use spanmq_supervisor::Supervisor;
-use spanmq_tls::RevocationList;
+use spanmq_tls::{ListSource, RevocationList};
 use tokio::task::JoinSet;
+
+use self::download::{Fetched, ListStore};
 
 /// Interval between checks of the CRL file for changes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Delay before a failed CRL download is retried.
 const RETRY: Duration = Duration::from_secs(10);
-const LIST_BYTES_MAX: u64 = 64 << 20;
+/// How long clients wait for the first download of a list before its stored copy applies.
+const STORED_AFTER: Duration = Duration::from_secs(2);
 /// Maximum number of problems listed in the alarm.
 const NAMED_MAX: usize = 3;
 
@@ -40,18 +44,16 @@ impl CrlProblems {
 /// Starts a task for each listener that refreshes its CRLs until the node stops.
 pub(crate) fn watch(
     broker: &BrokerHandle,
-    cache: &CrlCache,
+    config: &Config,
     supervisor: &Supervisor,
 ) -> Arc<CrlProblems> {
     let problems = Arc::<CrlProblems>::default();
+    let (cache, store) = (&config.crl_cache, Arc::new(ListStore::new(config)));
     for (listener, revocation) in broker.revocations() {
         let (listener, revocation) = (listener.clone(), revocation.clone());
-        let (cache, problems) = (cache.clone(), problems.clone());
+        let (cache, store, problems) = (cache.clone(), store.clone(), problems.clone());
         supervisor.spawn("revocation lists", move || {
-            let (sources, fetches) = Default::default();
-            let (revocation, cache) = (revocation.clone(), cache.clone());
-            let updater =
-                CrlUpdater { revocation, cache, file: None, file_problem: None, sources, fetches };
+            let updater = CrlUpdater::new(revocation.clone(), cache.clone(), store.clone());
             updater.run(listener.clone(), problems.clone())
         });
     }
@@ -60,7 +62,6 @@ pub(crate) fn watch(
 
 /// The download state of a CRL that is fetched from a URL.
 struct Source {
-    issuer: CertificateDer<'static>,
     /// When to fetch the CRL next; `None` while a download is in progress.
     due: Option<Instant>,
     problem: Option<String>,
@@ -73,20 +74,29 @@ type FileVersion = (u64, u64, i64, i64);
 struct CrlUpdater {
     revocation: Arc<Revocation>,
     cache: CrlCache,
+    store: Arc<ListStore>,
     file: Option<FileVersion>,
     file_problem: Option<String>,
-    sources: HashMap<String, Source>,
-    fetches: JoinSet<(String, Result<RevocationList, String>)>,
+    sources: HashMap<ListSource, Source>,
+    fetches: JoinSet<(ListSource, Fetched)>,
+    /// Delayed reads of the stored copies of new lists.
+    reads: JoinSet<Option<(ListSource, RevocationList)>>,
 }
 
 impl CrlUpdater {
+    fn new(revocation: Arc<Revocation>, cache: CrlCache, store: Arc<ListStore>) -> Self {
+        let (sources, fetches, reads) = Default::default();
+        Self { revocation, cache, store, file: None, file_problem: None, sources, fetches, reads }
+    }
+
     async fn run(mut self, listener: Arc<str>, problems: Arc<CrlProblems>) {
         let (revocation, mut interval) = (self.revocation.clone(), tokio::time::interval(PERIOD));
         loop {
             tokio::select! {
                 _ = interval.tick() => self.read_file().await,
-                wanted = revocation.wanted() => wanted.into_iter().for_each(|(url, issuer)| self.add(url, issuer)),
-                Some(Ok((url, result))) = self.fetches.join_next() => self.on_fetched(url, result),
+                wanted = revocation.wanted() => wanted.into_iter().for_each(|source| self.add(source)),
+                Some(Ok((source, fetched))) = self.fetches.join_next() => self.on_fetched(source, fetched),
+                Some(Ok(stored)) = self.reads.join_next() => self.on_stored(stored),
             }
             self.fetch_due();
             problems.0.lock().insert(listener.clone(), self.problems());
@@ -108,54 +118,83 @@ impl CrlUpdater {
         }
     }
 
-    fn add(&mut self, url: String, issuer: CertificateDer<'static>) {
-        if self.sources.len() < self.cache.capacity as usize {
-            self.sources.entry(url).or_insert(Source {
-                issuer,
-                due: Some(Instant::now()),
-                problem: None,
-            });
-        } else if !self.sources.contains_key(&url) {
+    fn add(&mut self, source: ListSource) {
+        if self.sources.contains_key(&source) {
+            return;
+        }
+        if self.sources.len() >= self.cache.capacity as usize {
             // The cache is full, so mark this CRL as unavailable, which refuses the clients that
             // need it. Attackers cannot fill the cache: the URLs come from certificates signed by a
             // trusted CA.
-            self.revocation.lists.send_modify(|all| drop(all.fetched.insert(url, None)));
+            return self.put(source, None);
         }
+        self.sources.insert(source.clone(), Source { due: Some(Instant::now()), problem: None });
+        let store = self.store.clone();
+        self.reads.spawn(async move {
+            tokio::time::sleep(STORED_AFTER).await;
+            let read = move || store.read(&source).map(|list| (source, list));
+            tokio::task::spawn_blocking(read).await.ok()?
+        });
     }
 
     fn fetch_due(&mut self) {
-        let (now, timeout) = (Instant::now(), self.cache.http_timeout);
-        for (url, source) in &mut self.sources {
-            if source.due.take_if(|due| *due <= now).is_some() {
-                let (url, issuer) = (url.clone(), source.issuer.clone());
+        let now = Instant::now();
+        for (source, state) in &mut self.sources {
+            if state.due.take_if(|due| *due <= now).is_some() {
+                let (source, store) = (source.clone(), self.store.clone());
                 self.fetches.spawn_blocking(move || {
-                    let result = fetch(&url, &issuer, timeout);
-                    (url, result)
+                    let fetched = store.fetch(&source);
+                    (source, fetched)
                 });
             }
         }
     }
 
-    /// Stores a downloaded CRL. The current CRL stays in force if the download failed or is older.
-    fn on_fetched(&mut self, url: String, result: Result<RevocationList, String>) {
-        let Some(source) = self.sources.get_mut(&url) else { return };
+    fn on_stored(&self, stored: Option<(ListSource, RevocationList)>) {
+        if let Some((source, list)) = stored {
+            self.put_unless_known(source, Some(list));
+        }
+    }
+
+    fn on_fetched(&mut self, source: ListSource, fetched: Fetched) {
+        let Some(state) = self.sources.get_mut(&source) else { return };
         let pause = self.cache.refresh_interval;
-        source.due = Some(Instant::now() + if result.is_ok() { pause } else { pause.min(RETRY) });
-        source.problem = result.as_ref().err().map(|why| format!("{url}: {why}"));
+        match fetched {
+            Fetched::Current(list) => {
+                *state = Source { due: Some(Instant::now() + pause), problem: None };
+                self.put(source, Some(list));
+            }
+            Fetched::Failed { problem, stored } => {
+                let due = Some(Instant::now() + pause.min(RETRY));
+                *state = Source { due, problem: Some(problem) };
+                self.put_unless_known(source, stored);
+            }
+        }
+    }
+
+    fn put_unless_known(&self, source: ListSource, list: Option<RevocationList>) {
+        let is_known = matches!(self.revocation.lists.borrow().fetched.get(&source), Some(Some(_)));
+        if !is_known {
+            self.put(source, list);
+        }
+    }
+
+    /// Puts a CRL in force, unless the current one is newer.
+    fn put(&self, source: ListSource, list: Option<RevocationList>) {
         self.revocation.lists.send_if_modified(|all| {
-            let is_first = !all.fetched.contains_key(&url);
-            let known = all.fetched.entry(url).or_default();
+            let is_first = !all.fetched.contains_key(&source);
+            let known = all.fetched.entry(source).or_default();
             let is_newer = |new: &RevocationList| {
                 known.as_ref().is_none_or(|it| it != new && it.issued_s <= new.issued_s)
             };
-            result.ok().filter(is_newer).map(|new| *known = Some(new)).is_some() || is_first
+            list.filter(is_newer).map(|new| *known = Some(new)).is_some() || is_first
         });
     }
 
     fn problems(&self) -> Vec<String> {
         let (lists, now_s) =
-            (self.revocation.lists.borrow(), (spanmq_clock::wall_ms() / 1_000).cast_signed());
-        let is_outdated = lists.lists().any(|list| list.next_update_s.is_some_and(|at| at < now_s));
+            (self.revocation.lists.borrow(), download::now_s());
+        let is_outdated = lists.lists().any(|list| list.is_outdated(now_s));
         let outdated = is_outdated.then(|| "a list is past its next update".to_owned());
         let is_full = lists.fetched.len() > self.sources.len();
         let full = is_full.then(|| "there are more lists than crl_cache.capacity".to_owned());
@@ -166,21 +205,4 @@ impl CrlUpdater {
 
 fn version(path: &Path) -> Option<FileVersion> {
     std::fs::metadata(path).ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
-}
-
-/// Downloads a CRL and verifies its signature. Follows no redirects, so that only the URL signed by
-/// the CA is contacted.
-fn fetch(
-    url: &str,
-    issuer: &CertificateDer<'_>,
-    timeout: Duration,
-) -> Result<RevocationList, String> {
-    let agent: ureq::Agent =
-        ureq::Agent::config_builder().timeout_global(Some(timeout)).max_redirects(0).build().into();
-    let body = agent
-        .get(url)
-        .call()
-        .and_then(|mut it| it.body_mut().with_config().limit(LIST_BYTES_MAX).read_to_vec());
-    RevocationList::signed_by(&body.map_err(|error| error.to_string())?, issuer)
-        .map_err(|problem| problem.to_string())
 }

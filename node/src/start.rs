@@ -216,7 +216,7 @@ impl Node {
         });
         serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
-        let crls = revocation::watch(&broker, &config.crl_cache, &supervisor);
+        let crls = revocation::watch(&broker, &config, &supervisor);
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);

@@ -21,6 +21,6 @@ pub use filter::{TlsFilter, accept};
 pub use identity::Identity;
 pub use key::private_key;
 pub use pem::certificates;
-pub use revocation::{ClientChain, RevocationList, RevocationStatus, Revocations};
+pub use revocation::{ClientChain, ListSource, RevocationList, RevocationStatus, Revocations};
 pub use source::{BadFile, Problem, Source};
 pub use trust::{ClientTrust, ServerTrust};

@@ -91,6 +91,9 @@ pub enum Problem {
     /// The revocation list is not signed by the certificate's issuer.
     #[error("the certificate's issuer has not signed this revocation list")]
     NotSigned,
+    /// The revocation list cannot show that the certificate is valid.
+    #[error("this is a delta or partial revocation list, and the certificate needs a complete one")]
+    PartialList,
     /// The key is encrypted, and no password is configured.
     #[error(
         "the key is encrypted; set `password` next to the key in the configuration, or decrypt it: `openssl pkey -in OLD -out NEW`"

@@ -1,14 +1,14 @@
 //! Certificate revocation on one listener: checks new and open connections against the current
 //! revocation lists. The `node` crate loads and fetches the lists.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
 use ntex_io::IoRef;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use spanmq_tls::{ClientChain, RevocationStatus, Revocations};
+use spanmq_tls::{ClientChain, ListSource, RevocationStatus, Revocations};
 use tokio::sync::{Notify, watch};
 
 use crate::config::RevocationConfig;
@@ -22,9 +22,8 @@ pub struct Revocation {
     /// The current revocation lists. Open connections are checked again after each change.
     pub lists: watch::Sender<Revocations>,
     authorities: Vec<CertificateDer<'static>>,
-    /// URLs of the lists that clients are waiting for, each with the issuer that must have signed
-    /// it.
-    wanted: Mutex<HashMap<String, CertificateDer<'static>>>,
+    /// The lists that clients are waiting for.
+    wanted: Mutex<HashSet<ListSource>>,
     is_wanted: Notify,
 }
 
@@ -38,8 +37,8 @@ impl Revocation {
         Self { config, lists: watch::Sender::new(lists), authorities, wanted, is_wanted }
     }
 
-    /// Waits until clients need revocation lists to be fetched, and returns their URLs and issuers.
-    pub async fn wanted(&self) -> HashMap<String, CertificateDer<'static>> {
+    /// Waits until clients need revocation lists to be fetched, and returns their sources.
+    pub async fn wanted(&self) -> HashSet<ListSource> {
         self.is_wanted.notified().await;
         std::mem::take(&mut self.wanted.lock())
     }
@@ -74,11 +73,11 @@ impl Revocation {
                     ("the certificate of the client is revoked", &metrics.refused_revoked)
                 }
                 RevocationStatus::NoList => (
-                    "there is no revocation list for the certificate of the client",
+                    "there is no complete revocation list for the certificate of the client or of its CA",
                     &metrics.refused_without_crl,
                 ),
-                RevocationStatus::Fetch { url, issuer } => {
-                    self.wanted.lock().insert(url, issuer);
+                RevocationStatus::Fetch(source) => {
+                    self.wanted.lock().insert(source);
                     self.is_wanted.notify_one();
                     lists.changed().await.map_err(io::Error::other)?;
                     continue;

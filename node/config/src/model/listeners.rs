@@ -240,8 +240,8 @@ settings! {
         /// With `verify_peer`: a file of certificate revocation lists, in PEM or DER, reloaded when
         /// it changes. Use it to lock out individual certificates.
         "crlfile" => crlfile: Option<PathBuf> = None,
-        /// With `verify_peer`: fetch the revocation list that a client's certificate names. Turn it
-        /// on if your CA publishes such lists; see `crl_cache`.
+        /// With `verify_peer`: fetch the revocation lists that a client's certificate and its CAs
+        /// name. Turn it on if your CA publishes such lists; see `crl_cache`.
         "enable_crl_check" => enable_crl_check: bool = false,
         /// Accepted TLS versions. Remove `tlsv1.2` to require TLS 1.3.
         "versions" => versions: Vec<TlsVersion> = vec![TlsVersion::V1_3, TlsVersion::V1_2],

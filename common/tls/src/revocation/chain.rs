@@ -1,0 +1,156 @@
+//! Finds the certificates of a client that can be revoked, and where their lists are published.
+
+use rustls_pki_types::{CertificateDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
+use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+/// Maximum number of certificates that are checked in one chain.
+const CHAIN_MAX: usize = 16;
+/// Maximum number of URLs that are tried for one list.
+const URLS_MAX: usize = 8;
+
+/// Describes the revocation list that a certificate needs.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ListSource {
+    /// Alternative addresses of the list; empty if it is not downloaded. RFC 5280 intends plain
+    /// HTTP, because a list is signed.
+    pub urls: Vec<String>,
+    pub(super) issuer: Vec<u8>,
+    /// The public key that must have signed a downloaded list.
+    pub(super) issuer_key: Vec<u8>,
+    /// All names of the certificate's distribution points.
+    pub(super) points: Vec<String>,
+    pub(super) is_for_ca: bool,
+}
+
+impl ListSource {
+    /// Bytes that identify this list across restarts and releases.
+    #[must_use]
+    pub fn id(&self) -> Vec<u8> {
+        let points = self.points.join("\n");
+        [&self.issuer[..], &self.issuer_key, &[self.is_for_ca.into()], points.as_bytes()].concat()
+    }
+}
+
+/// One certificate of a chain.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) serial: Vec<u8>,
+    pub(super) source: ListSource,
+}
+
+impl Member {
+    /// Without a `signer`, the certificate's list is not downloaded.
+    fn new(own: &X509Certificate<'_>, signer: Option<&X509Certificate<'_>>, is_ca: bool) -> Self {
+        let points = own.iter_extensions().flat_map(|it| match it.parsed_extension() {
+            ParsedExtension::CRLDistributionPoints(all) => all.points.as_slice(),
+            _ => &[],
+        });
+        let points: Vec<_> = points.flat_map(|it| &it.distribution_point).flat_map(names).collect();
+        let urls = points.iter().filter(|name| signer.is_some() && name.starts_with("http://"));
+        let source = ListSource {
+            urls: urls.take(URLS_MAX).cloned().collect(),
+            issuer: own.issuer().as_raw().to_vec(),
+            issuer_key: signer.map(|it| it.public_key().raw.to_vec()).unwrap_or_default(),
+            points,
+            is_for_ca: is_ca,
+        };
+        Self { serial: own.serial.to_bytes_be(), source }
+    }
+}
+
+/// The names of a distribution point, as text that can be compared.
+pub(super) fn names(point: &DistributionPointName<'_>) -> Vec<String> {
+    let text = |name: &GeneralName<'_>| match name {
+        GeneralName::URI(url) => (*url).to_owned(),
+        other => other.to_string(),
+    };
+    match point {
+        DistributionPointName::FullName(names) => names.iter().map(text).collect(),
+        DistributionPointName::NameRelativeToCRLIssuer(name) => vec![format!("{name:?}")],
+    }
+}
+
+/// The parts of a client's certificate chain that a revocation check needs.
+#[derive(Debug, Default)]
+pub struct ClientChain {
+    subject: String,
+    /// The client's certificate, then its intermediate CAs. Empty if the chain is not trusted.
+    pub(super) members: Vec<Member>,
+}
+
+impl ClientChain {
+    /// Extracts the data for revocation checks from `shown`, the client's chain, which leads to one
+    /// of `authorities`. With `fetches`, the URLs in the certificates are used too.
+    #[must_use]
+    pub fn new(
+        shown: &[CertificateDer<'_>],
+        authorities: &[CertificateDer<'static>],
+        fetches: bool,
+    ) -> Self {
+        let path = verified_path(shown, authorities).unwrap_or_default();
+        let mut path: Vec<_> = path.iter().map(parse).collect::<Option<_>>().unwrap_or_default();
+        // Continue through the trusted CAs, because a root can revoke an intermediate among them.
+        let trusted: Vec<_> = authorities.iter().filter_map(parse).collect();
+        while let Some(issuer) = path.last().and_then(|last| issuer_of(last, &trusted))
+            && !path[1..].contains(issuer)
+            && path.len() < CHAIN_MAX
+        {
+            path.push(issuer.clone());
+            if is_self_issued(issuer) {
+                break;
+            }
+        }
+        let has_root = path.len() > 1 && path.last().is_some_and(is_self_issued);
+        let member = |(at, own)| Member::new(own, path.get(at + 1).filter(|_| fetches), at > 0);
+        let checked = path.iter().take(path.len() - usize::from(has_root));
+        Self {
+            subject: path.first().map(|own| own.subject().to_string()).unwrap_or_default(),
+            members: checked.enumerate().map(member).collect(),
+        }
+    }
+
+    /// The subject of the client's certificate.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+}
+
+/// The client's certificate and the intermediates that connect it to a trusted CA, as the handshake
+/// has verified them. Other certificates in `shown` are not authentic, and must be ignored.
+fn verified_path(
+    shown: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'static>],
+) -> Option<Vec<CertificateDer<'static>>> {
+    let (own, others) = shown.split_first()?;
+    let anchors: Vec<_> = authorities.iter().flat_map(anchor_from_trusted_cert).collect();
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+    let (now, usage) = (UnixTime::now(), KeyUsage::client_auth());
+    let intermediates = EndEntityCert::try_from(own).and_then(|own| {
+        let path = own.verify_for_usage(algorithms, &anchors, others, now, usage, None, None)?;
+        Ok(Vec::from_iter(path.intermediate_certificates().map(|it| it.der().into_owned())))
+    });
+    let mut path = intermediates.ok().or_else(|| authorities.contains(own).then(Vec::new))?;
+    path.insert(0, own.clone().into_owned());
+    Some(path)
+}
+
+fn issuer_of<'a, 'der>(
+    child: &X509Certificate<'_>,
+    trusted: &'a [X509Certificate<'der>],
+) -> Option<&'a X509Certificate<'der>> {
+    trusted.iter().find(|parent| {
+        parent.subject().as_raw() == child.issuer().as_raw()
+            && child.verify_signature(Some(parent.public_key())).is_ok()
+    })
+}
+
+fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    certificate.subject().as_raw() == certificate.issuer().as_raw()
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
+}

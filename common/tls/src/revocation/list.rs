@@ -1,0 +1,153 @@
+//! Parses revocation lists, and decides which certificates a list covers. Version 1 lists, which
+//! `openssl ca` writes without a CRL number, are accepted too.
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use rustls_pki_types::CertificateRevocationListDer;
+use x509_parser::oid_registry::{
+    OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
+};
+use x509_parser::prelude::{
+    CertificateRevocationList, FromDer as _, ParsedExtension, ReasonCode, SubjectPublicKeyInfo,
+};
+
+use super::chain::{ListSource, Member, names};
+use crate::pem::sections;
+use crate::source::{BadFile, Problem, Source};
+
+const LABEL: &str = "X509 CRL";
+
+/// A parsed certificate revocation list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RevocationList {
+    issuer: Vec<u8>,
+    serials: HashSet<Vec<u8>>,
+    scope: Scope,
+    /// When the list was issued, in Unix seconds.
+    pub issued_s: i64,
+    /// When the next list is due, in Unix seconds.
+    next_update_s: Option<i64>,
+}
+
+impl RevocationList {
+    /// Reads all lists in a PEM or DER file. Like the CA file, it is trusted without a signature
+    /// check.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no list.
+    pub fn read(file: &Path) -> Result<Vec<Self>, BadFile> {
+        let source = Source::File(file);
+        Self::parse(&source.read()?, None).map_err(|problem| source.bad(problem))
+    }
+
+    /// Parses a downloaded list, and verifies that it is the one that `source` describes.
+    ///
+    /// # Errors
+    /// The bytes are not a revocation list, the issuer has not signed it, or it is not complete.
+    pub fn downloaded(bytes: &[u8], source: &ListSource) -> Result<Self, Problem> {
+        let (_, key) = SubjectPublicKeyInfo::from_der(&source.issuer_key)
+            .map_err(|_| Problem::Damaged("the issuer's certificate".into()))?;
+        let lists = Self::parse(bytes, Some(&key))?.into_iter().filter(|it| it.covers(source));
+        lists.max_by_key(|it| it.issued_s).ok_or(Problem::PartialList)
+    }
+
+    /// Whether the next list was due before `now_s`, in Unix seconds.
+    #[must_use]
+    pub fn is_outdated(&self, now_s: i64) -> bool {
+        self.next_update_s.is_some_and(|at| at < now_s)
+    }
+
+    pub(super) fn revokes(&self, certificate: &Member) -> bool {
+        self.issuer == certificate.source.issuer && self.serials.contains(&certificate.serial)
+    }
+
+    /// Whether a certificate with this source would be in the list if it were revoked.
+    pub(super) fn covers(&self, source: &ListSource) -> bool {
+        let Scope { has_clients, has_cas, points } = &self.scope;
+        let is_in_partition = points.is_empty()
+            || source.points.is_empty()
+            || points.iter().any(|name| source.points.contains(name));
+        let has_kind = if source.is_for_ca { *has_cas } else { *has_clients };
+        self.issuer == source.issuer && has_kind && is_in_partition
+    }
+
+    /// The number of revoked certificates in the list.
+    #[must_use]
+    pub fn revoked(&self) -> usize {
+        self.serials.len()
+    }
+
+    /// Parses one or more lists, and verifies their signatures if `signer` is given.
+    fn parse(
+        bytes: &[u8],
+        signer: Option<&SubjectPublicKeyInfo<'_>>,
+    ) -> Result<Vec<Self>, Problem> {
+        let Ok(sections) = sections(bytes) else { return Ok(vec![Self::of_der(bytes, signer)?]) };
+        let (mut lists, mut others) = (Vec::new(), Vec::new());
+        for section in sections {
+            match section? {
+                other if other.label != LABEL => others.push(other.label),
+                list => lists.push(Self::of_der(
+                    &list.decode::<CertificateRevocationListDer<'_>>(LABEL)?,
+                    signer,
+                )?),
+            }
+        }
+        if lists.is_empty() {
+            return Err(Problem::Other { wanted: "revocation list", found: others.join(", ") });
+        }
+        Ok(lists)
+    }
+
+    fn of_der(der: &[u8], signer: Option<&SubjectPublicKeyInfo<'_>>) -> Result<Self, Problem> {
+        let damaged = |_| Problem::Damaged("no revocation list found in PEM or DER format".into());
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(damaged)?;
+        if signer.is_some_and(|signer| list.verify_signature(signer).is_err()) {
+            return Err(Problem::NotSigned);
+        }
+        // A delta list also names the certificates that are no longer on hold.
+        let revoked = list.iter_revoked_certificates().filter(|it| {
+            it.reason_code().is_none_or(|(_, reason)| reason != ReasonCode::RemoveFromCRL)
+        });
+        Ok(Self {
+            scope: Scope::of(&list),
+            issuer: list.issuer().as_raw().to_vec(),
+            serials: revoked.map(|it| it.serial().to_bytes_be()).collect(),
+            issued_s: list.last_update().timestamp(),
+            next_update_s: list.next_update().map(|at| at.timestamp()),
+        })
+    }
+}
+
+/// The certificates of its issuer for which a list is complete (RFC 5280 §5.2.5). The default is
+/// none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Scope {
+    has_clients: bool,
+    has_cas: bool,
+    /// The names of the list's partition; empty if it has none.
+    points: Vec<String>,
+}
+
+impl Scope {
+    fn of(list: &CertificateRevocationList<'_>) -> Self {
+        let extension = |oid| list.extensions().iter().find(|it| it.oid == oid);
+        if extension(OID_X509_EXT_DELTA_CRL_INDICATOR).is_some() {
+            return Self::default();
+        }
+        match extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT).map(|it| it.parsed_extension()) {
+            None => Self { has_clients: true, has_cas: true, points: Vec::new() },
+            Some(ParsedExtension::IssuingDistributionPoint(point))
+                if point.only_some_reasons.is_none() && !point.only_contains_attribute_certs =>
+            {
+                Self {
+                    has_clients: !point.only_contains_ca_certs,
+                    has_cas: !point.only_contains_user_certs,
+                    points: point.distribution_point.iter().flat_map(names).collect(),
+                }
+            }
+            Some(_) => Self::default(),
+        }
+    }
+}
