@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,7 +38,7 @@ pub(crate) struct Common {
     pub(crate) ports: Ports,
     pub(crate) store: Arc<Store>,
     pub(crate) node_id: u64,
-    pub(crate) packet_bytes_max: usize,
+    pub(crate) packet_bytes_max: Arc<AtomicUsize>,
     pub(crate) incarnations: Arc<Incarnations>,
 }
 
@@ -91,7 +91,8 @@ impl LinkContext {
     }
 
     pub(crate) fn login(&self) -> Login {
-        Login::ordinary(&self.link, self.state.status.server(), self.common.packet_bytes_max)
+        let packet_bytes_max = self.common.packet_bytes_max.load(Ordering::Relaxed);
+        Login::ordinary(&self.link, self.state.status.server(), packet_bytes_max)
     }
 
     /// Takes the next messages to send with [`LinkBuffer::fetch`], within the link's volume cap.

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     pub(crate) registry: Arc<Registry>,
     pub(crate) ports: Ports,
     pub(crate) heartbeats: Arc<Heartbeats>,
-    pub(crate) limits: DecodeLimits,
+    pub(crate) message_bytes_max: AtomicUsize,
     pub(crate) log_limit: LogLimit,
 }
 
@@ -237,8 +237,9 @@ impl Caller {
             Some(refusal) => Err(refusal.clone()),
             None => {
                 let is_ours = is_compact(&payload);
-                let decoded =
-                    MessageRecord::decode_after(&mut self.last, payload, self.shared.limits);
+                let bytes_max = self.shared.message_bytes_max.load(Ordering::Relaxed);
+                let limits = DecodeLimits::for_message_limit(bytes_max);
+                let decoded = MessageRecord::decode_after(&mut self.last, payload, limits);
                 // SpanMQ remotes never resend QoS 0 messages, so those need no deduplication.
                 let is_qos0 = |r: &Received<MessageRecord>| r.message.qos == Qos::AtMostOnce;
                 may_repeat = !(is_ours && decoded.as_ref().is_ok_and(is_qos0));

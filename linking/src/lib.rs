@@ -173,7 +173,7 @@ impl Linking {
             ports: ports.clone(),
             store: store.clone(),
             node_id: config.node_id,
-            packet_bytes_max: config.packet_bytes_max,
+            packet_bytes_max: Arc::new(config.packet_bytes_max.into()),
             incarnations: Arc::new(Incarnations::open(links.join("incarnations"))),
         };
         let expiry_watch = ExpiryWatch::new(config.expiry, ports.clone());
@@ -217,6 +217,12 @@ impl Linking {
     /// Applies the complete replicated list of links. Call it whenever the list changes.
     pub fn configure(&self, links: Vec<LinkEntry>) {
         self.reconciler.do_send(Configure(links));
+    }
+
+    /// Changes `mqtt.max_packet_size` for the connections that links open or accept from now on.
+    pub fn set_packet_bytes_max(&self, bytes: usize) {
+        self.common.packet_bytes_max.store(bytes, Ordering::Relaxed);
+        self.upstream.allow_packets_of(bytes);
     }
 
     /// Applies the first list of links, and waits until each buffer has opened or failed to open.
@@ -340,8 +346,7 @@ impl Linking {
         let _ = tokio::time::timeout(limit, wait).await;
     }
 
-    /// Waits until this node has stopped a link that was deleted at `revision`, or `limit` has
-    /// passed (C-16).
+    /// Waits at most `limit` until this node has stopped a link deleted at `revision` (C-16).
     pub async fn gone(&self, link: &str, revision: u64, limit: Duration) {
         let stopped = || {
             let state = self.registry.get(link);
@@ -439,9 +444,7 @@ impl Linking {
     /// Returns the messages queued for all links and received from them, since start or reset.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
-        let count = |counter: &std::sync::atomic::AtomicU64| {
-            counter.load(std::sync::atomic::Ordering::Relaxed)
-        };
+        let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         self.registry.all().iter().fold((0, 0), |(matched, received), link| {
             let status = &link.status;
             (matched + count(&status.matched), received + count(&status.inbound.received))

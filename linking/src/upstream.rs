@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use spanmq_clock::wall_ms;
@@ -64,11 +65,18 @@ impl Upstream {
         packet_bytes_max: usize,
     ) -> Self {
         // A low packet size limit for clients must not lower the decompression limit below 1 MiB.
-        let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
+        let message_bytes_max = packet_bytes_max.max(1 << 20).into();
         let log_limit = LogLimit::default();
-        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, log_limit };
+        let shared =
+            Shared { local_cluster, registry, ports, heartbeats, message_bytes_max, log_limit };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
+    }
+
+    /// Raises the decompression limit. It never falls, because an open connection keeps the packet
+    /// limit of its CONNACK.
+    pub(crate) fn allow_packets_of(&self, bytes: usize) {
+        self.shared.message_bytes_max.fetch_max(bytes, Ordering::Relaxed);
     }
 
     /// Handles a batch of publishes from a remote, after the earlier batches of the same

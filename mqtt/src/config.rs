@@ -159,6 +159,15 @@ pub enum Transport {
 }
 
 impl Transport {
+    /// The TLS settings, if the transport uses TLS.
+    #[must_use]
+    pub fn tls(&self) -> Option<&TlsConfig> {
+        match self {
+            Self::Tcp | Self::Ws(_) => None,
+            Self::Tls(tls) | Self::Wss(tls, _) => Some(tls),
+        }
+    }
+
     /// `tcp`, `tls`, `ws` or `wss`.
     #[must_use]
     pub fn label(&self) -> &'static str {

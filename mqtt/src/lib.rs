@@ -27,6 +27,7 @@ pub mod tap;
 mod worker;
 
 pub use broker::events::LostClient;
+pub use broker::reload::PreparedReload;
 pub use broker::standby::Standby;
 pub use broker::sys::SysTopic;
 pub use broker::{BoundListener, Broker, BrokerHandle, StartError};

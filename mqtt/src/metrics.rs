@@ -210,6 +210,10 @@ metrics! {
     retained_refused: Counter,
     /// Bytes of retained payloads that this node keeps on disk instead of in memory.
     retained_disk_bytes: Gauge,
+    /// Reloads of the configuration that were applied.
+    reloads_applied: Counter,
+    /// Reloads of the configuration that changed nothing because of an error, which is in the log.
+    reloads_refused: Counter,
     /// Bytes received from clients.
     bytes_received: Counter,
     /// Bytes sent to clients.

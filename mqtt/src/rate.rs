@@ -36,6 +36,22 @@ pub struct Rates {
     pub limit_links: bool,
 }
 
+impl Rates {
+    /// Returns `None` if neither messages nor bytes are limited.
+    pub(crate) fn of_publishes(self) -> Option<PublishRates> {
+        let Self { messages, bytes, limit_links, .. } = self;
+        messages.rate.or(bytes.rate).map(|_| PublishRates { messages, bytes, limit_links })
+    }
+}
+
+/// The part of [`Rates`] that applies to each connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PublishRates {
+    messages: RateLimit,
+    bytes: RateLimit,
+    pub(crate) limit_links: bool,
+}
+
 #[derive(Debug)]
 struct Bucket {
     rate: Rate,
@@ -81,18 +97,15 @@ impl Limiter {
 /// The limits on the publishes of one connection.
 #[derive(Debug)]
 pub(crate) struct PublishLimiter {
+    pub(crate) rates: PublishRates,
     messages: Limiter,
     bytes: Limiter,
 }
 
 impl PublishLimiter {
-    /// Returns `None` if neither messages nor bytes are limited.
-    pub(crate) fn new(Rates { messages, bytes, .. }: &Rates, now: Instant) -> Option<Box<Self>> {
-        messages.rate.or(bytes.rate)?;
-        Some(Box::new(Self {
-            messages: Limiter::new(*messages, now),
-            bytes: Limiter::new(*bytes, now),
-        }))
+    pub(crate) fn new(rates: PublishRates, now: Instant) -> Box<Self> {
+        let [messages, bytes] = [rates.messages, rates.bytes].map(|it| Limiter::new(it, now));
+        Box::new(Self { rates, messages, bytes })
     }
 
     pub(crate) fn ready_at(&self, now: Instant) -> Option<Instant> {
@@ -151,7 +164,7 @@ mod tests {
 
     #[test]
     fn burst_setting_without_a_sustained_rate_imposes_no_limit() {
-        let (limit, now) = (RateLimit { rate: None, burst: per(1, 60) }, Instant::now());
-        assert!(PublishLimiter::new(&Rates { messages: limit, ..Rates::default() }, now).is_none());
+        let limit = RateLimit { rate: None, burst: per(1, 60) };
+        assert!(Rates { messages: limit, ..Rates::default() }.of_publishes().is_none());
     }
 }

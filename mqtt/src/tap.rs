@@ -125,7 +125,7 @@ impl Opening {
             request_response_info: false,
             has_auth_method: false,
         };
-        let listener = Arc::new(ListenerState::new(config, None, &shared.limits));
+        let listener = Arc::new(ListenerState::new(config, None, &shared.limits()));
         let (io, socket) = socket::open_relayed(
             Box::new(pipe),
             listener.io_config.clone(),

@@ -1,6 +1,7 @@
 //! The `spanmq` binary.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod addresses;
 mod alarms;
 mod api_port;
 mod bootstrap;

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use spanmq_config::{Config, CrlCache};
 use spanmq_mqtt::{BrokerHandle, Revocation};
-use spanmq_supervisor::Supervisor;
+use spanmq_supervisor::{Supervisor, ticker};
 use spanmq_tls::{ListSource, RevocationList};
 use tokio::task::JoinSet;
 
 use self::download::{Fetched, ListStore};
 
-/// Interval between checks of the CRL file for changes.
+/// Interval between checks of the listeners and their CRL files for changes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Delay before a failed CRL download is retried.
 const RETRY: Duration = Duration::from_secs(10);
@@ -41,23 +41,46 @@ impl CrlProblems {
     }
 }
 
-/// Starts a task for each listener that refreshes its CRLs until the node stops.
+/// Starts a task that refreshes the CRLs of all listeners until the node stops.
 pub(crate) fn watch(
     broker: &BrokerHandle,
     config: &Config,
     supervisor: &Supervisor,
 ) -> Arc<CrlProblems> {
-    let problems = Arc::<CrlProblems>::default();
-    let (cache, store) = (&config.crl_cache, Arc::new(ListStore::new(config)));
-    for (listener, revocation) in broker.revocations() {
-        let (listener, revocation) = (listener.clone(), revocation.clone());
-        let (cache, store, problems) = (cache.clone(), store.clone(), problems.clone());
-        supervisor.spawn("revocation lists", move || {
-            let updater = CrlUpdater::new(revocation.clone(), cache.clone(), store.clone());
-            updater.run(listener.clone(), problems.clone())
-        });
-    }
+    let (cache, store) = (config.crl_cache.clone(), Arc::new(ListStore::new(config)));
+    let (broker, problems) = (broker.clone(), Arc::<CrlProblems>::default());
+    let reported = problems.clone();
+    supervisor.spawn("revocation lists", move || {
+        follow_listeners(broker.clone(), cache.clone(), store.clone(), reported.clone())
+    });
     problems
+}
+
+/// Runs one updater for each listener that checks revocation. A reload changes these listeners.
+async fn follow_listeners(
+    broker: BrokerHandle,
+    cache: CrlCache,
+    store: Arc<ListStore>,
+    problems: Arc<CrlProblems>,
+) {
+    // Each updater has its own `JoinSet`, which ends it when dropped.
+    let mut running = HashMap::<Arc<str>, (Arc<Revocation>, JoinSet<()>)>::new();
+    let mut ticks = ticker(PERIOD);
+    loop {
+        let wanted: HashMap<_, _> = broker.revocations().collect();
+        running.retain(|name, (old, task)| {
+            let has_panicked = task.try_join_next().is_some();
+            !has_panicked && wanted.get(name).is_some_and(|new| Arc::ptr_eq(old, new))
+        });
+        problems.0.lock().retain(|name, _| running.contains_key(name));
+        for (name, revocation) in wanted {
+            running.entry(name.clone()).or_insert_with(|| {
+                let updater = CrlUpdater::new(revocation.clone(), cache.clone(), store.clone());
+                (revocation, JoinSet::from_iter([updater.run(name, problems.clone())]))
+            });
+        }
+        ticks.tick().await;
+    }
 }
 
 /// The download state of a CRL that is fetched from a URL.
@@ -192,8 +215,7 @@ impl CrlUpdater {
     }
 
     fn problems(&self) -> Vec<String> {
-        let (lists, now_s) =
-            (self.revocation.lists.borrow(), download::now_s());
+        let (lists, now_s) = (self.revocation.lists.borrow(), download::now_s());
         let is_outdated = lists.lists().any(|list| list.is_outdated(now_s));
         let outdated = is_outdated.then(|| "a list is past its next update".to_owned());
         let is_full = lists.fetched.len() > self.sources.len();

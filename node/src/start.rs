@@ -1,31 +1,28 @@
 //! `spanmq start`: starts the node's components in dependency order, and stops them on a signal.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
 use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_auth::{Access, AccessPort};
 use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
 use spanmq_forward::Overflow;
 use spanmq_linking::Linking;
-use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::addresses::Announcer;
 use crate::api_port::{ApiPort, QuorumLoss};
 use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
 use crate::query_kind::QueryKind;
-use crate::reload::{ClientCas, Reload, ReloadTargets};
+use crate::reload::{Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, seed};
 use crate::sessions::placer::Placer;
 use crate::sessions::{countdown, old_queues};
@@ -57,7 +54,7 @@ pub(crate) fn run(
     #[cfg(feature = "testing")]
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
-    let reload = Reload { inputs, effective, client_cas: ClientCas::of(&config), set_level };
+    let reload = Reload { inputs, effective, set_level };
     if config.cluster.name.as_str() == ClusterName::DEFAULT {
         tracing::info!("{}", ClusterName::DEFAULT_ADVICE);
     }
@@ -148,7 +145,7 @@ async fn store_configuration(
 struct Node {
     config: Config,
     raft: RaftNode,
-    broker: BrokerHandle,
+    announcer: Arc<Announcer>,
     linking: Arc<Linking>,
     link_owners: Arc<LinkOwners>,
     homes: Arc<Homes>,
@@ -189,14 +186,24 @@ impl Node {
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.get_or_init(|| broker.clone());
+        let crls = revocation::watch(&broker, &config, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
-        reload.on_hangup(ReloadTargets::new(&raft, &access, &broker, https.clone()));
         access.follow(&raft, &broker, &supervisor);
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
+        let announcer = Announcer::new(&config, &raft, &broker);
+        reload.on_hangup(ReloadTargets {
+            raft: raft.clone(),
+            access: access.clone(),
+            broker: broker.clone(),
+            linking: linking.clone(),
+            peers: peers.clone(),
+            announcer: announcer.clone(),
+            https: https.clone(),
+        });
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
@@ -216,52 +223,21 @@ impl Node {
         });
         serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
-        let crls = revocation::watch(&broker, &config, &supervisor);
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let sockets = sockets.map_or_else(|| bootstrap::bind(&api), Ok)?;
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, sockets, port)?;
-        Ok(Self { config, raft, broker, linking, link_owners, homes, audit, api })
+        Ok(Self { config, raft, announcer, linking, link_owners, homes, audit, api })
     }
 
     /// Reports the node's listen addresses: to the cluster, on standard output, and in
     /// `addresses.json` for scripts.
     fn announce(&self) -> anyhow::Result<()> {
-        #[derive(Serialize)]
-        struct Addresses {
-            mqtt: BTreeMap<String, SocketAddr>,
-            api: Option<SocketAddr>,
-            api_https: Option<SocketAddr>,
-            cluster: String,
-        }
-        let bound = self.broker.bound().iter();
-        let addresses = Addresses {
-            mqtt: bound.map(|b| (b.name.to_string(), b.address)).collect(),
-            api: self.api.address,
-            api_https: self.api.https_address,
-            cluster: self.raft.cluster_addr(),
-        };
-        let text = serde_json::to_vec_pretty(&addresses)?;
+        let addresses = self.announcer.ready(&self.api);
         let dir = self.config.node.data_dir.clone();
-        if let Err(error) = spanmq_segment::replace_file(&dir.join("addresses.json"), &text) {
-            let error = &error as &dyn std::error::Error;
-            tracing::error!(
-                error,
-                "cannot write addresses.json, so scripts will not find this node"
-            );
-        }
         tokio::task::spawn_blocking(move || disk::keep_reserve(&dir));
-        let seen = |address: &SocketAddr| bootstrap::seen_by_others(&self.config, *address);
-        let mqtt = self.broker.bound().iter().filter_map(|listener| {
-            Some(format!("{}://{}", listener.transport, seen(&listener.address)?))
-        });
-        let (api, mqtt) = (self.api.address.or(self.api.https_address), mqtt.collect());
-        self.raft.announce(|announced| {
-            announced.api_addr = api.as_ref().and_then(seen).unwrap_or_default();
-            announced.mqtt_addrs = mqtt;
-        });
         let status = self.raft.status();
         tracing::info!(
             node = %self.config.node.name.as_str(),

@@ -10,7 +10,6 @@ use spanmq_auth::Access;
 use spanmq_config::{
     Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
-use spanmq_mqtt::config::Transport;
 
 use crate::settings::{self, https, oidc};
 
@@ -97,7 +96,7 @@ fn file_warnings(config: &Config) -> Vec<(KeyPath, String)> {
 }
 
 /// Returns the errors in everything except access rules and users, each with its configuration key.
-fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
+pub(crate) fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
     let mut wrong = vec![];
     let mut check = |key: &str, error: Option<anyhow::Error>| {
         wrong.extend(error.map(|error| (KeyPath::of(key), error)));
@@ -111,7 +110,7 @@ fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
         Err(error) => check("listeners", Some(error)),
         Ok(broker) => {
             for listener in &broker.listeners {
-                let (Transport::Tls(tls) | Transport::Wss(tls, _)) = &listener.transport else {
+                let Some(tls) = listener.transport.tls() else {
                     continue;
                 };
                 let key = format!("listeners.{}.ssl_options", listener.name.replace(':', "."));

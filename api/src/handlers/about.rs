@@ -25,7 +25,7 @@ pub(crate) fn endpoints(table: &mut Table) {
 async fn about(shared: web::Data<Shared>) -> HttpResponse {
     let broker = shared.node.broker();
     let listeners =
-        broker.bound().iter().map(|one| (one.name.to_string(), one.address.to_string()));
+        broker.bound().into_iter().map(|one| (one.name.to_string(), one.address.to_string()));
     HttpResponse::Ok().json(About {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         license: env!("CARGO_PKG_LICENSE").to_owned(),

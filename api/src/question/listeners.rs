@@ -9,12 +9,9 @@ use crate::ports::Node;
 /// This node's listeners, each with its `TYPE:NAME` ID.
 pub(super) fn local(node: &dyn Node) -> Vec<(String, NodeListener)> {
     let broker = node.broker();
-    let view = |(config, connections): (&ListenerConfig, usize)| {
-        let bound = broker.bound().iter().find(|it| it.name == config.name);
-        let lists = broker
-            .revocations()
-            .find(|(name, _)| **name == config.name)
-            .map(|(_, it)| it.lists.borrow());
+    let view = |(config, connections): (ListenerConfig, usize)| {
+        let revocation = broker.revocations().find(|(name, _)| *name == config.name);
+        let lists = revocation.as_ref().map(|(_, it)| it.lists.borrow());
         let max_connections = if config.connections_max == 0 {
             "infinity".into()
         } else {
@@ -22,7 +19,7 @@ pub(super) fn local(node: &dyn Node) -> Vec<(String, NodeListener)> {
         };
         let listener = NodeListener {
             node: node.name().to_string(),
-            bind: bound.map_or(config.bind, |it| it.address).to_string(),
+            bind: config.bind.to_string(),
             status: ListenerStatus {
                 running: true,
                 current_connections: connections as u64,

@@ -8,6 +8,7 @@ pub mod links;
 mod node;
 mod proxy;
 pub mod receiver;
+mod reload;
 mod reserved;
 mod rest;
 mod shared;

@@ -6,6 +6,7 @@ mod damage;
 mod monitoring;
 mod packaging;
 mod reload;
+mod reload_listeners;
 mod service;
 mod settings;
 mod sleep;

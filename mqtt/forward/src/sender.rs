@@ -184,6 +184,11 @@ impl<T: Token> Sender<T> {
         }
     }
 
+    /// Changes the size limit of the queue. It applies when the next message arrives.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.limits.bytes_max = bytes_max;
+    }
+
     /// Requeues the items found in the spool at startup, in order. Call it before any other method.
     pub fn restore(&mut self, now: Instant, items: Vec<Item>) {
         for item in items {

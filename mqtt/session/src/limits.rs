@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use spanmq_topic::TopicLimits;
 
 /// One week in seconds, the default upper bound for every expiry.
 const WEEK_S: u32 = 7 * 24 * 60 * 60;
@@ -88,6 +89,27 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Takes from `new` the limits on packets and queues, which may change while sessions exist.
+    pub fn reload(&mut self, new: &Self) {
+        self.topic_bytes_max = new.topic_bytes_max;
+        self.topic_levels_max = new.topic_levels_max;
+        self.filters_per_subscribe_max = new.filters_per_subscribe_max;
+        self.will_bytes_max = new.will_bytes_max;
+        self.inbox_messages_max = new.inbox_messages_max;
+        self.inbox_bytes_max = new.inbox_bytes_max;
+        self.spill_messages_max = new.spill_messages_max;
+        self.spill_bytes_max = new.spill_bytes_max;
+    }
+
+    /// The limits on topic names and filters.
+    #[must_use]
+    pub fn topics(&self) -> TopicLimits {
+        TopicLimits {
+            bytes_max: usize::from(self.topic_bytes_max),
+            levels_max: usize::from(self.topic_levels_max),
+        }
+    }
+
     /// The packet IDs that QoS 2 messages to a client use.
     ///
     /// A session that is rebuilt without its journal does not know which IDs its client still holds,

@@ -10,6 +10,7 @@ use super::instance::{Instance, Starting};
 use super::standby::Standby;
 use crate::ports::Ports;
 use crate::session_store::HomeJournal;
+use crate::worker::mail::Mail;
 use crate::worker::{Close, CloseReason, Worker, ask, handover};
 
 impl BrokerHandle {
@@ -22,6 +23,13 @@ impl BrokerHandle {
 
     pub(super) fn add(&self, instance: Arc<Instance>) -> Self {
         self.host.instances.write().push(instance.clone());
+        // A reload may have missed the instance while it was starting.
+        for mailbox in &instance.shared.workers {
+            mailbox.send(Mail::Task(Box::new(|worker| {
+                worker.reload_limits();
+                worker.reload_listeners();
+            })));
+        }
         self.of(instance)
     }
 

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_session::Limits;
 use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
 use super::StartError;
 use super::threads::Threads;
-use crate::config::{BrokerConfig, Durability};
+use crate::config::BrokerConfig;
 use crate::mailbox::Mailbox;
 use crate::ports::Ports;
 use crate::routing::announce::Announcer;
@@ -80,8 +79,7 @@ impl Starting {
         let mailboxes: Vec<Mailbox<Mail>> =
             threads.workers.iter().map(|_| Mailbox::new()).collect();
         let store = journal.clone().map(StoreHandle::new);
-        let limits = limits(config, ports.identity.epoch);
-        let shared = Shared::new(config.clone(), limits, ports, mailboxes, store, node.clone());
+        let shared = Shared::new(config.clone(), ports, mailboxes, store, node.clone());
         let shared = Arc::new(shared);
         let ((steps, taken), (ending, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
         let (workers, instance) = (Workers::start(threads, &shared), shared.clone());
@@ -94,7 +92,8 @@ impl Starting {
 
     /// Passes the journal's changes since the last call to the workers.
     pub(crate) fn catch_up(&self) -> Result<(), StartError> {
-        let Shared { config, limits, ports, .. } = &*self.shared;
+        let Shared { config, ports, .. } = &*self.shared;
+        let limits = &Arc::new(self.shared.limits());
         let updates = self.journal.0.updates(&config.store, limits, &*ports.propose)?;
         self.step(Step::Recover(updates))
     }
@@ -102,7 +101,8 @@ impl Starting {
     /// Reads the rest of the journal and starts to serve its sessions. `has_mirrors` keeps the
     /// journal in use even with `durability = memory`.
     pub(crate) fn run(self, has_mirrors: bool) -> Result<Arc<Instance>, StartError> {
-        let Shared { config, limits, ports, store, .. } = &*self.shared;
+        let Shared { config, ports, store, .. } = &*self.shared;
+        let limits = &Arc::new(self.shared.limits());
         let (directory, workers) = (&*ports.propose, &self.shared.recipients(Mail::Stored));
         let opened = match store {
             Some(store) => {
@@ -182,15 +182,6 @@ impl Instance {
             tracing::error!("a broker instance did not end in time");
         }
     }
-}
-
-/// The session limits to apply. With `durability = memory`, queues do not spill to disk.
-fn limits(config: &BrokerConfig, epoch: u64) -> Arc<Limits> {
-    let mut limits = Limits { packet_id_block: epoch.saturating_sub(1), ..config.limits.clone() };
-    if config.store.durability == Durability::Memory {
-        limits.spill_messages_max = 0;
-    }
-    Arc::new(limits)
 }
 
 /// The instance's task on `mqtt-sys`.

@@ -9,6 +9,7 @@ mod listeners;
 mod listing;
 mod presence;
 mod relay;
+pub(crate) mod reload;
 mod rights;
 pub(crate) mod standby;
 mod subscribing;
@@ -23,17 +24,15 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use spanmq_queue::Gather;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{Limits, Message};
+use spanmq_session::Message;
 
 use self::instance::{Instance, NodeResources, Starting};
+use self::listeners::Listeners;
 use self::threads::Threads;
-use crate::config::{BrokerConfig, ListenerConfig, Transport};
-use crate::connection::accept::accept;
+use crate::config::BrokerConfig;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
-use crate::net::listener::{Gate, ListenerState};
-use crate::net::socket;
-use crate::net::tls::{Acceptor, TlsError};
+use crate::net::tls::TlsError;
 use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
 use crate::routing::interest::InterestStream;
 use crate::session_store::{HomeJournal, StoreError};
@@ -45,7 +44,7 @@ use crate::worker::{self, Worker, ask};
 /// Maximum number of workers, because sets of workers are 64-bit masks.
 const WORKERS_MAX: usize = 64;
 
-/// Why the broker did not start.
+/// Why the broker did not start, or cannot apply a new configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The listener's address is in use or does not belong to this host.
@@ -101,33 +100,20 @@ impl Broker {
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start(config: BrokerConfig, ports: Ports) -> Result<BrokerHandle, StartError> {
-        let sockets = config.listeners.iter().map(|listener| bind(listener, &config.limits));
-        let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
-        let bound = sockets.iter().map(|listener| listener.bound.clone()).collect();
-        let listeners = sockets.iter().map(|listener| listener.state.clone()).collect();
-        let gate = Arc::new(Gate::new(config.connections.accept_per_second));
+        let listeners = Listeners::default();
+        listeners.gate.set_limits(config.connections.clone());
+        let prepared = listeners.prepare(&config.listeners, &config.limits)?;
         let journal = config.store.dir.as_deref().map(HomeJournal::open).transpose()?;
         let threads =
             Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
         let node = NodeWide::new(&config, &ports.identity);
         let resources = NodeResources { config, node, threads };
         let front = Starting::new(&resources, ports, journal).run(false)?;
-        for Listening { state, socket, .. } in sockets {
-            let (shared, gate) = (front.shared.clone(), gate.clone());
-            resources.threads.system.spawn("the task that accepts clients", || async move {
-                let socket = mio::net::TcpListener::from_std(socket);
-                tokio::select! {
-                    biased;
-                    () = shared.stopped() => {}
-                    () = accept(shared.clone(), gate, state, socket) => {}
-                }
-            });
-        }
+        listeners.replace(prepared, &resources.threads.system, &front.shared);
         let instances = RwLock::new(vec![front.clone()]);
         Ok(BrokerHandle {
             host: Arc::new(Host {
                 resources,
-                bound,
                 listeners,
                 front,
                 instances,
@@ -136,33 +122,6 @@ impl Broker {
             only: None,
         })
     }
-}
-
-struct Listening {
-    state: Arc<ListenerState>,
-    socket: std::net::TcpListener,
-    bound: BoundListener,
-}
-
-fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartError> {
-    let (listener, address) = (config.name.clone(), config.bind);
-    let tls = match &config.transport {
-        Transport::Tcp | Transport::Ws(_) => None,
-        Transport::Tls(tls) | Transport::Wss(tls, _) => {
-            let source = |source| StartError::Tls { listener: listener.clone(), source };
-            Some(Acceptor::load(tls).map_err(source)?)
-        }
-    };
-    let bind = |source| StartError::Bind { listener: listener.clone(), address, source };
-    let socket = socket::listen(config).map_err(bind)?;
-    let bound = BoundListener {
-        name: config.name.clone(),
-        transport: config.transport.label(),
-        address: socket.local_addr().map_err(bind)?,
-    };
-    tracing::info!(listener = %bound.name, address = %bound.address, "listening");
-    let config = ListenerConfig { bind: bound.address, ..config.clone() };
-    Ok(Listening { state: Arc::new(ListenerState::new(config, tls, limits)), socket, bound })
 }
 
 /// The handle through which the rest of the node uses the broker. Cheap to clone; thread-safe.
@@ -178,8 +137,7 @@ pub struct BrokerHandle {
 
 struct Host {
     resources: NodeResources,
-    bound: Vec<BoundListener>,
-    listeners: Vec<Arc<ListenerState>>,
+    listeners: Listeners,
     front: Arc<Instance>,
     /// The front, and one broker instance per served home. The node publishes through the first.
     instances: RwLock<Vec<Arc<Instance>>>,
@@ -189,7 +147,7 @@ struct Host {
 
 impl std::fmt::Debug for BrokerHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BrokerHandle").field("bound", &self.host.bound).finish_non_exhaustive()
+        f.debug_struct("BrokerHandle").field("bound", &self.bound()).finish_non_exhaustive()
     }
 }
 
@@ -219,12 +177,6 @@ impl BrokerHandle {
         let mut all = self.each().into_iter().map(|it| it.shared());
         all.find(|shared| shared.clients.place(client_id).is_some())
             .unwrap_or_else(|| self.shared())
-    }
-
-    /// The bound listeners and their addresses.
-    #[must_use]
-    pub fn bound(&self) -> &[BoundListener] {
-        &self.host.bound
     }
 
     /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to

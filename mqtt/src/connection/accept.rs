@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::storm::Storm;
 use crate::config::Transport;
@@ -31,11 +31,12 @@ type Watched = AsyncFd<Arc<TcpListener>>;
 struct Acceptor {
     shared: Arc<Shared>,
     gate: Arc<Gate>,
-    state: Arc<ListenerState>,
+    /// The current version of the listener. The channel closes when the socket has to.
+    state: watch::Receiver<Arc<ListenerState>>,
     socket: Arc<TcpListener>,
 }
 
-/// Accepts connections until the broker stops, and distributes them round-robin to the workers.
+/// Accepts connections until it is dropped, and distributes them round-robin to the workers.
 /// During a connection storm, the workers take turns at accepting batches themselves.
 ///
 /// Avoids tokio's listener, which would register each socket with this thread before its worker
@@ -43,14 +44,14 @@ struct Acceptor {
 pub(crate) async fn accept(
     shared: Arc<Shared>,
     gate: Arc<Gate>,
-    state: Arc<ListenerState>,
-    socket: TcpListener,
+    state: watch::Receiver<Arc<ListenerState>>,
+    socket: Arc<TcpListener>,
 ) {
     // Let workers accept batches of connections themselves only for plain TCP, because TLS
     // handshakes are slow and must be spread over all workers.
-    let has_runs = matches!(state.config.transport, Transport::Tcp);
+    let has_runs = matches!(state.borrow().config.transport, Transport::Tcp);
     let mut storm = Storm::new(shared.workers.len(), Instant::now());
-    let acceptor = Acceptor { shared: shared.clone(), gate, state, socket: Arc::new(socket) };
+    let acceptor = Acceptor { shared: shared.clone(), gate, state, socket };
     let (mut listener, mut went_idle) = (acceptor.watch().await, false);
     for worker in shared.workers.iter().cycle() {
         let count = if let Some(run) = storm.run().filter(|_| has_runs && !went_idle) {
@@ -86,7 +87,7 @@ impl Acceptor {
     async fn accept_run(self, worker: WorkerCell, run: usize) -> usize {
         let listener = self.watch().await;
         let mut count = 0;
-        while count < run && !self.shared.is_stopping() {
+        while count < run && !self.shared.is_stopping() && self.state.has_changed().is_ok() {
             self.wait_for_rates().await;
             let Ok(Ok((stream, peer))) =
                 tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
@@ -109,21 +110,33 @@ impl Acceptor {
         match connection(listener).await {
             Ok((stream, peer)) => self.admit(stream, peer).await,
             Err(error) => {
-                tracing::warn!(listener = %self.state.config.name, %error, "accept failed");
+                tracing::warn!(listener = %self.state().config.name, %error, "accept failed");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 None
             }
         }
     }
 
+    fn state(&self) -> Arc<ListenerState> {
+        self.state.borrow().clone()
+    }
+
     async fn wait_for_rates(&self) {
-        self.state.wait_for_rate(&self.shared.metrics).await;
+        let mut versions = self.state.clone();
+        loop {
+            let state = versions.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                () = state.wait_for_rate(&self.shared.metrics) => break,
+                changed = versions.changed() => if changed.is_err() { return },
+            }
+        }
         self.gate.wait_for_rate(&self.shared.metrics).await;
     }
 
     async fn admit(&self, stream: TcpStream, peer: SocketAddr) -> Option<Accepted> {
-        let Self { shared, gate, state, .. } = self;
-        let limits = &shared.config.connections;
+        let Self { shared, gate, .. } = self;
+        let (state, limits) = (self.state(), &gate.limits());
         shared.metrics.accepted.inc();
         state.count_accepted();
         // With an external auth service, wait until the number of pending connections is below its
@@ -135,8 +148,8 @@ impl Acceptor {
         if shared.is_stopping() {
             return None;
         }
-        let permit = gate.admit(limits, state, &shared.metrics, peer.ip())?;
-        Some(Accepted { stream: stream.into(), peer, listener: state.clone(), permit })
+        let permit = gate.admit(limits, &state, &shared.metrics, peer.ip())?;
+        Some(Accepted { stream: stream.into(), peer, listener: state, permit })
     }
 
     async fn watch(&self) -> Watched {
@@ -149,7 +162,7 @@ impl Acceptor {
                 Ok(listener) => return listener,
                 Err(refused) => {
                     let (_, error) = refused.into_parts();
-                    tracing::error!(listener = %self.state.config.name, %error, "cannot poll the listener; retrying");
+                    tracing::error!(listener = %self.state().config.name, %error, "cannot poll the listener; retrying");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             }

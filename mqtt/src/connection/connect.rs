@@ -76,6 +76,7 @@ impl Admitted {
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
         let (client, lane) = (parts.client.clone(), lane_of(&parts.client.client_id));
+        let is_dismissed = listener.is_dismissed();
         let conn = ConnStart {
             number,
             lane,
@@ -123,7 +124,7 @@ impl Admitted {
         }
         yield_to_claim(&mut worker, &client.client_id, parts.epoch);
         drop(worker);
-        close_if_missed(cell, client, is_relayed, key, number);
+        close_if_missed(cell, client, is_relayed, is_dismissed, key, number);
         if came_from_elsewhere {
             Barrier::settle(cell, shared, key);
         }
@@ -143,17 +144,18 @@ fn is_banned(shared: &Shared, client: &Client) -> bool {
     shared.ports.authenticate.is_banned(client)
 }
 
-/// Closes a connection that a shutdown, drain or ban has missed because it was not attached yet. Does
-/// so right after its CONNACK, which waits for the pending journal write.
+/// Closes a connection that a shutdown, drain, reload or ban has missed because it was not attached
+/// yet. Does so right after its CONNACK, which waits for the pending journal write.
 fn close_if_missed(
     cell: &WorkerCell,
     client: Arc<Client>,
     is_relayed: bool,
+    is_dismissed: bool,
     key: SlotKey,
     number: u64,
 ) {
     let shared = cell.borrow().shared.clone();
-    if shared.forced_close(is_relayed).is_none() && !is_banned(&shared, &client) {
+    if shared.forced_close(is_relayed).is_none() && !is_dismissed && !is_banned(&shared, &client) {
         return;
     }
     let cell = cell.clone();
@@ -161,9 +163,8 @@ fn close_if_missed(
     tokio::task::spawn_local(async move {
         // Continue even if the store has stopped; no CONNACK is sent in that case.
         let _ = stored.await;
-        if let Some(close) =
-            is_banned(&shared, &client).then(Close::banned).or(shared.forced_close(false))
-        {
+        let forced = shared.forced_close(false).or(is_dismissed.then(Close::listener_changed));
+        if let Some(close) = is_banned(&shared, &client).then(Close::banned).or(forced) {
             let mut worker = cell.borrow_mut();
             worker.begin();
             worker.close_if(key, number, close);
@@ -203,6 +204,7 @@ pub(crate) async fn admit(
 
 fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
     match shared.forced_close(opened.via.is_some()) {
+        None if opened.listener.is_dismissed() => Err(ReasonCode::SERVER_UNAVAILABLE),
         None => Ok(()),
         Some(_) if shared.is_stopping() => Err(ReasonCode::SERVER_MOVED),
         Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER),
@@ -346,7 +348,7 @@ fn assign_client_id(known: Option<&Client>) -> String {
 }
 
 fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {
-    let cap = shared.limits.session_expiry_max_s;
+    let cap = shared.limits().session_expiry_max_s;
     let expiry = if connect.version.is_v5() {
         SessionExpiry::from_v5(Some(connect.session_expiry_secs), cap)
     } else {
@@ -395,15 +397,15 @@ fn connack(
     keep_alive_s: u16,
 ) -> ConnAck {
     let granted = terms.expiry.interval();
-    let rules = &shared.config.rules;
+    let (rules, limits) = (&shared.config.rules, shared.limits());
     ConnAck {
         code: ReasonCode::SUCCESS,
         session_present: false,
         assigned_client_id: assigned,
         session_expiry_secs: (granted != connect.session_expiry_secs).then_some(granted),
-        receive_max: terms.send_max.unwrap_or(shared.limits.receive_max),
+        receive_max: terms.send_max.unwrap_or(limits.receive_max),
         max_packet_size: opened.listener.config.packet_bytes_max,
-        topic_alias_max: shared.limits.topic_aliases_max,
+        topic_alias_max: limits.topic_aliases_max,
         server_keep_alive: (keep_alive_s != connect.keep_alive).then_some(keep_alive_s),
         response_info: rules.response_information.clone().filter(|_| connect.request_response_info),
         offers: rules.into(),

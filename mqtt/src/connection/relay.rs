@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use self::boundary::Boundary;
 use self::reporter::Reporter;
 use crate::codec::{Connect, Disconnect, Encoder};
-use crate::net::listener::Permit;
+use crate::net::listener::{ListenerState, Permit};
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::socket;
 use crate::net::transport::Opened;
@@ -52,6 +52,7 @@ pub(super) async fn offer(
 pub(crate) struct Relay {
     io: Io<Sealed>,
     pipe: Box<dyn Pipe>,
+    listener: Arc<ListenerState>,
     permit: Option<Permit>,
     encoder: Encoder,
     output_boundary: Boundary,
@@ -67,11 +68,12 @@ impl Relay {
         encoder: Encoder,
         keep_alive_s: u16,
     ) -> Self {
-        let Opened { io, socket, permit, .. } = opened;
+        let Opened { io, socket, listener, permit, .. } = opened;
         let reporter = Reporter::new(socket, keep_alive_s);
         Self {
             io,
             pipe,
+            listener,
             permit,
             encoder,
             output_boundary: Boundary::default(),
@@ -84,10 +86,11 @@ impl Relay {
     pub(crate) async fn run(mut self, worker: &WorkerCell, shared: &Shared) -> Io<Sealed> {
         self.permit.iter_mut().for_each(Permit::authenticated);
         shared.metrics.clients_carried.add(1);
-        let mut leave = worker.borrow_mut().relayed.add();
-        if let Some(close) = shared.forced_close(false) {
-            // A shutdown or drain may have closed the other relays before this one was registered.
-            // Close the newest relay, which is this one.
+        let mut leave = worker.borrow_mut().relayed.add(self.listener.clone());
+        let outdated = self.listener.is_outdated_for_relays().then(Close::listener_changed);
+        if let Some(close) = shared.forced_close(false).or(outdated) {
+            // A shutdown, drain or reload may have closed the other relays before this one was
+            // registered. Close the newest relay, which is this one.
             worker.borrow_mut().relayed.close(1, close);
         }
         let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
@@ -128,8 +131,11 @@ impl Relay {
             // Close only after CONNACK and at a packet boundary, so that the client can parse
             // DISCONNECT.
             Some(close) if self.output_boundary.is_whole() => Poll::Ready(Some(close)),
-            // A shutdown cannot wait for a client that does not read.
-            Some(close) if close == Close::shutdown() && self.io.is_wr_backpressure() => {
+            // A shutdown or reload cannot wait for a client that does not read.
+            Some(close)
+                if [Close::shutdown(), Close::listener_changed()].contains(&close)
+                    && self.io.is_wr_backpressure() =>
+            {
                 Poll::Ready(Some(Close::moved()))
             }
             _ => Poll::Pending,
@@ -210,7 +216,7 @@ impl RelayedConnection {
         if shared.is_stopping() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
             return None;
         }
-        let listener = shared.remote_listeners.find(&handshake, &shared.limits);
+        let listener = shared.remote_listeners.find(&handshake, &shared.limits());
         let config = listener.io_config.clone();
         let (io, socket) = socket::open_relayed(pipe, config, shared.metrics.clone());
         let peer = handshake.client.peer?;

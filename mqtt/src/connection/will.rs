@@ -38,7 +38,8 @@ pub(super) async fn admit_will(
 
 /// A will is authorised at CONNECT, and again when it is published (A6).
 async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Result<Will, Refusal> {
-    check_limits(&will.topic, &shared.topic_limits).map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
+    check_limits(&will.topic, &shared.limits().topics())
+        .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
     let topic = TopicName::new(&*mounted(client.mountpoint(), &will.topic))
         .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
     shared.config.rules.check_message(will.qos, will.retain)?;
@@ -68,5 +69,5 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         delay_s: will.delay_secs,
     };
     shared.config.rules.apply_default_expiry(&mut will.properties);
-    if will.fits(&shared.limits) { Ok(will) } else { Err(ReasonCode::QUOTA_EXCEEDED.into()) }
+    if will.fits(&shared.limits()) { Ok(will) } else { Err(ReasonCode::QUOTA_EXCEEDED.into()) }
 }

@@ -3,42 +3,106 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use spanmq_session::Limits;
 
 use super::socket::Lingering;
 use super::tls::Acceptor;
 use crate::config::{ConnectionLimits, ListenerConfig};
 use crate::metrics::Metrics;
-use crate::rate::Limiter;
+use crate::rate::{Limiter, PublishRates};
 
 /// How long new connections wait in the listen backlog at the `pending_max` limit before they are
 /// refused. A burst of real clients clears within this time; silent sockets do not.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
 const CAPACITY_POLL: Duration = Duration::from_millis(2);
 
-/// The settings and state that all connections of one listener share.
+/// One version of a listener's settings. A connection keeps the version that accepted it.
 #[derive(Debug)]
 pub(crate) struct ListenerState {
     pub(crate) config: ListenerConfig,
     pub(crate) tls: Option<Acceptor>,
     pub(crate) io_config: ntex_service::cfg::SharedCfg,
-    pub(crate) connections: AtomicUsize,
-    limiter: Option<Mutex<Limiter>>,
+    clients: Arc<ListenerClients>,
+    limiter: Option<Arc<Mutex<Limiter>>>,
+}
+
+/// The state of a listener's open connections. Successive versions of the listener share it, until
+/// one dismisses these connections.
+#[derive(Debug, Default)]
+struct ListenerClients {
+    connections: AtomicUsize,
+    rates: RwLock<Option<PublishRates>>,
+    is_dismissed: AtomicBool,
 }
 
 impl ListenerState {
     pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>, limits: &Limits) -> Self {
         let io_config = crate::net::socket::io_config(&config.transport, limits.output_bytes_max);
-        let limit = config.rates.connections;
-        let limiter =
-            limit.rate.map(|_| Mutex::new(Limiter::new(limit, spanmq_clock::Instant::now())));
-        Self { config, tls, io_config, connections: AtomicUsize::new(0), limiter }
+        Self::with_io(config, tls, io_config)
+    }
+
+    fn with_io(
+        config: ListenerConfig,
+        tls: Option<Acceptor>,
+        io_config: ntex_service::cfg::SharedCfg,
+    ) -> Self {
+        let (limit, now) = (config.rates.connections, spanmq_clock::Instant::now());
+        let limiter = limit.rate.map(|_| Arc::new(Mutex::new(Limiter::new(limit, now))));
+        let rates = RwLock::new(config.rates.of_publishes());
+        let clients = Arc::new(ListenerClients { rates, ..ListenerClients::default() });
+        Self { config, tls, io_config, clients, limiter }
+    }
+
+    /// Builds the next version, without any effect on this one. It keeps the open connections,
+    /// unless it might refuse their certificates or mount them elsewhere.
+    pub(crate) fn successor(&self, config: ListenerConfig, tls: Option<Acceptor>) -> Self {
+        let mut next = Self::with_io(config, tls, self.io_config.clone());
+        let both = next.tls.as_ref().zip(self.tls.as_ref());
+        let is_trusted = both.is_none_or(|(new, old)| new.trusts_clients_of(old));
+        if is_trusted && next.config.mountpoint == self.config.mountpoint {
+            next.clients = self.clients.clone();
+        }
+        if next.config.rates.connections == self.config.rates.connections {
+            next.limiter = self.limiter.clone();
+        }
+        next
+    }
+
+    /// Passes the open connections to `next`, or dismisses them. Returns whether the workers have
+    /// to update or close any.
+    pub(crate) fn retire(&self, next: Option<&Self>) -> bool {
+        let Some(next) = next.filter(|next| Arc::ptr_eq(&next.clients, &self.clients)) else {
+            self.clients.is_dismissed.store(true, Ordering::Release);
+            return true;
+        };
+        let rates = next.config.rates.of_publishes();
+        std::mem::replace(&mut *self.clients.rates.write(), rates) != rates
+    }
+
+    /// Whether the connections that this version has accepted must close.
+    pub(crate) fn is_dismissed(&self) -> bool {
+        self.clients.is_dismissed.load(Ordering::Acquire)
+    }
+
+    /// Whether the relayed connections of this version must close. The node that has their session
+    /// enforces the rates, and learns them only when a client connects.
+    pub(crate) fn is_outdated_for_relays(&self) -> bool {
+        self.is_dismissed() || self.publish_rates() != self.config.rates.of_publishes()
+    }
+
+    /// The current rates of each connection, which may be those of a later version.
+    pub(crate) fn publish_rates(&self) -> Option<PublishRates> {
+        *self.clients.rates.read()
+    }
+
+    pub(crate) fn connections(&self) -> usize {
+        self.clients.connections.load(Ordering::Relaxed)
     }
 
     /// Waits until `max_conn_rate` allows the next connection.
@@ -60,8 +124,9 @@ impl ListenerState {
 /// Enforces the connection limits that apply to all listeners together.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
+    limits: RwLock<ConnectionLimits>,
     /// Limits the accept rate; `None` if unlimited.
-    rate: Option<DefaultDirectRateLimiter>,
+    rate: RwLock<Option<Arc<DefaultDirectRateLimiter>>>,
     total: AtomicUsize,
     pending: AtomicUsize,
     /// Since when every new connection has found the number of unauthenticated connections at its
@@ -83,17 +148,22 @@ pub(crate) struct Permit {
 }
 
 impl Gate {
-    /// Creates a gate that admits `accept_per_second` connections per second, which may all arrive
-    /// at once; 0 means no limit.
-    pub(crate) fn new(accept_per_second: u32) -> Self {
-        let rate = std::num::NonZeroU32::new(accept_per_second)
-            .map(|rate| RateLimiter::direct(Quota::per_second(rate)));
-        Self { rate, ..Self::default() }
+    /// Sets the limits for new connections. Those of one second may all arrive at once.
+    pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
+        if limits.accept_per_second != self.limits().accept_per_second {
+            *self.rate.write() = std::num::NonZeroU32::new(limits.accept_per_second)
+                .map(|rate| Arc::new(RateLimiter::direct(Quota::per_second(rate))));
+        }
+        *self.limits.write() = limits;
+    }
+
+    pub(crate) fn limits(&self) -> ConnectionLimits {
+        self.limits.read().clone()
     }
 
     /// Waits until the accept rate limit allows the next connection.
     pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
-        let Some(rate) = &self.rate else { return };
+        let Some(rate) = self.rate.read().clone() else { return };
         let mut delayed = false;
         while let Err(until) = rate.check() {
             if !std::mem::replace(&mut delayed, true) {
@@ -136,7 +206,7 @@ impl Gate {
             metrics.refused_pending.inc();
             return None;
         }
-        let on_listener = listener.connections.load(Ordering::Relaxed);
+        let on_listener = listener.connections();
         let listener_max = listener.config.connections_max;
         if self.total.load(Ordering::Relaxed) >= limits.total_max
             || (listener_max > 0 && on_listener >= listener_max)
@@ -153,7 +223,7 @@ impl Gate {
         }
         self.total.fetch_add(1, Ordering::Relaxed);
         self.pending.fetch_add(1, Ordering::Relaxed);
-        listener.connections.fetch_add(1, Ordering::Relaxed);
+        listener.clients.connections.fetch_add(1, Ordering::Relaxed);
         metrics.connections.add(1);
         metrics.connections_pending.add(1);
         Some(Permit {
@@ -211,7 +281,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.authenticated();
         self.gate.total.fetch_sub(1, Ordering::Relaxed);
-        self.listener.connections.fetch_sub(1, Ordering::Relaxed);
+        self.listener.clients.connections.fetch_sub(1, Ordering::Relaxed);
         self.metrics.connections.add(-1);
         if let Some(address) = self.address {
             let mut by_address = self.gate.by_address.lock();
@@ -243,6 +313,23 @@ mod tests {
         let bind = "127.0.0.1:0".parse().unwrap();
         let config = ListenerConfig::new("test", bind, Transport::Tcp);
         Arc::new(ListenerState::new(config, None, &Limits::default()))
+    }
+
+    #[test]
+    fn next_version_keeps_the_connections_unless_the_mountpoint_changes() {
+        let first = listener();
+        let mut config = ListenerConfig { connections_max: 1, ..first.config.clone() };
+        let second = first.successor(config.clone(), None);
+        assert!(!first.retire(Some(&second)) && !first.is_outdated_for_relays());
+
+        config.rates.bytes.rate = Some(crate::rate::Rate { count: 1, period: CAPACITY_POLL });
+        let third = second.successor(config.clone(), None);
+        assert_eq!(first.publish_rates(), None, "a prepared version has no effect");
+        assert!(second.retire(Some(&third)) && first.publish_rates().is_some());
+        assert!(first.is_outdated_for_relays() && !first.is_dismissed());
+
+        let fourth = third.successor(ListenerConfig { mountpoint: "m/".into(), ..config }, None);
+        assert!(third.retire(Some(&fourth)) && first.is_dismissed() && !fourth.is_dismissed());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! From a socket to a byte stream: listeners, PROXY protocol, TLS, WebSocket.
 
+pub(crate) mod bind;
 pub(crate) mod bypass;
 pub(crate) mod certificate;
 #[cfg(any(test, feature = "fuzz"))]

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use ntex_io::IoRef;
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
 use spanmq_tls::{ClientChain, ListSource, RevocationStatus, Revocations};
 use tokio::sync::{Notify, watch};
 
@@ -21,36 +20,21 @@ pub struct Revocation {
     pub config: RevocationConfig,
     /// The current revocation lists. Open connections are checked again after each change.
     pub lists: watch::Sender<Revocations>,
-    authorities: Vec<CertificateDer<'static>>,
     /// The lists that clients are waiting for.
     wanted: Mutex<HashSet<ListSource>>,
     is_wanted: Notify,
 }
 
 impl Revocation {
-    pub(crate) fn new(
-        config: RevocationConfig,
-        lists: Revocations,
-        authorities: Vec<CertificateDer<'static>>,
-    ) -> Self {
+    pub(crate) fn new(config: RevocationConfig, lists: Revocations) -> Self {
         let (wanted, is_wanted) = Default::default();
-        Self { config, lists: watch::Sender::new(lists), authorities, wanted, is_wanted }
+        Self { config, lists: watch::Sender::new(lists), wanted, is_wanted }
     }
 
     /// Waits until clients need revocation lists to be fetched, and returns their sources.
     pub async fn wanted(&self) -> HashSet<ListSource> {
         self.is_wanted.notified().await;
         std::mem::take(&mut self.wanted.lock())
-    }
-
-    /// Whether the loaded lists revoke a certificate chain, which must lead to a trusted authority.
-    pub(crate) fn is_revoked(&self, presented: &[CertificateDer<'_>]) -> bool {
-        let chain = self.chain(presented);
-        self.lists.borrow().is_revoked(&chain)
-    }
-
-    fn chain(&self, presented: &[CertificateDer<'_>]) -> ClientChain {
-        ClientChain::new(presented, &self.authorities, self.config.fetches)
     }
 
     /// Checks a client's certificate, and waits for its revocation list if that must be fetched.
@@ -60,11 +44,11 @@ impl Revocation {
     /// The certificate is revoked, or its revocation list is missing.
     pub(crate) async fn admit(
         &self,
-        presented: &[CertificateDer<'_>],
+        chain: ClientChain,
         io: IoRef,
         metrics: Arc<Metrics>,
     ) -> io::Result<()> {
-        let (chain, mut lists) = (self.chain(presented), self.lists.subscribe());
+        let mut lists = self.lists.subscribe();
         loop {
             let revocation_status = lists.borrow_and_update().revocation_status(&chain);
             let (why, refused) = match revocation_status {

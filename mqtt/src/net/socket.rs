@@ -29,12 +29,10 @@ use tokio::time::timeout;
 
 use super::bypass::Bypass;
 use super::progress::Traffic;
-use crate::config::{ListenerConfig, Transport};
+use crate::config::Transport;
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
 
-/// Idle time before TCP keep-alive probes start (L5), for clients without an MQTT keep-alive.
-const TCP_KEEP_ALIVE: Duration = Duration::from_secs(60);
 /// How long the client of a closed connection has to read the last output.
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// Maximum input that is discarded while a closed connection lingers.
@@ -125,23 +123,6 @@ pub(crate) struct SocketState {
     /// Total bytes written to the stream.
     written: Cell<u64>,
     pub(super) bypass: Bypass,
-}
-
-/// Binds a listener. Accepted sockets inherit its options, which saves three system calls for each.
-///
-/// # Errors
-/// The operating system's error if the socket cannot be set up or bound.
-pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
-    let domain = socket2::Domain::for_address(config.bind);
-    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_tcp_nodelay(config.nodelay)?;
-    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE))?;
-    socket.bind(&config.bind.into())?;
-    // Set the listen backlog, because std's default of 128 would drop SYNs in a mass reconnect.
-    socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
 }
 
 /// Wraps an accepted, non-blocking socket in an ntex-io stream.
@@ -474,25 +455,5 @@ fn page_size(transport: &Transport) -> BytePageSize {
 pub(crate) fn keep_pages() {
     for size in [BytePageSize::Size4, BytePageSize::Size16] {
         ntex_bytes::set_page_cache_size(size, PAGES_KEPT);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepted_socket_inherits_the_listener_options() {
-        for nodelay in [true, false] {
-            let any_port = ([127, 0, 0, 1], 0).into();
-            let config = ListenerConfig::new("test", any_port, Transport::Tcp);
-            let listener = listen(&ListenerConfig { nodelay, ..config }).unwrap();
-            listener.set_nonblocking(false).unwrap();
-            let _client = net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let accepted = socket2::Socket::from(listener.accept().unwrap().0);
-            assert_eq!(accepted.tcp_nodelay().unwrap(), nodelay);
-            assert!(accepted.keepalive().unwrap());
-            assert_eq!(accepted.tcp_keepalive_time().unwrap(), TCP_KEEP_ALIVE);
-        }
     }
 }

@@ -4,8 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error, ServerConfig, SupportedProtocolVersion};
-use spanmq_tls::{BadFile, ClientTrust, RevocationList, Revocations, Source};
+use spanmq_tls::{BadFile, ClientChain, ClientTrust, RevocationList, Revocations, Source};
 
 use super::certificate::ServerCertificate;
 use super::revocation::Revocation;
@@ -33,53 +34,106 @@ pub enum TlsError {
 pub(crate) struct Acceptor {
     config: Arc<ServerConfig>,
     certificate: Arc<ServerCertificate>,
+    policy: Arc<ClientPolicy>,
     pub(crate) revocation: Option<Arc<Revocation>>,
 }
 
+/// The settings that decide which client certificates a listener accepts.
+#[derive(Debug)]
+struct ClientPolicy {
+    clients: ClientCertificates,
+    authorities: Vec<CertificateDer<'static>>,
+    revocation: RevocationConfig,
+}
+
+impl ClientPolicy {
+    fn load(config: &TlsConfig) -> Result<Self, TlsError> {
+        let file = config.files.authorities.clone().unwrap_or_default();
+        let (authorities, revocation) = match config.clients {
+            ClientCertificates::Ignored => Default::default(),
+            _ => (spanmq_tls::certificates(Source::File(&file))?, config.revocation.clone()),
+        };
+        Ok(Self { clients: config.clients, authorities, revocation })
+    }
+
+    /// Whether this policy equals `old`, apart from additional CAs.
+    fn extends(&self, old: &Self) -> bool {
+        self.clients == old.clients
+            && self.revocation == old.revocation
+            && old.authorities.iter().all(|it| self.authorities.contains(it))
+    }
+
+    fn chain(&self, shown: &[CertificateDer<'_>]) -> ClientChain {
+        ClientChain::new(shown, &self.authorities, self.revocation.fetches)
+    }
+
+    fn load_lists(&self) -> Result<Option<Arc<Revocation>>, TlsError> {
+        let mut lists = Revocations::default();
+        if let Some(file) = &self.revocation.file {
+            lists.from_file = RevocationList::read(file)?;
+        }
+        let is_on = self.revocation != RevocationConfig::default();
+        Ok(is_on.then(|| Arc::new(Revocation::new(self.revocation.clone(), lists))))
+    }
+}
+
 impl Acceptor {
-    /// Loads the certificate files and builds the TLS configuration.
+    /// Loads the certificate files and builds the TLS configuration. It shares the revocation lists
+    /// and resumable sessions of `previous`, if it trusts all clients that `previous` did.
     ///
     /// # Errors
     /// [`TlsError`] naming the file.
-    pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
+    pub(crate) fn load(config: &TlsConfig, previous: Option<&Self>) -> Result<Self, TlsError> {
         let certificate = ServerCertificate::load(config.files.clone())?;
+        let policy = Arc::new(ClientPolicy::load(config)?);
+        let previous = previous.filter(|old| policy.extends(&old.policy));
+        let revocation = match previous {
+            Some(previous) => previous.revocation.clone(),
+            None => policy.load_lists()?,
+        };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(config))
             .map_err(TlsError::Settings)?;
-        let mut revocation = None;
         let builder = match config.clients {
             ClientCertificates::Ignored => builder.with_no_client_auth(),
             ClientCertificates::Welcome | ClientCertificates::Required => {
                 let file = config.files.authorities.clone().unwrap_or_default();
-                let authorities = spanmq_tls::certificates(Source::File(&file))?;
                 let required = config.clients == ClientCertificates::Required;
-                let trust = ClientTrust::new(authorities.clone(), required, &provider);
+                let trust = ClientTrust::new(policy.authorities.clone(), required, &provider);
                 let mut trust = trust.map_err(|_| TlsError::ClientCa { file })?;
-                if config.revocation != RevocationConfig::default() {
-                    let mut lists = Revocations::default();
-                    if let Some(file) = &config.revocation.file {
-                        lists.from_file = RevocationList::read(file)?;
-                    }
-                    let state =
-                        Arc::new(Revocation::new(config.revocation.clone(), lists, authorities));
-                    revocation = Some(state.clone());
-                    trust = trust.refusing(move |shown| state.is_revoked(shown));
+                if let Some(state) = revocation.clone() {
+                    let policy = policy.clone();
+                    trust = trust.refusing(move |shown| {
+                        let chain = policy.chain(shown);
+                        state.lists.borrow().is_revoked(&chain)
+                    });
                 }
                 builder.with_client_cert_verifier(Arc::new(trust))
             }
         };
         let mut server = builder.with_cert_resolver(certificate.clone());
-        // Session tickets let any number of clients resume, whereas the rustls cache holds 256
-        // sessions. Listeners with client certificates issue none, as resumption skips the validity
-        // check.
-        if config.clients == ClientCertificates::Ignored {
+        if let Some(previous) = previous {
+            server.ticketer = previous.config.ticketer.clone();
+            server.session_storage = previous.config.session_storage.clone();
+        } else if config.clients == ClientCertificates::Ignored {
+            // Session tickets let any number of clients resume, whereas the rustls cache holds 256
+            // sessions. Listeners with client certificates issue none, as resumption skips the
+            // validity check.
             server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Settings)?;
-        }
-        if revocation.is_some() {
+        } else if revocation.is_some() {
             server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         }
-        Ok(Self { config: Arc::new(server), certificate, revocation })
+        Ok(Self { config: Arc::new(server), certificate, policy, revocation })
+    }
+
+    pub(crate) fn trusts_clients_of(&self, old: &Self) -> bool {
+        self.policy.extends(&old.policy)
+    }
+
+    /// Prepares the certificates that a client has shown for a revocation check.
+    pub(crate) fn chain(&self, shown: &[CertificateDer<'_>]) -> ClientChain {
+        self.policy.chain(shown)
     }
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
@@ -97,7 +151,7 @@ impl TlsConfig {
     /// # Errors
     /// [`TlsError`] naming the file.
     pub fn check(&self) -> Result<(), TlsError> {
-        Acceptor::load(self).map(drop)
+        Acceptor::load(self, None).map(drop)
     }
 }
 

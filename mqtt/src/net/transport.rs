@@ -83,7 +83,7 @@ async fn tls_handshake<F: Filter>(
     if let Some(revocation) = &config.revocation
         && let presented @ [_, ..] = &io.filter().peer_certificates()[..]
     {
-        revocation.admit(presented, io.get_ref(), metrics).await?;
+        revocation.admit(config.chain(presented), io.get_ref(), metrics).await?;
     }
     Ok(io)
 }

@@ -126,7 +126,7 @@ impl Worker {
         session: Option<SessionExport>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
-        let limits = self.shared.limits.clone();
+        let limits = self.limits.clone();
         if let Some(session) = session.and_then(|export| self.import(export, epoch)) {
             return session;
         }
@@ -149,7 +149,7 @@ impl Worker {
     }
 
     pub(super) fn import(&self, export: SessionExport, epoch: Epoch) -> Option<Session> {
-        let limits = self.shared.limits.clone();
+        let limits = self.limits.clone();
         if let Some(JournalOp::Meta(meta)) = export.ops.first()
             && meta.epoch == epoch
         {

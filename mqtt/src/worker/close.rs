@@ -33,7 +33,7 @@ impl Worker {
         expiry: Option<u32>,
     ) -> Result<(), Close> {
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
-        let cap = self.shared.limits.session_expiry_max_s;
+        let cap = self.limits.session_expiry_max_s;
         let before = slot.session.meta().expiry;
         let after = before
             .changed_by_disconnect(expiry, cap)
@@ -86,7 +86,7 @@ impl Worker {
         let is_expected_back = is_moved && expiry.is_persistent();
         let verdict = slot.will.as_mut().map_or(WillVerdict::Discard, |will| {
             will.delay_s = will.delay_s.max(if is_expected_back { DEFERRED_WILL_S } else { 0 });
-            will.on_close(now, close.cause, expiry, &self.shared.limits)
+            will.on_close(now, close.cause, expiry, &self.limits)
         });
         self.journal(key);
         self.pause_replays(key);

@@ -26,7 +26,7 @@ pub(crate) enum CloseReason {
     V3Refusal,
     /// Another node has taken over the client's home.
     Deposed,
-    /// A drain, a move or a shutdown, after which the client is expected to reconnect.
+    /// A drain, move, reload or shutdown, after which the client is expected to reconnect.
     Planned,
 }
 
@@ -128,6 +128,11 @@ impl Close {
     /// the same address, and some clients, such as `mosquitto_sub`, do so only after a plain close.
     pub(crate) fn moved() -> Self {
         Self::reason(CloseReason::Planned)
+    }
+
+    /// Closes a connection after a reload. Like [`Self::moved`], it sends no DISCONNECT.
+    pub(crate) fn listener_changed() -> Self {
+        Self::new(None, "the listener has changed", CloseReason::Planned, CloseCause::Broken)
     }
 
     pub(crate) fn shutdown() -> Self {

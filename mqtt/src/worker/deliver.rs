@@ -268,7 +268,7 @@ impl Worker {
             return;
         }
         let mut outgoing = std::mem::take(&mut self.scratch.outgoing);
-        let room = pump_bytes(conn.output.is_idle(), self.shared.limits.output_bytes_max);
+        let room = pump_bytes(conn.output.is_idle(), self.limits.output_bytes_max);
         let used = slot.session.pump(now, room, &mut outgoing, &mut self.scratch.ops);
         let drops = slot.session.take_drops();
         self.count_drops(key, &drops);

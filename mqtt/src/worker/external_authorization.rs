@@ -145,7 +145,7 @@ impl Worker {
                 self.filter_of(key, text).ok()?.filter().as_str().into(),
             ))
         });
-        let filters_max = self.shared.limits.filters_per_subscribe_max as usize;
+        let filters_max = self.limits.filters_per_subscribe_max as usize;
         (packet.filters.len() <= filters_max).then(|| questions.collect())
     }
 }

@@ -31,7 +31,7 @@ impl Worker {
         let meta = slot.session.meta();
         slot.ends_at = meta.time_left(now_ms).and_then(|left| now.checked_add(left));
         // The directory has the delay that the client asked for, without the configured limit.
-        let delay_max_ms = u64::from(self.shared.limits.will_delay_max_s) * 1_000;
+        let delay_max_ms = u64::from(self.limits.will_delay_max_s) * 1_000;
         let latest_ms = meta.offline_since_ms.unwrap_or(now_ms).saturating_add(delay_max_ms);
         let will = self.shared.ports.propose.delayed_will(&slot.client.client_id, meta.epoch);
         slot.will_due = will

@@ -42,6 +42,7 @@ mod queries;
 mod recovered;
 mod redelivery;
 mod relay;
+mod reload;
 mod replay;
 mod retained;
 mod route_waits;
@@ -67,7 +68,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use spanmq_clock::Instant;
-use spanmq_session::{JournalOp, MatchedOptions, Outgoing};
+use spanmq_session::{JournalOp, Limits, MatchedOptions, Outgoing};
 use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
@@ -104,6 +105,8 @@ const FREED_AT_ONCE: usize = 256;
 pub(crate) struct Worker {
     pub(crate) id: u16,
     pub(crate) shared: Arc<Shared>,
+    /// A copy of the current limits, shared by all sessions of this worker.
+    limits: Arc<Limits>,
     pub(crate) slots: Slots,
     table: Table,
     view: ViewReader,
@@ -185,11 +188,12 @@ impl Worker {
         let flusher = Rc::<Flusher>::default();
         Rc::new(RefCell::new(Self {
             id,
+            limits: Arc::new(shared.limits()),
             slots: Slots::default(),
             table: Table::new(shared.config.shared_strategy),
             view,
             routes: shared.ports.routes.reader(),
-            tickets: Tickets::new(shared.limits.overflow),
+            tickets: Tickets::new(shared.limits().overflow),
             outbox: Outbox::new(id, shared.workers.len()),
             store: StoreGate::new(id, None, flusher.clone()),
             groups: Groups::new(&shared),

@@ -282,7 +282,7 @@ impl Worker {
         key: SlotKey,
         packet: &PublishIn<'_>,
     ) -> Result<TopicName, Close> {
-        let limits = self.shared.topic_limits;
+        let limits = self.limits.topics();
         let Some(slot) = self.slots.get_mut(key) else {
             return Err(Close::reason(CloseReason::Gone));
         };
@@ -363,7 +363,7 @@ impl Worker {
             return Err(Close::code(code, "too many unreleased publishes"));
         }
         // Enforce Receive Maximum here too, because a refused publish counts until its PUBREC.
-        if conn.answers.len() >= usize::from(self.shared.limits.receive_max) {
+        if conn.answers.len() >= usize::from(self.limits.receive_max) {
             return Err(Close::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }
         conn.answer_in_order(ReadyAck { packet: Some(kind::PUBREC), id, code });

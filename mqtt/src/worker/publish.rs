@@ -214,7 +214,7 @@ impl Worker {
     /// acknowledgement also waits for this write.
     fn keep_retained(&mut self, message: &Arc<Message>, ticket: Option<u32>) {
         let rules = self.shared.config.rules.retainer;
-        match super::retained::command(message, self.now, &self.shared.limits, rules) {
+        match super::retained::command(message, self.now, &self.limits, rules) {
             Ok(command) => {
                 let command = self.shared.ports.link_out.stamped(command, message);
                 self.tickets.hold(ticket);

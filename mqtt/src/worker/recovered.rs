@@ -18,6 +18,8 @@ use crate::session_store::Update;
 impl Worker {
     /// Applies journal updates to this worker's sessions and to the node's routes.
     pub(crate) fn recover(&mut self, updates: impl Iterator<Item = (Arc<str>, Update)>) {
+        // A standby reads no mail, so it learns of a reload here.
+        self.reload_limits();
         for (client_id, update) in updates {
             let before = self.shared.clients.place(&client_id).map(|place| place.key);
             match update {
@@ -45,7 +47,8 @@ impl Worker {
         self.send_routes();
     }
 
-    fn adopt_recovered(&mut self, session: Session, is_written: bool) {
+    fn adopt_recovered(&mut self, mut session: Session, is_written: bool) {
+        session.set_limits(self.limits.clone());
         let client_id = session.client_id().clone();
         tracing::debug!(
             ?client_id,
@@ -66,6 +69,7 @@ impl Worker {
     /// Starts the timers of the recovered sessions, with the time that they have left.
     pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
         self.begin();
+        self.reload_limits();
         if let Some(store) = self.shared.store.as_ref().filter(|_| is_journaled) {
             self.store.enable(store);
         }

@@ -4,12 +4,12 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, MessageId};
 use spanmq_state::Epoch;
-use spanmq_topic::{TopicFilter, TopicLimits};
+use spanmq_topic::TopicFilter;
 use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
@@ -17,7 +17,7 @@ use super::close_reason::Close;
 use super::full_queues::FullQueuesByWorker;
 use super::mail::Mail;
 use super::sys_topics::SysTopics;
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, Durability};
 use crate::log_limit::LogLimit;
 use crate::mailbox::{Mailbox, Recipient};
 use crate::metrics::Metrics;
@@ -35,6 +35,8 @@ const LARGE_WILLS_MAX: usize = 16;
 /// The state shared by all broker instances on one node.
 #[derive(Clone)]
 pub(crate) struct NodeWide {
+    /// The current session limits, which a reload changes.
+    pub(crate) limits: Arc<RwLock<Limits>>,
     metrics: Arc<Metrics>,
     interest: Arc<InterestHub>,
     drain: Arc<Drain>,
@@ -51,6 +53,7 @@ pub(crate) struct NodeWide {
 impl NodeWide {
     pub(crate) fn new(config: &BrokerConfig, front: &Identity) -> Self {
         Self {
+            limits: Arc::new(RwLock::new(config.limits.clone())),
             metrics: Arc::default(),
             interest: Arc::default(),
             drain: Arc::default(),
@@ -69,9 +72,9 @@ impl NodeWide {
 pub(crate) struct Shared {
     /// Counts open connections through its reference count: each connection's task holds a clone.
     pub(crate) open: Arc<()>,
+    /// The configuration at the start of the node. Its listeners and limits may be outdated.
     pub(crate) config: BrokerConfig,
-    pub(crate) limits: Arc<Limits>,
-    pub(crate) topic_limits: TopicLimits,
+    limits: Arc<RwLock<Limits>>,
     pub(crate) ports: Ports,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) workers: Vec<Mailbox<Mail>>,
@@ -110,7 +113,6 @@ impl std::fmt::Debug for Shared {
 impl Shared {
     pub(crate) fn new(
         config: BrokerConfig,
-        limits: Arc<Limits>,
         ports: Ports,
         workers: Vec<Mailbox<Mail>>,
         store: Option<StoreHandle>,
@@ -118,14 +120,9 @@ impl Shared {
     ) -> Self {
         let NodeWide { metrics, interest, drain, sys, reconnects, connections, started, .. } = node;
         let balancers = Arc::new(GroupBalancers::new(config.shared_strategy, ports.identity.node));
-        let topic_limits = TopicLimits {
-            bytes_max: usize::from(limits.topic_bytes_max),
-            levels_max: usize::from(limits.topic_levels_max),
-        };
         Self {
             config,
-            limits,
-            topic_limits,
+            limits: node.limits,
             ports,
             open: Arc::default(),
             metrics,
@@ -150,6 +147,16 @@ impl Shared {
             connections,
             stopping: watch::Sender::new(None),
         }
+    }
+
+    /// The current session limits. With `durability = memory`, queues do not spill to disk.
+    pub(crate) fn limits(&self) -> Limits {
+        let packet_id_block = self.ports.identity.epoch.saturating_sub(1);
+        let mut limits = Limits { packet_id_block, ..self.limits.read().clone() };
+        if self.config.store.durability == Durability::Memory {
+            limits.spill_messages_max = 0;
+        }
+        limits
     }
 
     /// Returns a sender for each worker's mailbox, which converts values with `wrap`.

@@ -239,7 +239,7 @@ impl Conn {
             socket: start.socket,
             encoder: start.encoder,
             is_bridge: start.is_bridge,
-            limiter: PublishLimiter::new(&start.listener.config.rates, now),
+            limiter: start.listener.publish_rates().map(|rates| PublishLimiter::new(rates, now)),
             listener: start.listener,
             via: start.via,
             publisher: start.publisher,

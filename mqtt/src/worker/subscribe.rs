@@ -107,7 +107,7 @@ impl Worker {
             granted: SmallVec::new(),
             number: self.replayer.next_subscribe(),
         };
-        let too_many = filters.len() > self.shared.limits.filters_per_subscribe_max as usize;
+        let too_many = filters.len() > self.limits.filters_per_subscribe_max as usize;
         let mut stored = Vec::new();
         for (text, options) in filters {
             let code = if too_many {
@@ -215,7 +215,7 @@ impl Worker {
         if text.starts_with('$') {
             self.log_emqx_prefix(key, text);
         }
-        check_limits(filter.filter(), &self.shared.topic_limits)
+        check_limits(filter.filter(), &self.limits.topics())
             .map_err(|_| ReasonCode::QUOTA_EXCEEDED)?;
         self.shared.config.rules.check_filter(&filter)?;
         let slot = self.slots.get(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;

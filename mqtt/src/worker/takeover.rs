@@ -70,7 +70,7 @@ impl Worker {
             expiry: SessionExpiry::AtClose,
             offline_since_ms: None,
         };
-        let limits = self.shared.limits.clone();
+        let limits = self.limits.clone();
         let mut session = Session::new(client.client_id.clone(), meta, limits);
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions {

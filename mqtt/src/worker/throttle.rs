@@ -67,7 +67,7 @@ impl Worker {
             return true;
         }
         let is_link = conn.link.is_some() || slot.client.principal.starts_with(SITE);
-        if is_link && !conn.listener.config.rates.limit_links {
+        if is_link && conn.limiter.as_ref().is_some_and(|it| !it.rates.limit_links) {
             conn.limiter = None;
         }
         let is_limited = frame.kind() == kind::PUBLISH && conn.ready_at(self.now).is_some();

@@ -30,9 +30,7 @@ impl Certificates {
             Some(tls) => (tls.certfile.clone(), tls.cacertfile.clone()),
             None => (made("node.pem"), made("cluster-ca.pem")),
         };
-        let listeners = config.listeners.enabled().filter_map(|listener| listener.tls);
-        let files = listeners.map(|tls| ("client_ca", tls.cacertfile.clone()));
-        let files = files.chain([("cluster", own), ("cluster_ca", authority)]);
+        let files = [("cluster", own), ("cluster_ca", authority)].into_iter();
         let files = files.filter_map(|(usage, file)| Some((usage, file?))).collect();
         Arc::new(Self { node: config.node.name.as_str().to_owned(), https, files })
     }
@@ -46,14 +44,17 @@ impl Certificates {
     ) -> Vec<CertificateView> {
         let mut rows = Vec::new();
         let listeners = broker.certificates().map(|served| ("listener", served));
-        for (usage, served) in listeners.chain(self.https.iter().map(|served| ("https", served))) {
+        for (usage, served) in listeners.chain(self.https.clone().map(|served| ("https", served))) {
             rows.push(self.row(usage, served.file().display(), Ok(served.chain())));
         }
-        for (usage, file) in &self.files {
+        let client_cas = broker.listeners().filter_map(|(listener, _)| {
+            Some(("client_ca", listener.transport.tls()?.files.authorities.clone()?))
+        });
+        for (usage, file) in client_cas.chain(self.files.iter().cloned()) {
             rows.push(self.row(
                 usage,
                 file.display(),
-                spanmq_tls::certificates(Source::File(file)),
+                spanmq_tls::certificates(Source::File(&file)),
             ));
         }
         for (link, ..) in links.iter().filter_map(|name| linking.status(name)) {

@@ -8,7 +8,7 @@ mod queue;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ struct Common {
     spools: PathBuf,
     fsync: bool,
     limits: Limits,
+    /// The current value of `limits.bytes_max`.
+    bytes_max: AtomicUsize,
     refused: Arc<Counter>,
     broker: BrokerSlot,
     /// The peers whose outbound queue on this node is full. Each comes with the sessions on that
@@ -95,6 +97,7 @@ impl PeerPort {
             spools,
             fsync,
             limits: Limits { bytes_max, overflow, spool_delay, ..Limits::default() },
+            bytes_max: AtomicUsize::new(bytes_max),
             refused: Arc::default(),
             broker,
             full: Mutex::default(),
@@ -115,6 +118,11 @@ impl PeerPort {
     /// Opens a pipe for one relayed client to the home `to`, waiting until a wire is available.
     pub fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(self.relays.open_pipe(to, handshake))
+    }
+
+    /// Changes the size limit of each peer queue.
+    pub fn set_bytes_max(&self, bytes_max: usize) {
+        self.common.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Messages refused because a queue was full.

@@ -134,7 +134,7 @@ async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<Certific
     let servers = Servers::parse(server)
         .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;
     let hosts: Vec<_> = servers.addresses().iter().map(|address| address.host.clone()).collect();
-    let served: Vec<_> = shared.node.broker().certificates().cloned().collect();
+    let served: Vec<_> = shared.node.broker().certificates().collect();
     let reading = web::block(move || served.iter().map(|one| one.trust_anchor(&hosts)).collect());
     let found: Vec<_> = reading.await.map_err(|error| ApiError::internal(error.to_string()))?;
     let mut roots: Vec<_> = found.iter().flatten().cloned().collect();

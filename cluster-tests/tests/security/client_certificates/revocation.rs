@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use cluster_tests::client::Connect;
 use cluster_tests::harness::links::Setup;
-use cluster_tests::harness::{Cluster, eventually, on_node};
+use cluster_tests::harness::{Cluster, eventually, free_port, on_node};
 use rcgen::{
-    CertificateParams, CertificateRevocationListParams, CrlDistributionPoint, KeyIdMethod, KeyPair,
-    RevokedCertParams, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CrlDistributionPoint,
+    IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 
 use super::{Authority, LIMIT, Stream, connect};
@@ -21,6 +21,8 @@ struct Fixture {
     /// The CRL file, which the listener reads directly or the test's web server serves.
     list: PathBuf,
     url: String,
+    /// The URLs that the certificates of devices name before `url`.
+    earlier_urls: Vec<String>,
     _dir: tempfile::TempDir,
 }
 
@@ -61,6 +63,11 @@ fn serve(file: PathBuf) -> Result<String> {
     Ok(url)
 }
 
+fn assert_closed(stream: &mut Stream) {
+    let ended = stream.read_to_end(&mut Vec::new());
+    assert!(!ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock));
+}
+
 impl Fixture {
     /// Starts a node, with a CRL that revokes serial number 1. `LIST` in `setting` is replaced with
     /// the CRL's path.
@@ -81,6 +88,7 @@ impl Fixture {
             authority,
             cluster: setup.start("revocation", 1)?,
             url: serve(file.clone())?,
+            earlier_urls: Vec::new(),
             list: file,
             _dir: dir,
         })
@@ -90,14 +98,30 @@ impl Fixture {
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
         params.distinguished_name.push(rcgen::DnType::CommonName, format!("device-{serial}"));
         params.serial_number = Some(serial.into());
-        params.crl_distribution_points =
-            vec![CrlDistributionPoint { uris: vec![self.url.clone()] }];
+        params.crl_distribution_points = vec![CrlDistributionPoint {
+            uris: self.earlier_urls.iter().chain([&self.url]).cloned().collect(),
+        }];
         let own = (params.signed_by(&key, &self.authority.issuer)?, key);
         let mut stream = self
             .authority
             .dial_with(self.cluster.nodes[0].addresses().mqtt["ssl:certified"], Some(own))?;
         ensure!(connect(&mut stream, &Connect::new(&format!("device-{serial}")))? == 0);
         Ok(stream)
+    }
+
+    /// Reloads the node with more `ssl_options`, which override the earlier ones.
+    fn reload_with(&mut self, options: &str) -> Result<()> {
+        let node = &mut self.cluster.nodes[0];
+        let old = node.options.config.clone().unwrap_or_default();
+        node.write_config(&format!("{old}\nlisteners.ssl.certified.ssl_options {{ {options} }}"))?;
+        ensure!(node.reload()?, "{}", node.log());
+        Ok(())
+    }
+
+    fn trust(&mut self, pem: &str) -> Result<()> {
+        let file = self.list.with_file_name("trusted.pem");
+        std::fs::write(&file, pem)?;
+        self.reload_with(&format!("cacertfile = {file:?}"))
     }
 
     fn alarm_names(&self, problem: &str) -> Result<()> {
@@ -111,11 +135,7 @@ impl Fixture {
         let (mut second, mut third) = (self.device(2)?, self.device(3)?);
         assert_eq!(second.conn.tls13_tickets_received(), 0, "a session could be resumed");
         std::fs::write(&self.list, list(&self.authority, &[1, 2], 2200)?)?;
-        let ended = second.read_to_end(&mut Vec::new());
-        assert!(
-            ended.is_ok()
-                || ended.is_err_and(|error| error.kind() != std::io::ErrorKind::WouldBlock)
-        );
+        assert_closed(&mut second);
         assert!(format!("{:#}", self.device(2).unwrap_err()).contains("CertificateRevoked"));
         assert_eq!(super::subscribe(&mut third)?, 0);
         assert_eq!(
@@ -158,5 +178,61 @@ fn crl_from_a_distribution_point_applies_only_if_signed_by_the_ca() -> Result<()
             .metric(r#"spanmq_connections_refused_total{reason="without_crl"}"#)?,
         1.0
     );
+    Ok(())
+}
+
+#[test]
+fn crl_from_the_second_address_survives_a_restart_without_the_ca() -> Result<()> {
+    let mut fixture = Fixture::start("enable_crl_check = true")?;
+    fixture.earlier_urls = vec![format!("http://{}/down.crl", free_port()?)];
+    eventually(LIMIT, || fixture.device(2))?;
+    std::fs::remove_file(&fixture.list)?;
+    fixture.cluster.nodes[0].kill();
+    fixture.cluster.nodes[0].start()?;
+    eventually(LIMIT, || fixture.device(2))?;
+    assert!(fixture.device(1).is_err());
+    fixture.alarm_names("down.crl")
+}
+
+#[test]
+fn revoking_an_issuing_ca_closes_the_connections_of_its_devices() -> Result<()> {
+    let mut fixture = Fixture::start("enable_crl_check = true")?;
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "issuing");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.serial_number = Some(9.into());
+    params.crl_distribution_points = vec![CrlDistributionPoint { uris: vec![fixture.url.clone()] }];
+    let issuing = params.signed_by(&key, &fixture.authority.issuer)?;
+    fixture.trust(&(fixture.authority.certificate.pem() + &issuing.pem()))?;
+    let revoking = list(&fixture.authority, &[9], 2200)?;
+
+    fixture.authority.issuer = Issuer::new(params, key);
+    let own_list = fixture.list.with_file_name("issuing.crl");
+    std::fs::write(&own_list, list(&fixture.authority, &[], 2200)?)?;
+    fixture.url = serve(own_list)?;
+    let mut device = eventually(LIMIT, || fixture.device(2))?;
+    std::fs::write(&fixture.list, revoking)?;
+    assert_closed(&mut device);
+    assert!(format!("{:#}", fixture.device(3).unwrap_err()).contains("CertificateRevoked"));
+    Ok(())
+}
+
+#[test]
+fn reload_disconnects_tls_clients_only_if_it_might_refuse_them() -> Result<()> {
+    let mut fixture = Fixture::start("enable_crl_check = false")?;
+    let mut revoked = fixture.device(1)?;
+    fixture.reload_with("enable_crl_check = true")?;
+    assert_closed(&mut revoked);
+    let (mut second, mut third) = (eventually(LIMIT, || fixture.device(2))?, fixture.device(3)?);
+
+    let other = Authority::new()?.certificate.pem();
+    fixture.trust(&(fixture.authority.certificate.pem() + &other))?;
+    std::fs::write(&fixture.list, list(&fixture.authority, &[1, 2], 2200)?)?;
+    assert_closed(&mut second);
+    assert_eq!(super::subscribe(&mut third)?, 0);
+
+    fixture.trust(&other)?;
+    assert_closed(&mut third);
+    assert!(fixture.device(3).is_err());
     Ok(())
 }

@@ -67,6 +67,12 @@ impl Session {
         }
     }
 
+    /// Replaces the limits. A queue that exceeds them overflows when its next message arrives.
+    /// `in_flight_max` must stay the same, because it determines the QoS 2 packet IDs.
+    pub fn set_limits(&mut self, limits: Arc<Limits>) {
+        self.limits = limits;
+    }
+
     /// The client ID of the session.
     #[must_use]
     pub const fn client_id(&self) -> &Arc<str> {

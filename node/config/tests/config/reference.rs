@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use spanmq_config::{keys_of_emqx, schema};
+use spanmq_config::{keys_of_emqx, needs_restart, schema};
 
 const HEAD: &str = "\
 # Configuration reference
@@ -18,7 +18,7 @@ Every key of the configuration file, generated from the program's schema (`spanm
 - **Flags** of `spanmq start` override both.
 - `spanmq config check FILE` validates a file without starting a node. `spanmq config show` prints the effective values and their origins.
 
-In a key, `NAME` stands for a name that you choose, and `[]` for each element of a list.
+In a key, `NAME` stands for a name that you choose, and `[]` for each element of a list. The last column says whether a [reload](reloading.md) applies a change, or the node needs a restart.
 
 ## Types
 | type | syntax |
@@ -138,7 +138,8 @@ fn rows(at: &str, schema: &Value, out: &mut String) {
         return rows(&format!("{at}.NAME"), &entry, out);
     }
     let text = cell(schema["description"].as_str().unwrap_or_default());
-    writeln!(out, "| `{at}` | {text} | {} | {} |", kind(schema), default(schema)).unwrap();
+    let applied_by = if needs_restart(at) { "restart" } else { "reload" };
+    writeln!(out, "| `{at}` | {text} | {} | {} | {applied_by} |", kind(schema), default(schema)).unwrap();
     if schema["items"]["properties"].is_object() {
         rows(&format!("{at}[]"), &schema["items"], out);
     }
@@ -155,13 +156,13 @@ fn reference() -> String {
             let about = cell(section["description"].as_str().unwrap_or_default());
             write!(
                 into,
-                "\n## {name}\n{about}\n\n| key | meaning | type | default |\n|---|---|---|---|\n"
+                "\n## {name}\n{about}\n\n| key | meaning | type | default | applied by |\n|---|---|---|---|---|\n"
             )
             .unwrap();
         }
         rows(name, section, into);
     }
-    write!(out, "\n## Others\n| key | meaning | type | default |\n|---|---|---|---|\n{alone}")
+    write!(out, "\n## Others\n| key | meaning | type | default | applied by |\n|---|---|---|---|---|\n{alone}")
         .unwrap();
     out.push_str(EMQX);
     for (keys, answer) in keys_of_emqx() {

@@ -120,6 +120,7 @@ impl PeerQueue {
         // `local` is the home's primary while it is on this node.
         let (mut waiting, mut local) = (inlet.close(&mut batches, true), None::<Served>);
         loop {
+            queue.machine.set_bytes_max(queue.common.bytes_max.load(Ordering::Relaxed));
             queue.take(&mut waiting).await;
             let is_empty = queue.machine.stats().waiting == 0;
             let here = || router.served().get(&node).filter(|it| !it.fence.is_raised()).cloned();
