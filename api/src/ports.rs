@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_access::{Action, ClientInfo, Decision, HashScheme, Scratch};
+use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_state::{Applied, Command, NodeId, State};
@@ -280,6 +281,8 @@ pub trait Node: Send + Sync + 'static {
     fn history(&self) -> Arc<History>;
     /// The certificates that this node presents or trusts.
     fn certificates(&self) -> BoxFuture<Vec<CertificateView>>;
+    /// A warning if this node's configuration file has other settings for a link than the cluster.
+    fn link_file_warning(&self, link: &str) -> Option<ReasonReport>;
 }
 
 impl dyn Node {

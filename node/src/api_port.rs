@@ -18,12 +18,14 @@ use spanmq_api::ports::{
 };
 use spanmq_api::{AuditLog, HealthChecks, History};
 use spanmq_auth::Access;
+use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
 use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::disk::Disk;
+use crate::file_links::FileLinks;
 use crate::query_kind::QueryKind;
 
 /// The components of the node that REST handlers use.
@@ -35,6 +37,7 @@ pub(crate) struct ApiPort {
     pub(crate) audit: Arc<AuditLog>,
     pub(crate) name: Arc<str>,
     pub(crate) cluster: Arc<str>,
+    pub(crate) file_links: Arc<FileLinks>,
     pub(crate) quorum_loss: QuorumLoss,
     pub(crate) history: Arc<History>,
     pub(crate) health_checks: HealthChecks,
@@ -110,6 +113,11 @@ impl Node for ApiPort {
             (self.certificates.clone(), self.broker.clone(), self.linking.clone());
         let listing = tokio::task::spawn_blocking(move || all.list(&broker, &linking, &links));
         Box::pin(async move { listing.await.unwrap_or_default() })
+    }
+
+    fn link_file_warning(&self, link: &str) -> Option<ReasonReport> {
+        let stored = self.raft.state().links().get(link).cloned()?;
+        self.file_links.warning(&stored)
     }
 
     fn local_alarms(&self) -> Vec<LocalAlarm> {

@@ -7,6 +7,7 @@ mod api_port;
 mod bootstrap;
 mod cgroup;
 mod disk;
+mod file_links;
 mod home_records;
 mod homes;
 mod housekeeping;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use spanmq_auth::Access;
-use spanmq_config::{Config, Effective, Inputs, Loaded, load, waiting_for_restart};
+use spanmq_config::{Config, Effective, Inputs, LinksSource, Loaded, load, waiting_for_restart};
 use spanmq_linking::Linking;
 use spanmq_mqtt::{BrokerHandle, PreparedReload, ServerCertificate};
 use spanmq_raft::RaftNode;
@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::addresses::Announcer;
+use crate::file_links::FileLinks;
 use crate::log::SetLevel;
 use crate::seed::seed_keys;
 use crate::{settings, validate};
@@ -36,6 +37,7 @@ pub(crate) struct ReloadTargets {
     pub(crate) linking: Arc<Linking>,
     pub(crate) peers: Arc<PeerPort>,
     pub(crate) announcer: Arc<Announcer>,
+    pub(crate) file_links: Arc<FileLinks>,
     /// The certificate of the API's HTTPS listener.
     pub(crate) https: Option<Arc<ServerCertificate>>,
 }
@@ -76,7 +78,13 @@ impl Reload {
         }
         tracing::info!("configuration reloaded");
         (self.set_level)(config);
-        let keys = waiting_for_restart(&self.effective, &loaded.effective);
+        targets.file_links.reload(config);
+        targets.file_links.log_differences(&targets.raft.state());
+        let mut keys = waiting_for_restart(&self.effective, &loaded.effective);
+        // Even a restart applies the file's links only with `links_source = file`.
+        keys.retain(|key| {
+            key != "cluster.links" || config.cluster.links_source == LinksSource::File
+        });
         if !keys.is_empty() {
             let keys = keys.join(", ");
             tracing::warn!(keys, "these settings take effect only after a restart");

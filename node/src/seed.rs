@@ -9,12 +9,11 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Context;
-use serde_json::Value;
 use spanmq_api::FirstAdmin;
 use spanmq_config::{Config, LinksSource};
 use spanmq_raft::{ProposeError, RaftNode};
-use spanmq_state::command::{ClusterCommand, LinkCommand, LinkReply, LinkSpec};
-use spanmq_state::{Command, Reply, SecretText, State};
+use spanmq_state::command::{ClusterCommand, LinkCommand, LinkReply};
+use spanmq_state::{Command, Reply};
 
 use crate::api_port::ApiPort;
 use crate::settings;
@@ -81,16 +80,6 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     } else if first {
         let specs = config.cluster.links.configs().map(spanmq_api::link_spec);
         commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
-    } else {
-        let specs: Vec<_> = config.cluster.links.configs().map(spanmq_api::link_spec).collect();
-        let differing = differing(&specs, &raft.state());
-        if !differing.is_empty() {
-            tracing::info!(
-                links = differing.join(", "),
-                "cluster.links of the file only seeds the list at the first start; these differ, and the \
-                 replicated ones apply (`spanmq link apply FILE` applies those of the file)"
-            );
-        }
     }
     if !commands.is_empty() {
         let older = |level| {
@@ -152,26 +141,6 @@ pub(crate) async fn seed_keys(raft: &RaftNode, config: &Config) -> anyhow::Resul
     }
 }
 
-/// Returns the names of the configured links that are missing from the replicated state or differ
-/// from it.
-fn differing(specs: &[LinkSpec], state: &State) -> Vec<String> {
-    let config = |text: &SecretText, enable: bool| {
-        let mut config: Value = serde_json::from_str(text.reveal()).unwrap_or_default();
-        if let Some(fields) = config.as_object_mut() {
-            fields.remove("ps_actor_incarnation");
-        }
-        config["enable"] = enable.into();
-        config
-    };
-    let is_other = |spec: &&LinkSpec| {
-        let stored = state.links().list().find(|link| link.name == spec.name);
-        stored.is_none_or(|link| {
-            config(&link.config, link.enable) != config(&spec.config, spec.enable)
-        })
-    };
-    specs.iter().filter(is_other).map(|spec| spec.name.to_string()).collect()
-}
-
 /// Stores this node's values for the limits that the replicated state enforces (L8, K6). These
 /// limits are cluster-wide, so the node that started last wins. Without a quorum the previous
 /// limits stay in force.
@@ -192,29 +161,5 @@ pub(crate) async fn put_limits(raft: &RaftNode, config: &Config) {
                 "the configured limits are not in force; restart the node to retry"
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_links_that_differ_from_the_replicated_ones_are_listed() {
-        let spec = |name: &str, topic: &str| LinkSpec {
-            name: name.into(),
-            server: "h:1".into(),
-            clientid: name.into(),
-            enable: true,
-            config: SecretText::new(format!("{{\"topics\":[\"{topic}\"]}}")),
-            counter: 0,
-        };
-        let mut state = State::default();
-        let create = |name| Command::Link(LinkCommand::Create(spec(name, "t")));
-        let both = spanmq_state::Batch::new(vec![create("a"), create("b")]);
-        state.apply(1, &both, &mut spanmq_state::Changes::default());
-        let named = differing(&[spec("a", "t"), spec("b", "u"), spec("c", "t")], &state);
-        assert_eq!(named, ["b", "c"]);
-        assert!(differing(&[], &state).is_empty());
     }
 }

@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::addresses::Announcer;
 use crate::api_port::{ApiPort, QuorumLoss};
 use crate::disk::{self, Disk};
+use crate::file_links::FileLinks;
 use crate::homes::{Homes, Launcher};
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
@@ -195,6 +196,7 @@ impl Node {
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
         let announcer = Announcer::new(&config, &raft, &broker);
+        let file_links = FileLinks::new(&config, reload.inputs.file.as_deref());
         reload.on_hangup(ReloadTargets {
             raft: raft.clone(),
             access: access.clone(),
@@ -202,6 +204,7 @@ impl Node {
             linking: linking.clone(),
             peers: peers.clone(),
             announcer: announcer.clone(),
+            file_links: file_links.clone(),
             https: https.clone(),
         });
 
@@ -215,6 +218,7 @@ impl Node {
             audit: audit.clone(),
             name,
             cluster: config.cluster.name.as_str().into(),
+            file_links: file_links.clone(),
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
             health_checks: Default::default(),
@@ -223,6 +227,7 @@ impl Node {
         });
         serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
+        file_links.log_differences(&raft.state());
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);

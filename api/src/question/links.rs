@@ -96,7 +96,8 @@ pub(crate) async fn link_metrics(node: &dyn Node, link: &str) -> Vec<NodeMetrics
 pub(super) fn local_states(node: &dyn Node, links: &[String]) -> Reply {
     let linking = node.linking();
     let report = |link: &String| {
-        let report = report(node, &linking, link)?;
+        let mut report = report(node, &linking, link)?;
+        report.warnings.extend(node.link_file_warning(link));
         serde_json::to_string(&report).ok()
     };
     Reply::LinkStates(links.iter().map(report).collect())

@@ -78,6 +78,10 @@ impl Node for TestNode {
         self.history.clone()
     }
 
+    fn link_file_warning(&self, _: &str) -> Option<spanmq_link_protocol::status::ReasonReport> {
+        None
+    }
+
     fn certificates(&self) -> BoxFuture<Vec<spanmq_api::ports::CertificateView>> {
         Box::pin(async { Vec::new() })
     }

@@ -7,6 +7,7 @@ mod demo;
 mod doctor;
 mod documents;
 mod link_addresses;
+mod link_files;
 mod link_status;
 mod links;
 mod mqtt;

@@ -40,6 +40,7 @@ pub use model::*;
 pub use origin::{KeyPath, Origin};
 pub use reload::{needs_restart, waiting_for_restart};
 pub use render::render;
+pub use scalars::in_folder;
 pub use setting::{Effective, is_content};
 pub use spanmq_link_protocol::config::Secret;
 pub use spanmq_text as text;

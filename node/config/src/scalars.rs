@@ -385,7 +385,8 @@ macro_rules! checked_names {
 checked_names!(NodeName: "spanmq@127.0.0.1", ClusterName: ClusterName::DEFAULT);
 
 /// Resolves a relative path against `base`. A leading `${EMQX_ETC_DIR}` also stands for `base`.
-pub(crate) fn in_folder(base: &Path, path: &str) -> PathBuf {
+#[must_use]
+pub fn in_folder(base: &Path, path: &str) -> PathBuf {
     let inside = path.strip_prefix("${EMQX_ETC_DIR}").map(|rest| rest.trim_start_matches('/'));
     base.join(inside.unwrap_or(path))
 }

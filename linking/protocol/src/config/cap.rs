@@ -59,7 +59,7 @@ impl Cap {
                 (bytes, "month") => Some((size(bytes)?, Period::Month(day.unwrap_or(1)))),
                 _ => None,
             },
-            "Use whole bytes per day or month, such as \"20MB/day\" or \"1500MB/month\".",
+            "Use bytes per day or month, such as \"20MB/day\" or \"1.5GB/month\".",
         );
         if day.is_some() && volume.as_ref().is_some_and(|(_, period)| *period == Period::Day) {
             let advice = "Give the volume per month, or remove reset_day.";

@@ -127,20 +127,24 @@ impl ByteSize {
         ByteSize { bytes, text }
     }
 
-    /// Parses an integer with an optional unit `B|KB|MB|GB`, all upper or all lower case. Spaces
-    /// and fractions are not allowed.
+    /// Parses a number with an optional unit `B|KB|MB|GB`, all upper or all lower case. A size with
+    /// a space or a fraction gets a text without them, which older nodes and EMQX can read.
     pub fn parse(text: &str) -> Option<ByteSize> {
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+        let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
-        let shift = match unit {
+        let shift = match unit.trim_start_matches(' ') {
             "" | "B" | "b" => 0,
             "KB" | "kb" => 10,
             "MB" | "mb" => 20,
             "GB" | "gb" => 30,
             _ => return None,
         };
-        let bytes = number.parse::<u64>().ok()?.checked_mul(1 << shift)?;
-        if unit.is_empty() {
+        let (whole, fraction) =
+            number.split_once('.').filter(|_| shift > 0).unwrap_or((number, "0"));
+        let scale = 10_u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+        let part = fraction.parse::<u64>().ok()?.checked_mul(1 << shift)? / scale;
+        let bytes = whole.parse::<u64>().ok()?.checked_mul(1 << shift)? + part;
+        if unit.is_empty() || text.contains([' ', '.']) {
             return Some(ByteSize::from_bytes(bytes));
         }
         Some(ByteSize { bytes, text: text.to_owned() })

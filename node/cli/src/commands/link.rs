@@ -4,6 +4,7 @@
 pub(crate) mod apply;
 pub(crate) mod both;
 pub(crate) mod budget;
+mod file;
 pub(crate) mod plan;
 pub(crate) mod run;
 pub(crate) mod settings;
@@ -35,9 +36,9 @@ pub(crate) enum LinkCommand {
     Ls(LsArgs),
     Show(ShowArgs),
     #[command(alias = "create")]
-    Add(AddArgs),
+    Add(Box<AddArgs>),
     #[command(alias = "update")]
-    Edit(EditArgs),
+    Edit(Box<EditArgs>),
     #[command(alias = "delete")]
     Rm(RmArgs),
     Enable(EnableArgs),
@@ -162,7 +163,7 @@ pub(crate) struct Settings {
     /// cert_cn=NAME or clientid_prefix=TEXT; if repeated, all must match
     #[arg(long, value_name = "WHAT=VALUE", value_parser = inbound)]
     pub inbound: Vec<Inbound>,
-    /// JSON file with settings, which flags override; `-` reads standard input
+    /// JSON or YAML file with settings, which flags override; `-` reads standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     #[command(flatten)]
@@ -229,9 +230,27 @@ pub(crate) struct AddArgs {
         help_heading = "Both sides"
     )]
     pub topics_back: Vec<String>,
-    /// Settings of the counterpart as a JSON file
+    /// Settings of the counterpart as a JSON or YAML file
     #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
     pub file_back: Option<PathBuf>,
+    /// Like --tls, for the counterpart, which inherits neither TLS nor the login
+    #[arg(long, requires = "both", help_heading = "Both sides")]
+    pub tls_back: bool,
+    /// Like --cacertfile, for the counterpart
+    #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
+    pub cacertfile_back: Option<PathBuf>,
+    /// Like --certfile, for the counterpart
+    #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
+    pub certfile_back: Option<PathBuf>,
+    /// Like --keyfile, for the counterpart
+    #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
+    pub keyfile_back: Option<PathBuf>,
+    /// Like --username, for the counterpart
+    #[arg(long, value_name = "NAME", requires = "both", help_heading = "Both sides")]
+    pub username_back: Option<String>,
+    /// Like --password-file, for the counterpart
+    #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
+    pub password_file_back: Option<PathBuf>,
 }
 
 /// Changes a link; settings that are not given keep their values.
@@ -343,9 +362,10 @@ pub(crate) struct WatchArgs {
 
 /// Creates and updates links to match a file. Concurrent changes by others are not overwritten.
 ///
-/// The file is a JSON list of links, or HOCON with `links` or `cluster.links`. Settings that the
-/// file omits for a link are reset to their defaults. A password in the file cannot be compared
-/// with the stored one, so it counts as unchanged unless --set-secrets is given.
+/// The file has one link or a list in JSON or YAML, as `link show` and `link ls` print them, or is
+/// HOCON with `links` or `cluster.links`. Settings that the file omits for a link are reset to
+/// their defaults. A password in the file cannot be compared with the stored one,
+/// so it counts as unchanged unless --set-secrets is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -353,7 +373,7 @@ Examples:
   spanmq link apply links.conf
   spanmq link apply links.json --prune --yes")]
 pub(crate) struct ApplyArgs {
-    /// File with the links
+    /// File with the links; `-` reads standard input
     pub file: PathBuf,
     /// Only show what would be done
     #[arg(long)]

@@ -1,8 +1,49 @@
-//! Renders JSON values as YAML. Strings and keys are quoted as in JSON, which is valid YAML.
-//! yaml-rust2 is used only in tests: it has no serde support, so converting to it would take about
-//! as much code.
+//! Converts between JSON values and YAML. Strings and keys are written with the quotes of JSON,
+//! which is valid YAML.
 
-use serde_json::Value;
+use anyhow::{Context as _, bail, ensure};
+use serde_json::{Number, Value};
+use yaml_rust2::scanner::{Scanner, TScalarStyle, Token, TokenType};
+use yaml_rust2::{Yaml, YamlLoader};
+
+/// Parses one YAML document.
+pub(crate) fn parse(text: &str) -> anyhow::Result<Value> {
+    // Refuse what YAML would silently change, such as the password 007.
+    for Token(at, token) in Scanner::new(text.chars()) {
+        if let TokenType::Scalar(TScalarStyle::Plain, word) = token
+            && let Yaml::Integer(number) = Yaml::from_str(&word)
+        {
+            let line = at.line();
+            ensure!(number.to_string() == word, "line {line}: write a plain number, or use quotes");
+        }
+    }
+    match &YamlLoader::load_from_str(text)?[..] {
+        [document] => to_json(document),
+        all => bail!("expected one YAML document, found {}", all.len()),
+    }
+}
+
+fn to_json(yaml: &Yaml) -> anyhow::Result<Value> {
+    Ok(match yaml {
+        Yaml::Null => Value::Null,
+        Yaml::Boolean(value) => (*value).into(),
+        Yaml::Integer(number) => (*number).into(),
+        Yaml::Real(text) => match text.parse::<Number>() {
+            Ok(number) if number.to_string() == *text => number.into(),
+            _ => text.as_str().into(),
+        },
+        Yaml::String(text) => text.as_str().into(),
+        Yaml::Array(items) => items.iter().map(to_json).collect::<Result<_, _>>()?,
+        Yaml::Hash(fields) => {
+            let field = |(key, value): (&Yaml, &Yaml)| {
+                let name = key.as_str().with_context(|| format!("the key {key:?} needs quotes"))?;
+                anyhow::Ok((name.to_owned(), to_json(value)?))
+            };
+            Value::Object(fields.iter().map(field).collect::<Result<_, _>>()?)
+        }
+        Yaml::Alias(_) | Yaml::BadValue => bail!("a YAML alias or tagged value is not valid"),
+    })
+}
 
 /// Renders a value as one YAML document.
 pub(crate) fn render(value: &Value) -> String {
@@ -67,6 +108,20 @@ fn scalar(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn rendered_yaml_is_read_back() {
+        let words = ["007", "5.0", "a: b", "t/#", "******", "inf", "NaN", "e5", "", "ü\n\"\\\0"];
+        let value = json!([{ "words": words, "more": [0, -1, 0.25, true, null, {}, [[]]] }]);
+        assert_eq!(parse(&render(&value)).unwrap(), value);
+    }
+
+    #[test]
+    fn ambiguous_yaml_is_refused() {
+        for text in ["", "password: 007", "a: 1\na: 2", "a: 1\n---\nb: 2", "1: a", "a: [1"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn nested_json_renders_as_indented_yaml_with_ambiguous_strings_quoted() {

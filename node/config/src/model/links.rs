@@ -78,13 +78,8 @@ impl LinkSeed {
 
     /// Resolves relative certificate paths against `base`.
     pub(crate) fn rebase(&mut self, base: &Path) {
-        let Some(ssl) = self.value.get_mut("ssl").and_then(Value::as_object_mut) else { return };
-        for field in TLS_FILES {
-            if let Some(Value::String(path)) = ssl.get_mut(field)
-                && is_path(path.trim_start_matches("${EMQX_ETC_DIR}"))
-            {
-                *path = in_folder(base, path).to_string_lossy().into_owned();
-            }
+        for path in link_tls_paths(&mut self.value) {
+            *path = in_folder(base, path).to_string_lossy().into_owned();
         }
     }
 
@@ -102,6 +97,17 @@ impl LinkSeed {
             .filter_map(|(field, text)| Some((field, text.filter(|text| is_path(text))?.into())))
             .collect()
     }
+}
+
+/// The paths of the certificate and key files in the JSON form of a link.
+pub fn link_tls_paths(link: &mut Value) -> impl Iterator<Item = &mut String> {
+    let fields = link.get_mut("ssl").and_then(Value::as_object_mut).into_iter().flatten();
+    fields.filter_map(|(field, value)| match value {
+        Value::String(text) if TLS_FILES.contains(&field.as_str()) => {
+            is_path(text.trim_start_matches("${EMQX_ETC_DIR}")).then_some(text)
+        }
+        _ => None,
+    })
 }
 
 /// Whether a certificate field is a plain path, rather than PEM text or a path with environment

@@ -76,8 +76,8 @@ fn invalid_value_error_describes_the_expected_format() {
             "`mqtt.idle_timeout`: soon is not a duration such as 15s, 1m30s or a number of milliseconds",
         ),
         (
-            "mqtt.max_packet_size = 1.5MB",
-            "`mqtt.max_packet_size`: 1.5MB is not a size such as 512KB, 1MB or a number of bytes",
+            "mqtt.max_packet_size = 1.5XB",
+            "`mqtt.max_packet_size`: 1.5XB is not a size such as 512KB, 1MB or a number of bytes",
         ),
         ("mqtt.max_packet_size = 1GB", "`mqtt.max_packet_size`: 1GB is not between 64B and 256MB"),
         ("mqtt.max_inflight = 0", "`mqtt.max_inflight`: 0 is not between 1 and 65535"),

@@ -27,7 +27,7 @@ In a key, `NAME` stands for a name that you choose, and `[]` for each element of
 | integer | a whole number, not negative |
 | number | a number that may have a fraction: `1.5` |
 | duration | a number with `ms`, `s`, `m`, `h` or `d`: `15s`, `1.5s`, `1m30s`. Without a unit, milliseconds |
-| size | a whole number with `KB`, `MB` or `GB`, which are powers of 1,024: `512KB`. Without a unit, bytes |
+| size | a number with `KB`, `MB` or `GB`, which are powers of 1,024: `512KB`, `1.5GB`. Without a unit, bytes |
 | rate | a count or size per duration: `1000/s`, `500/10s`, `1MB/s`. Without a duration, per second. `infinity` and `0` set no rate |
 | path | a file or folder |
 | listen address | an IP address and a port, in quotes: `\"0.0.0.0:1883\"`, `\"[::1]:1883\"`. A bare port keeps the default's IP address |
@@ -139,7 +139,8 @@ fn rows(at: &str, schema: &Value, out: &mut String) {
     }
     let text = cell(schema["description"].as_str().unwrap_or_default());
     let applied_by = if needs_restart(at) { "restart" } else { "reload" };
-    writeln!(out, "| `{at}` | {text} | {} | {} | {applied_by} |", kind(schema), default(schema)).unwrap();
+    writeln!(out, "| `{at}` | {text} | {} | {} | {applied_by} |", kind(schema), default(schema))
+        .unwrap();
     if schema["items"]["properties"].is_object() {
         rows(&format!("{at}[]"), &schema["items"], out);
     }

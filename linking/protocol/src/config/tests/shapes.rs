@@ -90,13 +90,33 @@ fn durations_are_parsed_as_in_emqx() {
 }
 
 #[test]
+fn size_with_a_space_or_fraction_is_stored_in_the_form_of_older_releases() {
+    for (text, stored) in [("50 KB", "50KB"), ("1.5GB", "1536MB"), ("0.05 KB", "51B")] {
+        assert_eq!(ByteSize::parse(text).unwrap().as_text(), stored);
+    }
+}
+
+#[test]
 fn sizes_are_parsed_as_in_emqx() {
     for (text, bytes) in
         [("0", 0), ("100", 100), ("100B", 100), ("4KB", 4096), ("4kb", 4096), ("1GB", 1 << 30)]
     {
         assert_eq!(ByteSize::parse(text).map(|size| size.as_bytes()), Some(bytes), "{text}");
     }
-    for text in ["", "KB", "1.5MB", "1 MB", "1Mb", "1TB", "-1", "99999999999GB"] {
+    for text in [
+        "",
+        "KB",
+        "1.5",
+        "1.5B",
+        "1.MB",
+        ".5MB",
+        "1.2.3MB",
+        "1,5MB",
+        "1Mb",
+        "1TB",
+        "-1",
+        "99999999999GB",
+    ] {
         assert_eq!(ByteSize::parse(text), None, "{text}");
     }
 }

@@ -1,19 +1,17 @@
 //! Implements `spanmq link apply`.
 
-use std::path::Path;
-
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, all_errors_text, check_list, parse_create,
 };
 
 use super::ApplyArgs;
-use super::plan::{Step, Wanted, plan};
+use super::file::read_list;
+use super::plan::{Step, Wanted, holds_secret, plan};
 use crate::Exit;
 use crate::api::client::Client;
 use crate::api::field_errors::plain;
 use crate::api::remote::{RemoteArgs, Target};
-use crate::commands::start::environment;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
@@ -28,6 +26,13 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
     let present = client.get("/cluster/links")?;
     let steps = plan(&wanted, items(&present), args.prune, args.set_secrets);
     let printed = show(&steps, remote.output);
+    for Wanted { link, .. } in wanted.iter().filter(|it| holds_secret(&it.body)) {
+        if steps.contains(&Step::Create { name: link.name.clone() }) {
+            let name = printable(&link.name);
+            let what = "gets none of the secrets that the file hides as ******; put them in";
+            out::warning(None, format!("the new link {name} {what}"));
+        }
+    }
     if args.dry_run || !steps.iter().any(Step::changes) {
         return Ok(printed);
     }
@@ -82,43 +87,6 @@ fn show(steps: &[Step], format: Format) -> Exit {
     table(&["ACTION", "LINK", "FIELDS"], steps.iter().map(row))
 }
 
-/// The list of links in a file: a JSON array, or HOCON with `links` or `cluster.links`.
-fn read_list(path: &Path) -> Result<Vec<Value>, Failure> {
-    let failed = |what: String| Failure::new(Exit::Failed, format!("{}: {what}", path.display()));
-    let read = |file: &Path| {
-        let text = spanmq_text::read(file)?;
-        Ok(if file == path { named_list(text) } else { text })
-    };
-    let document = spanmq_config::document(path, &environment(), read).map_err(|error| {
-        Failure::new(Exit::Failed, format!("{}: {}", error.origin, error.problem))
-    })?;
-    let found = [&document, &document["links"], &document["cluster"]["links"]];
-    let list = found.into_iter().find_map(Value::as_array);
-    list.cloned().ok_or_else(|| {
-        failed(
-            "a list of links is needed: `links = [ … ]`, `cluster.links = [ … ]` or `[ … ]`".into(),
-        )
-    })
-}
-
-/// Prefixes a bare list with `links =`, because HOCON needs a key. Parsing it as HOCON allows
-/// comments and trailing commas.
-fn named_list(text: String) -> String {
-    let mut at = 0;
-    for line in text.split_inclusive('\n') {
-        let trimmed = line.trim_start();
-        if trimmed.starts_with('[') {
-            let (comments, list) = text.split_at(at);
-            return format!("{comments}links = {list}");
-        }
-        if !trimmed.is_empty() && !trimmed.starts_with('#') && !trimmed.starts_with("//") {
-            break;
-        }
-        at += line.len();
-    }
-    text
-}
-
 fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failure> {
     let context = ParseContext { local_cluster };
     let mut wanted = Vec::with_capacity(list.len());
@@ -141,31 +109,5 @@ fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failu
     match faults.is_empty() {
         true => Ok(wanted),
         false => Err(Failure::new(Exit::Failed, faults.join("\n       "))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn link_list_is_read_from_json_and_hocon_variants() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("links");
-        let list = r#"[{"name": "eu", "pool_size": 2}]"#;
-        for text in [
-            list.to_owned(),
-            format!("\u{feff}\n  {list}\r\n"),
-            format!("# all links\n// of the site\n\n{list}"),
-            r#"[ {"name": "eu", "pool_size": 2,}, ]"#.to_owned(),
-            format!("links = {list}"),
-            "cluster.links = [ { name = eu, pool_size = 2 } ]".to_owned(),
-        ] {
-            std::fs::write(&file, &text).unwrap();
-            let read = read_list(&file).unwrap_or_else(|failure| panic!("{text}: {failure}"));
-            assert_eq!(read, [json!({ "name": "eu", "pool_size": 2 })], "{text}");
-        }
-        std::fs::write(&file, "{\"name\": \"eu\"}").unwrap();
-        assert!(read_list(&file).is_err());
     }
 }

@@ -40,6 +40,11 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let [a, b] = args.both.as_slice() else {
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
     };
+    let Settings { file, password_file, .. } = &args.settings;
+    let files = [file, password_file, &args.file_back, &args.password_file_back];
+    if files.into_iter().flatten().filter(|path| path.as_os_str() == "-").count() > 1 {
+        return Err(Failure::new(Exit::Usage, "only one flag can read standard input; use a file"));
+    }
     let forward = settings(&args.settings)?;
     if forward.get("protocol").is_some_and(|protocol| protocol != "link") {
         return Err(Failure::new(
@@ -69,8 +74,10 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         Ok(second) => second,
         Err(failure) => return Err(undo(&a, &first, failure)),
     };
-    offer_all_addresses(&a, &b);
-    offer_all_addresses(&b, &a);
+    for (side, other) in [(&a, &b), (&b, &a)] {
+        offer_all_addresses(side, other);
+        warn_if_weaker(side, other);
+    }
     if remote.output != Format::Table {
         let both = json!({ &a.context: first, &b.context: second });
         return Ok(out::document(&both, remote.output));
@@ -87,22 +94,57 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
 /// The counterpart's settings. Without `--file-back`, topics and retained mode default to those of
 /// the first link.
 fn back(args: &AddArgs, forward: &Map<String, Value>) -> Result<Map<String, Value>, Failure> {
-    if uses_tls(forward) && args.server_back.is_none() && args.file_back.is_none() {
-        let what = "the counterpart does not inherit TLS; give its settings with --file-back, or \
-                    an address without TLS with --server-back";
-        return Err(Failure::new(Exit::Usage, what));
-    }
     let mut topics = args.topics_back.clone();
     if topics.is_empty() && args.file_back.is_none() {
         topics.clone_from(&args.settings.topics);
     }
-    settings(&super::Settings {
+    let back = settings(&Settings {
+        tls: args.tls_back,
+        cacertfile: args.cacertfile_back.clone(),
+        certfile: args.certfile_back.clone(),
+        keyfile: args.keyfile_back.clone(),
+        username: args.username_back.clone(),
+        password_file: args.password_file_back.clone(),
+
         server: args.server_back.clone(),
         topics,
         file: args.file_back.clone(),
         retained: args.settings.retained.clone().filter(|_| args.file_back.is_none()),
         ..Settings::default()
-    })
+    })?;
+    let is_explicit = args.server_back.is_some() || args.file_back.is_some();
+    if uses_tls(forward) && !uses_tls(&back) && !is_explicit {
+        let what = "the counterpart does not inherit TLS; give its settings with --tls-back, \
+                    --cacertfile-back or --file-back, or an address without TLS with --server-back";
+        return Err(Failure::new(Exit::Usage, what));
+    }
+    Ok(back)
+}
+
+/// Warns if the link of `side` lacks the TLS or the login that its counterpart has.
+fn warn_if_weaker(side: &Side, other: &Side) {
+    let (mut lacks, mut edit) = (vec![], vec!["link", "edit", &other.cluster]);
+    edit.extend(["--context", &side.context]);
+    if uses_tls(&other.link) && !uses_tls(&side.link) {
+        lacks.push("TLS");
+        edit.extend(["--server", "ADDR", "--cacertfile", "FILE"]);
+    }
+    if logs_in(&other.link) && !logs_in(&side.link) {
+        lacks.push("a login");
+        edit.extend(["--username", "NAME", "--password-file", "FILE"]);
+    }
+    if !lacks.is_empty() {
+        let (context, name, lacks) = (&side.context, &other.cluster, lacks.join(" or "));
+        let what =
+            format!("{context}: link {name} connects without {lacks}, unlike its counterpart");
+        out::warning(None, format!("{what}; change that with `{}`", command(&edit)));
+    }
+}
+
+fn logs_in(link: &Map<String, Value>) -> bool {
+    let certificate = link.get("ssl").filter(|_| uses_tls(link)).map(|ssl| &ssl["certfile"]);
+    let given = [link.get("username"), link.get("password"), certificate];
+    given.into_iter().flatten().filter_map(Value::as_str).any(|text| !text.is_empty())
 }
 
 fn uses_tls(link: &Map<String, Value>) -> bool {

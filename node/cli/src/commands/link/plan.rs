@@ -146,7 +146,7 @@ fn keep_redacted(want: &mut Value, body: &Value, present: &Value) {
     }
 }
 
-fn holds_secret(value: &Value) -> bool {
+pub(super) fn holds_secret(value: &Value) -> bool {
     match value {
         Value::String(text) => text == REDACTED,
         Value::Object(fields) => fields.values().any(holds_secret),

@@ -8,6 +8,7 @@ use spanmq_link_protocol::config::merge;
 use super::{Inbound, Settings};
 use crate::Exit;
 use crate::terminal::failure::Failure;
+use crate::terminal::yaml;
 
 /// The link settings from the file, overridden by the flags.
 pub(crate) fn settings(given: &Settings) -> Result<Map<String, Value>, Failure> {
@@ -102,7 +103,16 @@ pub(crate) fn read(path: &Path) -> Result<String, Failure> {
 }
 
 fn object(path: &Path) -> Result<Map<String, Value>, Failure> {
-    serde_json::from_str(&read(path)?).map_err(|error| {
-        Failure::new(Exit::Failed, format!("{}: a JSON object is needed: {error}", path.display()))
-    })
+    let text = read(path)?;
+    let parsed = match text.trim_start().starts_with('{') {
+        true => serde_json::from_str(&text).map_err(Into::into),
+        false => yaml::parse(&text),
+    };
+    let why = match parsed {
+        Ok(Value::Object(settings)) => return Ok(settings),
+        Ok(_) => String::new(),
+        Err(error) => format!(": {error}"),
+    };
+    let what = format!("{}: a YAML or JSON object is needed{why}", path.display());
+    Err(Failure::new(Exit::Failed, what))
 }

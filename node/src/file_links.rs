@@ -1,0 +1,138 @@
+//! Compares the links in this node's configuration file with the stored ones, which are in force.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use spanmq_config::{Config, LinksSource, Origin, link_tls_paths};
+use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_stored};
+use spanmq_link_protocol::status::ReasonReport;
+use spanmq_state::{Link, State};
+
+pub(crate) struct FileLinks {
+    node: String,
+    cluster: String,
+    file: Option<PathBuf>,
+    source: LinksSource,
+    /// The links of the last start or reload by name, and whether a file defines them.
+    links: Mutex<BTreeMap<String, (LinkConfig, bool)>>,
+}
+
+impl FileLinks {
+    pub(crate) fn new(config: &Config, file: Option<&Path>) -> Arc<Self> {
+        let links = Self {
+            node: config.node.name.as_str().to_owned(),
+            cluster: config.cluster.name.as_str().to_owned(),
+            file: file.and_then(|file| absolute(file).ok()),
+            source: config.cluster.links_source,
+            links: Mutex::default(),
+        };
+        links.reload(config);
+        Arc::new(links)
+    }
+
+    pub(crate) fn reload(&self, config: &Config) {
+        let seeds = &config.cluster.links;
+        let in_file = seeds.iter().map(|seed| matches!(seed.origin(), Origin::File { .. }));
+        let links = seeds.configs().cloned().zip(in_file);
+        *self.links.lock() = links.map(|link| (link.0.name.clone(), link)).collect();
+    }
+
+    /// The warning for a stored link that has other settings in the configuration. It names
+    /// fields but no values, which may be secrets.
+    pub(crate) fn warning(&self, stored: &Link) -> Option<ReasonReport> {
+        let (wanted, is_in_file) = self.links.lock().get(&*stored.name)?.clone();
+        let json = serde_json::from_str(stored.config.reveal()).ok()?;
+        let parsed = parse_stored(&json, ParseContext { local_cluster: &self.cluster }).ok()?;
+        let stored = LinkConfig { enable: stored.enable, ..parsed };
+        let fields = differing(&wanted, &stored, Reveal::Stored);
+        (!fields.is_empty()).then(|| ReasonReport {
+            code: "file_differs".to_owned(),
+            message: format!(
+                "The configuration of {} has other settings for this link, which are not in force: {}.",
+                self.node,
+                fields.join(", ")
+            ),
+            advice: self.advice(is_in_file, differing(&wanted, &stored, Reveal::Redacted).is_empty()),
+        })
+    }
+
+    /// Logs each configured link that the cluster lacks, or has with other settings.
+    pub(crate) fn log_differences(&self, state: &State) {
+        let links = self.links.lock().clone();
+        for (link, (_, is_in_file)) in links {
+            let advice = match state.links().get(&link) {
+                Some(stored) => self.warning(stored).map(|warning| warning.advice),
+                None => Some(self.advice(is_in_file, false)),
+            };
+            if let Some(advice) = advice {
+                tracing::warn!(
+                    link,
+                    advice,
+                    "a link of the configuration is not in force as written"
+                );
+            }
+        }
+    }
+
+    fn advice(&self, is_in_file: bool, only_secrets_differ: bool) -> String {
+        if self.source == LinksSource::File {
+            return "Give all members the same cluster.links, and restart one of them.".to_owned();
+        }
+        let Some(file) = self.file.as_ref().filter(|_| is_in_file) else {
+            return "Environment variables define links only at the first start. Change the link \
+                    itself, or remove the variables."
+                .to_owned();
+        };
+        let file = file.to_string_lossy();
+        let mut file = shlex::try_quote(&file).unwrap_or_default().into_owned();
+        if only_secrets_differ {
+            file += " --set-secrets";
+        }
+        format!(
+            "To apply all links of the file, run `spanmq link apply {file}` on that node. To keep \
+             the stored settings, remove the link from the file and reload."
+        )
+    }
+}
+
+/// The top-level fields in which two links differ.
+fn differing(one: &LinkConfig, other: &LinkConfig, reveal: Reveal) -> Vec<String> {
+    let both = [one, other].map(|link| {
+        let mut json = link.to_json(reveal);
+        json["ps_actor_incarnation"] = Value::Null;
+        for path in link_tls_paths(&mut json) {
+            *path = absolute(&*path).unwrap_or_default().display().to_string();
+        }
+        json
+    });
+    let fields =
+        BTreeSet::from_iter(both.iter().flat_map(Value::as_object).flat_map(|it| it.keys()));
+    fields.into_iter().filter(|field| both[0][field] != both[1][field]).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use spanmq_link_protocol::config::parse_file;
+
+    use super::*;
+
+    fn link(topic: &str, password: &str, ca: &Path) -> LinkConfig {
+        let link = json!({
+            "name": "eu", "server": "h:1", "topics": [topic], "username": "u", "password": password,
+            "ssl": { "enable": true, "cacertfile": ca },
+        });
+        parse_file(&link, ParseContext { local_cluster: "us" }).unwrap()
+    }
+
+    #[test]
+    fn secrets_differ_but_two_spellings_of_a_path_do_not() {
+        let one = link("a", "old", Path::new("ca.pem"));
+        let other = link("b", "new", &absolute("ca.pem").unwrap());
+        assert_eq!(differing(&one, &other, Reveal::Stored), ["password", "topics"]);
+        assert_eq!(differing(&one, &other, Reveal::Redacted), ["topics"]);
+    }
+}
