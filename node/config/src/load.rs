@@ -55,7 +55,8 @@ pub fn document(
     env: &[(String, String)],
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Value, ConfigError> {
-    let document = read_file(file, env, &read).map_err(first)?;
+    let mut document = read_file(file, env, &read).map_err(first)?;
+    legacy::rename_enabled(&mut document.value);
     match document.errors.is_empty() {
         true => Ok(document.value.to_json()),
         false => Err(first(document.errors)),
@@ -84,6 +85,7 @@ pub fn load(
     let schema = schema();
     let Findings { errors, warnings } = &mut findings;
     legacy::explain_kinds(&mut tree, errors, warnings);
+    legacy::rename_enabled(&mut tree);
     legacy::close_removed(&mut tree);
     crate::env::overlay(&mut tree, &inputs.env, &schema, errors, warnings);
     inputs.flags.overlay(&mut tree);

@@ -5,6 +5,7 @@ mod events;
 mod file_warnings;
 mod http;
 mod import;
+mod import_files;
 mod import_stays_closed;
 mod jwt;
 mod mosquitto;

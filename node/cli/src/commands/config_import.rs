@@ -36,7 +36,7 @@ use draft::{CONFIG, Draft, Level, REPORT};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  spanmq config import /etc/mosquitto/mosquitto.conf
+  spanmq config import /etc/mosquitto/mosquitto.conf --keep-paths
   spanmq config import /etc/emqx/emqx.conf --export emqx-export.tar.gz --into new")]
 pub(crate) struct ImportArgs {
     /// mosquitto.conf, or emqx.conf of EMQX 4, 5 or 6
@@ -49,6 +49,10 @@ pub(crate) struct ImportArgs {
     /// Directory to write; must be new or empty
     #[arg(long, value_name = "DIR", default_value = "spanmq-import")]
     into: PathBuf,
+    /// Refer to the original certificates, keys, revocation lists and other unconverted files
+    /// instead of copying them, so that renewals and revocations reach the node
+    #[arg(long)]
+    keep_paths: bool,
     /// Format of FILE; detected from its content by default
     #[arg(long, value_enum)]
     from: Option<Broker>,
@@ -126,10 +130,10 @@ fn convert(args: &ImportArgs) -> anyhow::Result<Draft> {
     match args.from.unwrap_or_else(|| detect(file, &text)) {
         Broker::Mosquitto => {
             ensure!(args.export.is_none(), "--export is for EMQX, and {name} is a mosquitto file");
-            mosquitto::convert(file, folder)
+            mosquitto::convert(file, folder, args.keep_paths)
         }
-        Broker::Emqx => emqx::convert(file, folder, args.export.as_deref()),
-        Broker::Emqx4 => emqx4::convert(&text, folder, args.export.as_deref()),
+        Broker::Emqx => emqx::convert(file, folder, args.export.as_deref(), args.keep_paths),
+        Broker::Emqx4 => emqx4::convert(&text, folder, args.export.as_deref(), args.keep_paths),
     }
 }
 

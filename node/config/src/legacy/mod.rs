@@ -180,6 +180,22 @@ pub(crate) fn close_removed(tree: &mut Node) {
     }
 }
 
+/// Renames a listener's `enabled` to `enable`; EMQX accepts both. If both are set, `enable` wins.
+pub(crate) fn rename_enabled(tree: &mut Node) {
+    let listeners = tree.get_mut(KeyPath::of("listeners").segments());
+    let Some(Node { value: NodeValue::Map(kinds), .. }) = listeners else { return };
+    for kind in kinds.values_mut() {
+        let NodeValue::Map(listeners) = &mut kind.value else { continue };
+        for listener in listeners.values_mut() {
+            if let NodeValue::Map(fields) = &mut listener.value
+                && let Some(value) = fields.shift_remove("enabled")
+            {
+                fields.entry("enable".to_owned()).or_insert(value);
+            }
+        }
+    }
+}
+
 /// The fields that select the type of an authenticator or rule source, each with the values that
 /// SpanMQ supports.
 type Fields = &'static [(&'static str, &'static [&'static str])];

@@ -35,7 +35,12 @@ const NOT_IMPORTED: [(&str, Level, &str); 5] = [
     ),
 ];
 
-pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyhow::Result<Draft> {
+pub(super) fn convert(
+    file: &Path,
+    folder: &Path,
+    export: Option<&Path>,
+    keep_paths: bool,
+) -> anyhow::Result<Draft> {
     let export = export.map(Export::read).transpose()?;
     let mut draft = Draft::new();
     read_layers(&mut draft, file, folder, export.as_ref())?;
@@ -60,7 +65,7 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
         "environment variables are not imported; a node reads them under the same names",
     );
     let exported = |path: &str| export.as_ref()?.file(path);
-    Ok(draft.finish(|path| exported(path).or_else(|| std::fs::read(locate(folder, path)?).ok())))
+    Ok(draft.finish(folder, keep_paths, exported))
 }
 
 /// Sets the options that make a node behave like EMQX, and reports the remaining differences.

@@ -19,7 +19,12 @@ const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer che
     proxy_protocol_timeout recbuf reuse_sessions reuseaddr secure_renegotiate send_timeout send_timeout_close sndbuf \
     supported_subprotocols tls_versions tune_buffer verify_protocol_header";
 
-pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyhow::Result<Draft> {
+pub(super) fn convert(
+    text: &str,
+    folder: &Path,
+    export: Option<&Path>,
+    keep_paths: bool,
+) -> anyhow::Result<Draft> {
     let (mut draft, mut all) = (Draft::new(), text.to_owned());
     for path in lines(text).filter_map(|(_, line)| line.strip_prefix("include ")) {
         let found = locate(folder, path.trim())
@@ -48,7 +53,7 @@ pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyho
         "not imported; set up HTTP or JWT as described in docs/authentication.md. An HTTP \
          service must answer in the format of EMQX 5",
     );
-    Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
+    Ok(draft.finish(folder, keep_paths, |_| None))
 }
 
 fn setting(draft: &mut Draft, key: &str, value: &str) {

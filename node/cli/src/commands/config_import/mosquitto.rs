@@ -58,7 +58,7 @@ impl Listener {
     }
 }
 
-pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
+pub(super) fn convert(file: &Path, folder: &Path, keep_paths: bool) -> anyhow::Result<Draft> {
     let mut draft = Draft::new();
     let mut options = Vec::new();
     read_options(file, Some(folder), &mut options)?;
@@ -82,7 +82,7 @@ pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
         draft.set("listeners.tcp.default.enable", false);
     }
     access(&mut draft, &security, folder)?;
-    Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
+    Ok(draft.finish(folder, keep_paths, |_| None))
 }
 
 /// Appends a file's options. `folder` is set only for the main file, because only that file may

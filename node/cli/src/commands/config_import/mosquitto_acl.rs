@@ -28,6 +28,18 @@ pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
             ("deny", topic) => ("deny", "all", topic),
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
+        if topic.starts_with("$share/") {
+            let advice = "has no effect in mosquitto either: the rules for FILTER also apply to \
+                          $share/GROUP/FILTER";
+            draft.note(Level::Dropped, format!("acl_file:{number}"), advice);
+            continue;
+        }
+        if topic.starts_with("$queue/") {
+            let advice = "left out, because $queue/FILTER is a shared subscription here, to which \
+                          the rules for FILTER apply; rename topics that begin with $queue/";
+            draft.note(Level::Action, format!("acl_file:{number}"), advice);
+            continue;
+        }
         ensure!(TopicFilter::new(topic).is_ok(), "line {number}: {topic:?} is not a topic filter");
         // Replace with `+` the levels that mosquitto reads literally but a rule file would not.
         let is_special = |level: &str| {

@@ -1,10 +1,13 @@
 //! Removes the settings that the configuration loader would reject or ignore from a draft, and
 //! reports the loader's explanations. Copies the files that the remaining settings reference.
 
+use std::path::{Path, absolute};
+
 use serde_json::{Value, json};
 use spanmq_config::{Inputs, KeyPath, Problem, Warning, load};
 
 use super::draft::{CONFIG, Draft, Level};
+use super::locate;
 
 /// How often the imported configuration is checked for settings to remove. One pass is not enough,
 /// because a section that a pass renames must be checked again.
@@ -22,11 +25,22 @@ const FILE_KEYS: [&str; 7] =
     ["crlfile", "cacertfile", "certfile", "keyfile", "path", "bootstrap_file", "public_key"];
 pub(super) const DISABLED: &str =
     "disabled because of a setting that is listed here; review it, then set enable = true";
+const COPY: &str = "copied, so later renewals, revocations and other changes of the original have no \
+    effect; keep the copy up to date, or import again with --keep-paths";
+const EXTRACTED: &str = "copied out of EMQX's export or settings, so later renewals, revocations and \
+    other changes have no effect; keep the copy up to date";
+const ORIGINAL: &str =
+    "used in place; it must exist on every node, and the node's user must be able to read it";
 
 impl Draft {
-    /// Prunes the draft and copies its files. `fetch` reads a file that the old configuration
-    /// references.
-    pub(super) fn finish(mut self, fetch: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
+    /// Prunes the draft, and copies its files or, with `keep_paths`, refers to the originals.
+    /// `exported` reads a file from EMQX's export.
+    pub(super) fn finish(
+        mut self,
+        folder: &Path,
+        keep_paths: bool,
+        exported: impl Fn(&str) -> Option<Vec<u8>>,
+    ) -> Self {
         self.extract_files();
         self.close_zones();
         (0..PASSES).for_each(|_| self.prune());
@@ -35,7 +49,18 @@ impl Draft {
         named.retain(|(_, path)| !self.has_file(path));
         for (key, value) in named {
             let path = value.trim_start_matches("file://");
-            let Some(content) = fetch(path) else {
+            // Do not resolve symbolic links: tools such as certbot renew by changing their target.
+            let original = locate(folder, path).and_then(|found| absolute(found).ok());
+            let name = match original.as_ref().filter(|it| keep_paths && it.is_file()) {
+                Some(original) => {
+                    self.note(Level::Differs, original.display(), ORIGINAL);
+                    Some(original.display().to_string())
+                }
+                None => exported(path)
+                    .or_else(|| std::fs::read(original.as_ref()?).ok())
+                    .map(|content| self.add_copy(path, content, original.is_some())),
+            };
+            let Some(name) = name else {
                 self.note(
                     Level::Action,
                     &key,
@@ -46,7 +71,6 @@ impl Draft {
                 self.remove(&key);
                 continue;
             };
-            let name = self.add_file(path.rsplit(['/', '\\']).next().unwrap_or(path), content);
             if let Some(slot) = self.at(key.segments()) {
                 *slot = format!("{}{name}", &value[..value.len() - path.len()]).into();
             }
@@ -56,6 +80,13 @@ impl Draft {
         }
         self.note_legacy_rules();
         self
+    }
+
+    /// Adds a copy of the file at `path`, reports it, and returns its name.
+    fn add_copy(&mut self, path: &str, content: Vec<u8>, has_original: bool) -> String {
+        let name = self.add_file(path.rsplit(['/', '\\']).next().unwrap_or(path), content);
+        self.note(Level::Action, &name, if has_original { COPY } else { EXTRACTED });
+        name
     }
 
     /// Moves inline PEM text into files. EMQX's export has a file's contents in place of its path.
@@ -68,6 +99,7 @@ impl Draft {
                 .iter()
                 .map(|part| part.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
             let name = self.add_file(&format!("{}.pem", Vec::from_iter(parts).join("-")), text);
+            self.note(Level::Action, &name, EXTRACTED);
             if let Some(slot) = self.at(key.segments()) {
                 *slot = name.into();
             }
