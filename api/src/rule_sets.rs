@@ -175,3 +175,34 @@ pub fn from_file(text: &str) -> Result<Vec<Checked>, String> {
     sets.extend(all.transpose().map_err(|why| format!("all.{why}"))?);
     Ok(sets)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_form_is_stable_and_newer_versions_are_unreadable() {
+        let rules = r#"[{"permission":"deny","action":"all","topic":"a"}]"#;
+        let sets = from_file(&format!(r#"{{"users":[{{"username":"ann","rules":{rules}}}]}}"#));
+        let Checked { name, record, .. } = &sets.unwrap()[0];
+        assert_eq!(name, "built_in_database/users/ann");
+        assert_eq!(*record, format!(r#"{{"v":1,"rules":{rules}}}"#));
+        assert!(compile(RuleOwner::All, record).is_some());
+        assert!(compile(RuleOwner::All, &record.replace('1', "2")).is_none());
+    }
+
+    #[test]
+    fn missing_misplaced_and_repeated_owners_are_refused() {
+        let ann = json!({ "username": "ann", "rules": [] });
+        for (file, place) in [
+            (json!({ "users": [{ "rules": [] }] }), "users[0].username: it is missing"),
+            (json!({ "users": [{ "username": "", "rules": [] }] }), "users[0].username: use 1"),
+            (json!({ "users": [ann, ann] }), "users[1]: an earlier"),
+            (json!({ "clients": [ann] }), "clients[0].username"),
+            (json!({ "all": ann }), "all.username"),
+        ] {
+            let error = from_file(&file.to_string()).unwrap_err();
+            assert!(error.starts_with(place), "{error}");
+        }
+    }
+}

@@ -164,3 +164,21 @@ fn restore_includes_acl_retained_messages_certificates_and_cluster_description()
     assert!(refused.contains("cut off"), "{refused}");
     Ok(())
 }
+
+#[test]
+fn rule_sets_that_exceed_one_request_are_restored_and_enforced() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let old = start(dir.path(), "old", "old password")?;
+    let deny = |topic: String| json!({ "permission": "deny", "action": "all", "topic": topic });
+    let rules = json!({ "rules": ([60_000, 60_000, 60_000, 1].map(|n| deny("t".repeat(n)))) });
+    for id in 1..=7 {
+        let path = format!("/authorization/sources/built_in_database/rules/clients/c{id}");
+        old.rest().put(&path, &rules)?.expect(204)?;
+    }
+    let path = dir.path().join("cluster.backup").display().to_string();
+    as_admin(&old, "old password", &["backup", &path], 0)?;
+    let new = start(dir.path(), "new", "new password")?;
+    as_admin(&new, "new password", &["restore", &path, "--yes"], 0)?;
+    assert_eq!(Client::simple(new.mqtt_port(), "c7")?.publish("t", b"", 1)?, 0x87);
+    Ok(())
+}

@@ -8,12 +8,15 @@ use serde_json::Value;
 
 use crate::{SETTLE, agree, healthy, members, node, refused, write};
 
+const PASSWORD: &str = "correct horse";
+
 /// Spawns a node that joins `seed`, or bootstraps the cluster if there is no seed.
 fn spawn(dir: &Path, number: usize, seed: Option<&Node>, token: &str) -> Result<Node> {
     let seed = seed.map(|seed| seed.addresses().cluster.to_string());
     let way =
         seed.as_ref().map_or(vec!["--init"], |seed| vec!["--join", seed, "--join-timeout", "20s"]);
     let mut node = node(dir, number, "revoking", &[&way[..], &["--join-token", token]].concat())?;
+    node.options.env.push(("SPANMQ_DASHBOARD__DEFAULT_PASSWORD".into(), PASSWORD.into()));
     node.spawn()?;
     Ok(node)
 }
@@ -50,6 +53,31 @@ fn revoked_join_token_is_refused_and_other_tokens_stay_valid() -> Result<()> {
     on_node(&nodes[1], &["cluster", "token", "--revoke-all"], 0)?;
     refused(&mut spawn(dir.path(), 5, Some(&fourth), &kept)?, "has been revoked")?;
     spawn(dir.path(), 6, Some(&nodes[0]), &token(&nodes[1])?[1])?.wait_ready()
+}
+
+#[test]
+fn revoked_join_token_stays_revoked_after_a_restore() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let as_admin = |node: &Node, words: &[&str]| {
+        let api = format!("http://{}", node.addresses().api);
+        let env = [("SPANMQ_API", &*api), ("SPANMQ_USER", "admin"), ("SPANMQ_PASSWORD", PASSWORD)];
+        command(words, &env, b"", 0)
+    };
+    let [before, after] = ["before", "after"].map(|it| dir.path().join(it).display().to_string());
+    let (old, secret) = start(dir.path(), 1)?;
+    let ([lost_id, lost], [_, kept]) = (token(&old[0])?, token(&old[0])?);
+    as_admin(&old[0], &["backup", &before])?;
+    on_node(&old[0], &["cluster", "token", "--revoke", &lost_id], 0)?;
+    as_admin(&old[0], &["backup", &after])?;
+    drop(old);
+
+    let mut new = spawn(dir.path(), 2, None, &secret)?;
+    new.wait_ready()?;
+    // The older backup must not undo the revocation.
+    as_admin(&new, &["restore", &after, "--yes"])?;
+    as_admin(&new, &["restore", &before, "--yes"])?;
+    refused(&mut spawn(dir.path(), 3, Some(&new), &lost)?, "has been revoked")?;
+    spawn(dir.path(), 4, Some(&new), &kept)?.wait_ready()
 }
 
 #[test]

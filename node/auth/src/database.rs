@@ -145,3 +145,65 @@ impl Database {
         self.sets_of(client).map(|(_, entry)| entry.stored.revision)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use spanmq_state::SecretText;
+
+    use super::*;
+
+    const ALLOW: &str = r#"{"v":1,"rules":[{"permission":"allow","action":"all","topic":"t"}]}"#;
+    const OWNERS: [RuleOwner<'_>; 3] =
+        [RuleOwner::Client("c"), RuleOwner::User("ann"), RuleOwner::All];
+
+    fn record(text: &str) -> Option<AccessRecord> {
+        Some(AccessRecord { record: SecretText::new(text), revision: 1 })
+    }
+
+    fn check(database: &Database) -> Option<Decision<&str>> {
+        let ann = Subject {
+            client_id: "c",
+            username: Some("ann"),
+            peer_ip: [10, 0, 0, 7].into(),
+            cert_common_name: None,
+            client_attrs: None,
+            listener: "tcp:default",
+            zone: "default",
+            is_superuser: false,
+        };
+        database.check(&ann, Action::Subscribe { qos: 0 }, "t")
+    }
+
+    #[test]
+    fn client_id_decides_before_username_and_all() {
+        let mut database = Database::default();
+        assert!(OWNERS.iter().all(|owner| database.set(*owner, record(ALLOW))));
+        assert_eq!(database.names_with(&Access::default()), OWNERS.map(|it| it.to_string().into()));
+        for owner in OWNERS {
+            assert_eq!(
+                check(&database).unwrap().cause.to_string(),
+                format!("the rule at {owner}:1")
+            );
+            assert!(!database.set(owner, record(ALLOW)) && database.set(owner, None));
+        }
+        assert_eq!(check(&database), None);
+    }
+
+    #[test]
+    fn check_compiles_only_the_sets_of_its_client() {
+        let mut database = Database::default();
+        for name in (0..1_000).map(|number| number.to_string()).chain(["ann".into()]) {
+            database.set(RuleOwner::User(&name), record(ALLOW));
+        }
+        assert!(check(&database).unwrap().is_allowed());
+        assert_eq!(database.users.iter().filter_map(|(_, it)| it.compiled.get()).count(), 1);
+    }
+
+    #[test]
+    fn unreadable_set_denies_everything() {
+        let mut database = Database::default();
+        database.set(RuleOwner::User("ann"), record("{}"));
+        database.set(RuleOwner::All, record(ALLOW));
+        assert!(!check(&database).unwrap().is_allowed());
+    }
+}

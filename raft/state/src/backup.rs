@@ -91,3 +91,22 @@ fn fits(pattern: &str, name: &str) -> bool {
         pattern.is_empty() || rest.char_indices().any(|(at, _)| fits(pattern, &rest[at..]))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_kinds_of_settings_and_records_have_no_coverage() {
+        let of = |key: &str| {
+            Coverage::of(&Command::Cluster(ClusterCommand::PutSetting {
+                key: key.into(),
+                value: None,
+            }))
+        };
+        assert_eq!(of("join.token.0000002a"), Some(Coverage::JoinTokens));
+        assert_eq!(of("homes.7.left_on.2.9"), Some(OF_MEMBERS));
+        assert_eq!([of("join.new"), of("node.1.new"), of("homes.copies.new")], [None; 3]);
+        assert_eq!(Coverage::of_record(AccessKind::Acl, "mqtt/ann"), None);
+    }
+}

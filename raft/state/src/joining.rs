@@ -208,3 +208,36 @@ impl Replacement {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::changes::Changes;
+    use crate::command::Batch;
+
+    fn after(mut state: State, commands: Vec<Command>) -> State {
+        state.apply(state.applied() + 1, &Batch::new(commands), &mut Changes::default());
+        state
+    }
+
+    #[test]
+    fn restored_token_is_void_if_the_backup_or_the_cluster_revoked_it() {
+        let mut states = Vec::new();
+        for start in [Vec::new(), TokenRecord::revoke_all(&State::default())] {
+            for record in [None, Some(false), Some(true)] {
+                let put = record
+                    .map(|is_revoked| TokenRecord { serial: 7, expires_s: 0, is_revoked }.put());
+                states.push(after(State::default(), start.iter().cloned().chain(put).collect()));
+            }
+        }
+        let is_void = |state: &State| TokenRecord::is_void(state, 7);
+        for saved in &states {
+            for present in &states {
+                let merged = after(present.clone(), Tokens::of(saved).restore(present));
+                // A token that only one side has a record of cannot be told from one that the other
+                // side's `revoke_all` has removed.
+                assert_eq!(is_void(&merged), is_void(saved) || is_void(present));
+            }
+        }
+    }
+}

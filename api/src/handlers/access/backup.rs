@@ -324,13 +324,90 @@ fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
 
 #[cfg(test)]
 mod tests {
+    use spanmq_access::{ApiKey, ApiSecretHash, BanKind, HashScheme, Role};
+    use spanmq_state::backup::{RECORDS, SETTINGS};
+    use spanmq_state::joining::TokenRecord;
+    use spanmq_state::{Batch, Changes};
+
     use super::*;
+    use crate::records::put_command;
+
+    /// A valid record of a kind in `RECORDS`, as the text for its `*` and its content.
+    fn sample(pattern: &str) -> (&'static str, String) {
+        let (password, role) = (HashScheme::Plain.decoy(), Role::Viewer);
+        let record = match pattern {
+            "mqtt/*" => {
+                User { user_id: "a".into(), password, is_superuser: false, namespace: None }
+                    .to_record()
+            }
+            "dashboard/*" => DashboardUser {
+                username: "a".into(),
+                password,
+                role,
+                description: String::new(),
+                generated: false,
+            }
+            .to_record(),
+            "site/*" => json!({
+                "v": 1, "name": "a", "terms": {},
+                "issued_ms": 1, "expires_ms": 2, "secret_digest": "",
+            })
+            .to_string(),
+            "ban/*" => {
+                let [who, by, reason] = ["a"; 3].map(String::from);
+                let ban = Ban { kind: BanKind::Username, who, by, reason, at_s: 1, until_s: None };
+                return ("username/a", ban.to_record());
+            }
+            "*" => {
+                let secret = ApiSecretHash::new(&"s".into(), [0; 16]);
+                ApiKey { key: "a".into(), secret, role, scopes: None }.to_record()
+            }
+            "rules" => ClusterRules::to_record("{deny, all}."),
+            "built_in_database/*" => {
+                return ("users/a", json!({ "v": 1, "rules": [] }).to_string());
+            }
+            _ => panic!("make the backup restore {pattern}, and add a sample here"),
+        };
+        ("a", record)
+    }
+
+    fn state_after(commands: Vec<Command>) -> State {
+        let mut state = State::default();
+        state.apply(1, &Batch::new(commands), &mut Changes::default());
+        state
+    }
+
+    #[test]
+    fn every_covered_kind_of_record_and_setting_is_restored() {
+        let is_covered = |coverage| !matches!(coverage, Coverage::Omitted(_));
+        let mut commands = Vec::new();
+        for (kind, pattern, _) in RECORDS.iter().filter(|it| is_covered(it.2)) {
+            let (name, record) = sample(pattern);
+            let put = put_command(*kind, pattern.replace('*', name), record, true, None);
+            commands.push(Command::Access(put));
+        }
+        for (pattern, _) in SETTINGS.iter().filter(|it| is_covered(it.1)) {
+            commands.extend(match *pattern {
+                "join.token.*" => {
+                    vec![TokenRecord { serial: 7, expires_s: 0, is_revoked: true }.put()]
+                }
+                "join.only_recorded" => TokenRecord::revoke_all(&State::default()),
+                // `spanmq restore` sets it through PUT `/cluster`.
+                "cluster.description" => Vec::new(),
+                _ => panic!("make the backup restore {pattern}, and add a sample here"),
+            });
+        }
+        let saved = state_after(commands);
+        let restored =
+            state_after(record_commands(&State::default(), stored_records(&saved)).unwrap());
+        assert_eq!((restored.access(), restored.cluster()), (saved.access(), saved.cluster()));
+    }
 
     #[test]
     fn import_accepts_only_valid_records_with_matching_names() {
         let user = User {
             user_id: "u".into(),
-            password: spanmq_access::HashScheme::Plain.decoy(),
+            password: HashScheme::Plain.decoy(),
             is_superuser: true,
             namespace: None,
         };

@@ -128,3 +128,51 @@ fn name_problems(who: &ClientMatcher) -> Vec<String> {
         _ => Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::Acl;
+
+    fn warnings(text: &str) -> Vec<String> {
+        Acl::parse("f", text).unwrap().warnings()
+    }
+
+    #[test]
+    fn each_likely_mistake_gets_one_warning() {
+        for (rules, expected) in [
+            (r#"{deny, all, all, ["a, b"]}."#, "not a list"),
+            (r#"{deny, all, all, ["a/*"]}."#, "not a wildcard"),
+            (r#"{deny, all, all, ["a/$username/#"]}."#, "as written"),
+            (r#"{deny, all, all, ["a/dev-%c"]}."#, "as written"),
+            (r#"{deny, all, all, [" a"]}."#, "space"),
+            (r#"{deny, {'or', [{user, "truck-*"}]}, all, all}."#, "exactly"),
+            (r#"{deny, all}. {allow, {user, "a"}, all, ["a"]}."#, "never reached"),
+            (r#"{allow, all, all, ["a/#"]}. {deny, all, publish, ["a/%u"]}."#, "never reached"),
+            (r#"{allow, {user, "a"}, all, all}. {deny, {user, "a"}, all, ["b"]}."#, "never"),
+        ] {
+            let found = warnings(rules);
+            assert!(matches!(&found[..], [one] if one.contains(expected)), "{rules}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn reachable_and_deliberate_rules_get_no_warning() {
+        for rules in [
+            r#"{deny, all, all, [{eq, "a,*"}, "%u/${clientid}"]}. {allow, all}."#,
+            r#"{allow, all}. {deny, all, all, ["$SYS/#"]}."#,
+            r#"{deny, all, all, ["+/#"]}. {allow, all, all, ["$SYS/#"]}."#,
+            r#"{deny, all, all, [{eq, "a/#"}]}. {allow, all, all, ["a/#"]}."#,
+            r#"{allow, all, all, ["a/%u"]}. {deny, all, all, ["a/%c"]}."#,
+            r#"{deny, all, {publish, [{qos, 2}]}, all}. {allow, all, publish, ["a"]}."#,
+            r#"{deny, {user, {re, "a.*"}}, all, all}. {allow, {user, {re, "b"}}, all, all}."#,
+        ] {
+            assert_eq!(warnings(rules), [""; 0], "{rules}");
+        }
+    }
+
+    #[test]
+    fn warnings_beyond_the_limit_are_counted() {
+        let found = warnings(&r#"{deny, all, all, ["*"]}. "#.repeat(25));
+        assert!(found.len() == 21 && found[20].starts_with("5 more"), "{found:?}");
+    }
+}

@@ -154,3 +154,68 @@ fn condition(field: &str, text: &str) -> Option<ClientMatcher> {
         _ => ClientMatcher::Address(vec![parse_net(text)?]),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn with(field: &str, value: Value) -> Result<RuleSet, BadRule> {
+        let mut rule = json!({ "permission": "allow", "action": "all", "topic": "a/${username}" });
+        rule[field] = value;
+        RuleSet::compile(RuleOwner::All, &[rule])
+    }
+
+    #[test]
+    fn each_condition_narrows_its_rule() {
+        let ann = Subject {
+            client_id: "truck-7",
+            username: Some("ann"),
+            peer_ip: [10, 0, 0, 7].into(),
+            cert_common_name: None,
+            client_attrs: None,
+            listener: "tcp:default",
+            zone: "default",
+            is_superuser: false,
+        };
+        for (field, matching, other) in [
+            ("clientid_re", "^truck-", "^ann"),
+            ("username_re", "^ann", "^truck-"),
+            ("ipaddr", "10.0.0.0/8", "10.0.0.8"),
+            ("listener", "tcp:default", "tcp"),
+            ("listener_re", "^tcp:", "^ssl:"),
+            ("zone", "", "north"),
+            ("zone_re", "^def", "^tcp"),
+            ("retain", "false", "true"),
+        ] {
+            let publish = Action::Publish { qos: 1, retain: false };
+            let applies = |text: &str| {
+                with(field, text.into()).unwrap().check(&ann, publish, "a/ann").is_some()
+            };
+            assert!(applies(matching) && !applies(other), "{field}");
+        }
+    }
+
+    #[test]
+    fn invalid_field_is_named() {
+        for (field, value) in [
+            ("topic", json!("a/${client_id}")),
+            ("topic", json!("a/#/b")),
+            ("qos", json!([])),
+            ("qos", json!([3])),
+            ("ipaddr", json!("10.*")),
+            ("username_re", json!("(")),
+        ] {
+            assert_eq!(with(field, value).unwrap_err(), BadRule { index: 0, field });
+        }
+    }
+
+    #[test]
+    fn record_name_identifies_its_owner() {
+        for owner in [RuleOwner::All, RuleOwner::User("all"), RuleOwner::Client("users/a")] {
+            assert_eq!(RuleOwner::parse(&owner.to_string()), Some(owner));
+        }
+        assert_eq!(RuleOwner::parse("rules"), None);
+    }
+}

@@ -407,3 +407,33 @@ fn routes_of_an_offline_node_cover_only_its_persistent_sessions() {
     assert_eq!(sessions.routes_of(2), [add("t"), add("u/+"), group]);
     assert_eq!(sessions.routes_of(4), []);
 }
+
+#[test]
+fn only_the_same_user_replaces_a_session_of_another_mountpoint() {
+    for (owner, claimant, may_remount, is_admitted) in [
+        ("user:ann", "user:ann\0north/", true, true),
+        ("user:ann\0south/", "user:ann", true, true),
+        ("user:ann", "user:ann\0north/", false, false),
+        ("user:ann\0north/", "user:bob\0north/", true, false),
+        ("anonymous\0south/", "anonymous\0north/", true, false),
+    ] {
+        let mut rig = Rig::default();
+        rig.epoch(Connect { principal: owner, ..Connect::to(1) });
+        let claim = SessionCommand::Claim {
+            client_id: "c".into(),
+            node: 1,
+            clean_start: false,
+            principal: claimant.into(),
+            expiry_s: 60,
+            persistent: true,
+            will: None,
+            at_ms: 2000,
+        };
+        match rig.sessions.claim(&claim, may_remount, &mut rig.changes) {
+            SessionReply::Claimed { session_present, .. } => {
+                assert!(is_admitted && !session_present)
+            }
+            reply => assert!(!is_admitted && reply == SessionReply::PrincipalDiffers, "{claimant}"),
+        }
+    }
+}

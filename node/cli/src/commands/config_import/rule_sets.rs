@@ -117,3 +117,20 @@ fn narrow(rule: &mut Value, condition: &Term) -> Option<()> {
     };
     rule.as_object_mut()?.insert(format!("{name}{suffix}"), value).is_none().then_some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_conditions_convert_and_unknown_ones_fail() {
+        let (atom, text) = (|it: &str| Term::Atom(it.into()), |it: &str| Term::Binary(it.into()));
+        let pair = |name: &str, value| Term::Tuple(vec![atom(name), value]);
+        let with = |who| rule(&Term::Tuple(vec![atom("allow"), who, atom("all"), text("t")]));
+        let both = vec![pair("username", pair("re", text("^a"))), pair("ipaddr", text("10.0.0.7"))];
+        let converted = with(pair("and", Term::List(both))).unwrap();
+        assert_eq!([&converted["username_re"], &converted["ipaddr"]], ["^a", "10.0.0.7"]);
+        assert!(with(atom("all")).is_some());
+        assert_eq!(with(pair("planet", text("mars"))), None);
+    }
+}
