@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::addresses::Announcer;
+use crate::api_port::ApiPort;
 use crate::file_links::FileLinks;
 use crate::log::SetLevel;
 use crate::seed::seed_keys;
@@ -31,15 +32,35 @@ pub(crate) struct Reload {
 
 /// The components to which a reload applies new settings.
 pub(crate) struct ReloadTargets {
-    pub(crate) raft: RaftNode,
-    pub(crate) access: Arc<Access>,
-    pub(crate) broker: BrokerHandle,
-    pub(crate) linking: Arc<Linking>,
-    pub(crate) peers: Arc<PeerPort>,
-    pub(crate) announcer: Arc<Announcer>,
-    pub(crate) file_links: Arc<FileLinks>,
+    raft: RaftNode,
+    access: Arc<Access>,
+    broker: BrokerHandle,
+    linking: Arc<Linking>,
+    peers: Arc<PeerPort>,
+    announcer: Arc<Announcer>,
+    file_links: Arc<FileLinks>,
     /// The certificate of the API's HTTPS listener.
-    pub(crate) https: Option<Arc<ServerCertificate>>,
+    https: Option<Arc<ServerCertificate>>,
+}
+
+impl ReloadTargets {
+    pub(crate) fn new(
+        node: &ApiPort,
+        peers: Arc<PeerPort>,
+        announcer: Arc<Announcer>,
+        https: Option<Arc<ServerCertificate>>,
+    ) -> Self {
+        Self {
+            raft: node.raft.clone(),
+            access: node.access.clone(),
+            broker: node.broker.clone(),
+            linking: node.linking.clone(),
+            file_links: node.file_links.clone(),
+            peers,
+            announcer,
+            https,
+        }
+    }
 }
 
 impl Reload {

@@ -16,6 +16,7 @@ use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Announcer;
+use crate::api_port::certificates::Certificates;
 use crate::api_port::{ApiPort, QuorumLoss};
 use crate::disk::{self, Disk};
 use crate::file_links::FileLinks;
@@ -24,7 +25,7 @@ use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
 use crate::query_kind::QueryKind;
 use crate::reload::{Reload, ReloadTargets};
-use crate::seed::{first_administrator, put_limits, seed};
+use crate::seed::{first_administrator, put_limits, rule_sets, seed};
 use crate::sessions::placer::Placer;
 use crate::sessions::{countdown, old_queues};
 use crate::settings::{self, https};
@@ -136,6 +137,16 @@ async fn store_configuration(
         put_limits(raft, config).await;
         first_administrator(port, config).await
     };
+    unless_expelled(raft, storing).await?;
+    port.file_links.log_differences(&raft.state());
+    Ok(())
+}
+
+/// Waits for changes of the replicated state, which never finish on a node that was removed.
+async fn unless_expelled(
+    raft: &RaftNode,
+    storing: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     tokio::select! {
         stored = storing => stored,
         Err(error) = expelled(raft) => Err(error),
@@ -170,15 +181,11 @@ impl Node {
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
-        tokio::select! {
-            stored = crate::seed::rule_sets::seed(&raft, &config) => stored?,
-            Err(error) = expelled(&raft) => return Err(error),
-        }
+        unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
         watch::persist_clock(&config, &supervisor);
-        let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
         access.catch_up(&raft);
         let launcher =
@@ -196,17 +203,6 @@ impl Node {
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
         let announcer = Announcer::new(&config, &raft, &broker);
-        let file_links = FileLinks::new(&config, reload.inputs.file.as_deref());
-        reload.on_hangup(ReloadTargets {
-            raft: raft.clone(),
-            access: access.clone(),
-            broker: broker.clone(),
-            linking: linking.clone(),
-            peers: peers.clone(),
-            announcer: announcer.clone(),
-            file_links: file_links.clone(),
-            https: https.clone(),
-        });
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
@@ -216,18 +212,18 @@ impl Node {
             homes: homes.clone(),
             access,
             audit: audit.clone(),
-            name,
+            name: config.node.name.as_str().into(),
             cluster: config.cluster.name.as_str().into(),
-            file_links: file_links.clone(),
+            file_links: FileLinks::new(&config, reload.inputs.file.as_deref()),
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
             health_checks: Default::default(),
-            certificates: crate::api_port::certificates::Certificates::new(&config, https),
+            certificates: Certificates::new(&config, https.clone()),
             disk: Disk::watch(&config.node.data_dir, &raft, &broker, &supervisor),
         });
+        reload.on_hangup(ReloadTargets::new(&port, peers.clone(), announcer.clone(), https));
         serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
-        file_links.log_differences(&raft.state());
         alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);

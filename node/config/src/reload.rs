@@ -35,6 +35,8 @@ const RELOADABLE: &[&str] = &[
 ];
 /// The keys that need a restart, although their parent is reloadable.
 const EXCEPTIONS: &[&str] = &["authorization.denied_will", "authorization.deny_action"];
+/// The key of a rule source that is read only at the start.
+const BOOTSTRAP_RULES: (&str, &str) = ("authorization.sources", ".bootstrap_file");
 
 /// Whether a change of the dotted key takes effect only at the next start.
 #[must_use]
@@ -42,7 +44,8 @@ pub fn needs_restart(key: &str) -> bool {
     let covers = |parent: &&str| {
         key.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    EXCEPTIONS.contains(&key) || !RELOADABLE.iter().any(covers)
+    let is_bootstrap = key.starts_with(BOOTSTRAP_RULES.0) && key.ends_with(BOOTSTRAP_RULES.1);
+    is_bootstrap || EXCEPTIONS.contains(&key) || !RELOADABLE.iter().any(covers)
 }
 
 /// The keys that have changed since the start, and that a reload does not apply.

@@ -28,16 +28,8 @@ pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
             ("deny", topic) => ("deny", "all", topic),
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
-        if topic.starts_with("$share/") {
-            let advice = "has no effect in mosquitto either: the rules for FILTER also apply to \
-                          $share/GROUP/FILTER";
-            draft.note(Level::Dropped, format!("acl_file:{number}"), advice);
-            continue;
-        }
-        if topic.starts_with("$queue/") {
-            let advice = "left out, because $queue/FILTER is a shared subscription here, to which \
-                          the rules for FILTER apply; rename topics that begin with $queue/";
-            draft.note(Level::Action, format!("acl_file:{number}"), advice);
+        if let Some((level, advice)) = shared_filter_note(topic) {
+            draft.note(level, format!("acl_file:{number}"), advice);
             continue;
         }
         ensure!(TopicFilter::new(topic).is_ok(), "line {number}: {topic:?} is not a topic filter");
@@ -74,4 +66,21 @@ pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
     Ok(format!(
         "%% From mosquitto's acl_file. The first matching rule wins.\n{rules}{{deny, all}}.\n"
     ))
+}
+
+/// Why a line is left out if its topic is that of a shared subscription.
+fn shared_filter_note(topic: &str) -> Option<(Level, &'static str)> {
+    match topic.split_once('/')?.0 {
+        "$share" => Some((
+            Level::Dropped,
+            "has no effect in mosquitto either: the rules for FILTER also apply to \
+             $share/GROUP/FILTER",
+        )),
+        "$queue" => Some((
+            Level::Action,
+            "left out, because $queue/FILTER is a shared subscription here, to which the rules \
+             for FILTER apply; rename topics that begin with $queue/",
+        )),
+        _ => None,
+    }
 }

@@ -40,19 +40,7 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let [a, b] = args.both.as_slice() else {
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
     };
-    let Settings { file, password_file, .. } = &args.settings;
-    let files = [file, password_file, &args.file_back, &args.password_file_back];
-    if files.into_iter().flatten().filter(|path| path.as_os_str() == "-").count() > 1 {
-        return Err(Failure::new(Exit::Usage, "only one flag can read standard input; use a file"));
-    }
-    let forward = settings(&args.settings)?;
-    if forward.get("protocol").is_some_and(|protocol| protocol != "link") {
-        return Err(Failure::new(
-            Exit::Usage,
-            "only a cluster link has a counterpart; leave out --both",
-        ));
-    }
-    let back = back(args, &forward)?;
+    let [forward, back] = halves(args)?;
     let (mut a, mut b) = (open(a, forward)?, open(b, back)?);
     if a.cluster == b.cluster {
         if a.cluster == ClusterName::DEFAULT {
@@ -89,6 +77,24 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let look = command(&["link", "show", &b.cluster, "--context", &a.context, "--wait", "running"]);
     out::notice(format!("`{look}` waits until the link is running"));
     Ok(Exit::Ok)
+}
+
+/// The settings of the link and of its counterpart.
+fn halves(args: &AddArgs) -> Result<[Map<String, Value>; 2], Failure> {
+    let Settings { file, password_file, .. } = &args.settings;
+    let files = [file, password_file, &args.file_back, &args.password_file_back];
+    if files.into_iter().flatten().filter(|path| path.as_os_str() == "-").count() > 1 {
+        return Err(Failure::new(Exit::Usage, "only one flag can read standard input; use a file"));
+    }
+    let forward = settings(&args.settings)?;
+    if forward.get("protocol").is_some_and(|protocol| protocol != "link") {
+        return Err(Failure::new(
+            Exit::Usage,
+            "only a cluster link has a counterpart; leave out --both",
+        ));
+    }
+    let back = back(args, &forward)?;
+    Ok([forward, back])
 }
 
 /// The counterpart's settings. Without `--file-back`, topics and retained mode default to those of
