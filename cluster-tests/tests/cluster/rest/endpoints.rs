@@ -231,7 +231,7 @@ struct Round {
 impl Round {
     fn new(node: &Node, name: &str) -> anyhow::Result<Self> {
         let rest = node.rest();
-        let as_user = rest.login("admin", PASSWORD)?;
+        let as_user = eventually(SETTLE, || rest.login("admin", PASSWORD))?;
         let member = node.options.name.clone();
         Ok(Self { name: name.to_owned(), member, rest, as_user, document: document()? })
     }
@@ -248,7 +248,17 @@ impl Round {
         parts.collect::<Vec<_>>().join("/")
     }
 
-    fn call(
+    /// Repeats a call that was refused because the machine was too busy to hash its password.
+    fn call(&self, call: &(&str, &str, &str, u16)) -> anyhow::Result<RestResponse> {
+        eventually(SETTLE, || {
+            let answer = self.call_once(call);
+            let text = answer.as_ref().map_or_else(ToString::to_string, |it| it.text.clone());
+            anyhow::ensure!(!text.contains("Too many passwords are being checked"), "{text}");
+            Ok(answer)
+        })?
+    }
+
+    fn call_once(
         &self,
         (operation, query, body, _): &(&str, &str, &str, u16),
     ) -> anyhow::Result<RestResponse> {
