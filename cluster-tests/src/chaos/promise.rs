@@ -72,6 +72,7 @@ pub enum Symptom {
     Disconnected,
     FalseWill,
     UnansweredPing,
+    ErrorFlood,
     Memory,
     Threads,
     Homes,

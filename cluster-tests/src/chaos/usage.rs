@@ -20,9 +20,10 @@ pub(super) fn sample(arena: &Arena, place: usize) {
     let (rest, port) = (arena.grid.direct(place, ASK), arena.grid.node(place).mqtt_port());
     while !arena.done() {
         record(arena, place, arena.grid.in_cluster("a")[0] == place);
+        let pid = arena.grid.node(place).pid();
         let ready = rest.get("/readyz").is_ok_and(|answer| answer.status == 200);
         let admits = ready && ping(port, &format!("observer-ready-{place}"));
-        note(arena, Op::Readiness, place, json!({"ready": ready, "admits": admits}));
+        note(arena, Op::Readiness, place, json!({"pid": pid, "ready": ready, "admits": admits}));
         thread::sleep(SAMPLE);
     }
 }

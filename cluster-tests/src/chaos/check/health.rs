@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Promise, Violation};
+use super::{Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op};
 
 /// Maximum number of errors per minute that a node may log during the faults.
@@ -18,14 +18,15 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     let devices = history.iter().map(|it| &it.proc).filter(|name| name.starts_with("devices-"));
     let sockets = 2 * BTreeSet::from_iter(devices).len() as u64;
     for event in history.iter().filter(|event| event.op == Op::Health) {
-        let mut report =
-            |text: String| found.push(Violation::new(Promise::Health, event.t_us, text));
+        let mut report = |symptom, text: String| {
+            found.push(Violation::new(Promise::Health, event.t_us, text).symptom(symptom))
+        };
         if let Some(line) = event.value["fatal"].as_str() {
-            report(format!("{}: {line}", event.node));
+            report(Symptom::Other, format!("{}: {line}", event.node));
         }
         let errors = event.number("errors_per_minute");
         if errors > ERRORS_PER_MINUTE {
-            report(format!("{} logs {errors} errors a minute", event.node));
+            report(Symptom::ErrorFlood, format!("{} logs {errors} errors a minute", event.node));
         }
         if event.number("pid") == 0 {
             continue;
@@ -36,7 +37,7 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
         for (what, slack) in SLACK {
             let (was, is) = (before.number(what), event.number(what));
             if is > was + was / 5 + slack + if what == "descriptors" { sockets } else { 0 } {
-                report(format!("{what} of {} grew from {was} to {is}", event.node));
+                report(Symptom::Other, format!("{what} of {} grew from {was} to {is}", event.node));
             }
         }
     }

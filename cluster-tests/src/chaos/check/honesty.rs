@@ -26,7 +26,13 @@ fn false_ready(history: &[Event]) -> Option<Violation> {
             since.remove(&event.node);
             return None;
         }
-        let from = *since.entry(&event.node).or_insert(event.t_us);
+        // A node is not sampled while it restarts, so each process begins anew.
+        let now = (event.number("pid"), event.t_us);
+        let first = since.entry(&event.node).or_insert(now);
+        if first.0 != now.0 {
+            *first = now;
+        }
+        let from = first.1;
         (event.t_us - from > READY_LAG_US).then(|| {
             let seconds = (event.t_us - from) / 1_000_000;
             let text =

@@ -30,9 +30,8 @@ pub(in crate::chaos) fn node_options(
 
 fn config(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     let Plan { durability, queue, .. } = plan;
-    let database = if plan.injects(&Fault::Rules) { "{type = built_in_database}, " } else { "" };
     let mut lines = vec![format!(
-        "authorization {{ sources = [{database}{{type = file, path = \"{}\"}}], no_match = deny }}",
+        "authorization {{ sources = [{{type = file, path = \"{}\"}}], no_match = deny }}",
         dir.join("acl.conf").display()
     )];
     if plan.workloads.contains(&Workload::Devices) {

@@ -5,7 +5,6 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{Act, BACK_LIMIT, PROCESSES};
@@ -77,7 +76,8 @@ impl Act<'_> {
         let load = |config: &str| {
             let mut node = grid.node(place);
             node.write_config(config)?;
-            node.signal(Signal::SIGHUP)
+            ensure!(node.reload()?, "the node has refused the file");
+            Ok(())
         };
         self.begin(&[]);
         let applied = free_port().and_then(|address| {
