@@ -175,10 +175,14 @@ fn rule_sets_that_exceed_one_request_are_restored_and_enforced() -> anyhow::Resu
         let path = format!("/authorization/sources/built_in_database/rules/clients/c{id}");
         old.rest().put(&path, &rules)?.expect(204)?;
     }
+    on_node_with(&old, &["users", "add", "ann", "--password-file", "-"], b"ann-password", 0)?;
     let path = dir.path().join("cluster.backup").display().to_string();
     as_admin(&old, "old password", &["backup", &path], 0)?;
     let new = start(dir.path(), "new", "new password")?;
     as_admin(&new, "new password", &["restore", &path, "--yes"], 0)?;
-    assert_eq!(Client::simple(new.mqtt_port(), "c7")?.publish("t", b"", 1)?, 0x87);
+    let login = Connect::new("c7").login("ann", "ann-password");
+    let mut client = Client::connect(new.mqtt_port(), &login)?.0;
+    assert_eq!(client.publish("t", b"", 1)?, 0x87, "denied by the last rule set");
+    assert_ne!(client.publish("other", b"", 1)?, 0x87);
     Ok(())
 }
