@@ -169,8 +169,8 @@ fn restore_includes_acl_retained_messages_certificates_and_cluster_description()
 fn rule_sets_that_exceed_one_request_are_restored_and_enforced() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let old = start(dir.path(), "old", "old password")?;
-    let deny = |topic: String| json!({ "permission": "deny", "action": "all", "topic": topic });
-    let rules = json!({ "rules": ([60_000, 60_000, 60_000, 1].map(|n| deny("t".repeat(n)))) });
+    let allow = |topic: String| json!({ "permission": "allow", "action": "all", "topic": topic });
+    let rules = json!({ "rules": ([60_000, 60_000, 60_000, 1].map(|n| allow("t".repeat(n)))) });
     for id in 1..=7 {
         let path = format!("/authorization/sources/built_in_database/rules/clients/c{id}");
         old.rest().put(&path, &rules)?.expect(204)?;
@@ -182,7 +182,7 @@ fn rule_sets_that_exceed_one_request_are_restored_and_enforced() -> anyhow::Resu
     as_admin(&new, "new password", &["restore", &path, "--yes"], 0)?;
     let login = Connect::new("c7").login("ann", "ann-password");
     let mut client = Client::connect(new.mqtt_port(), &login)?.0;
-    assert_eq!(client.publish("t", b"", 1)?, 0x87, "denied by the last rule set");
-    assert_ne!(client.publish("other", b"", 1)?, 0x87);
+    assert_eq!(client.publish("t", b"", 1)?, 0x10, "allowed by the last rule set");
+    assert_eq!(client.publish("other", b"", 1)?, 0x87);
     Ok(())
 }
