@@ -99,8 +99,8 @@ impl LinkBuffer {
         let is_acknowledged = head.qos != Qos::AtMostOnce;
         let tier = self.tier(is_acknowledged);
         loop {
-            let replaced = self.classes[class].logs[log].replaced_by(head.lane);
-            let freed = replaced.filter(|old| old.tier() == tier).map_or(0, |old| old.size);
+            let replaced = self.classes[class].logs[log].replaced_by(head);
+            let freed = replaced.filter(|old| old.tier() == tier).map(|old| old.size).sum();
             match self.admission(class, record.len().saturating_sub(freed), tier) {
                 ClassAdmission::Fits => break,
                 ClassAdmission::EvictFrom(other) if self.may_evict(tier) => self.evict(other, tier),
@@ -168,12 +168,12 @@ impl LinkBuffer {
         for entry in entries {
             let size = entry.size;
             let Inserted { connection, replaced } = log.insert(entry, cache_max);
-            self.drain.added(priority, size.saturating_sub(replaced.map_or(0, |old| old.1)));
-            class.counted.dropped_replaced += u64::from(replaced.is_some());
-            // If the replaced message is already in flight, remember it, so that it counts as sent
+            self.drain.added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
+            class.counted.dropped_replaced += replaced.len() as u64;
+            // If a replaced message is already in flight, remember it, so that it counts as sent
             // if the remote acknowledges it.
-            if let Some((sequence, _)) = replaced.filter(|_| connection.is_some()) {
-                self.dropped_in_flight.insert(sequence, Dropped::Replaced);
+            for old in replaced.iter().filter(|old| old.is_in_flight) {
+                self.dropped_in_flight.insert(old.sequence, Dropped::Replaced);
             }
             wake.extend(connection.filter(|connection| !wake.contains(connection)));
         }

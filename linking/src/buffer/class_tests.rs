@@ -1,3 +1,5 @@
+mod retained;
+
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{ParseContext, parse_create};
 use spanmq_link_protocol::message::Qos;
@@ -48,7 +50,7 @@ impl Rig {
             let class = self.buffer.config.classes.of(topic).cloned();
             let lane = if class.as_ref().is_some_and(|it| it.latest) { lane_of(topic) } else { 0 };
             let head =
-                Head { lane, qos: Qos::AtLeastOnce, at_ms: wall_ms() - age_ms, ends_ms: None };
+                Head { lane, qos: Qos::AtLeastOnce, at_ms: wall_ms() - age_ms, ends_ms: None, is_retained: false };
             appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
         }
         self.buffer.append(appends.finish(), Some(&mut self.copies)).0

@@ -85,11 +85,8 @@ impl LinkBuffer {
         if !fits && class.stats().messages > 0 {
             return None;
         }
-        let is_newest = |it: &Append| {
-            let waiting = class.logs[place.1].replaced_by(it.head.lane);
-            waiting.is_none_or(|waiting| waiting.head.at_ms <= it.head.at_ms)
-        };
-        let appends = batches.into_iter().flat_map(records).filter(is_newest).collect();
+        let (log, recovered) = (&class.logs[place.1], batches.into_iter().flat_map(records));
+        let appends = recovered.flat_map(|append| log.merge_recovered(append)).flatten().collect();
         let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
         let class = &mut self.classes[place.0];
         if place.1 + 1 == class.logs.len() {

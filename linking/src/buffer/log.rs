@@ -1,18 +1,20 @@
 //! An outbound [`Queue`] with its [`Spool`] on disk. It holds the messages of one traffic class, or
 //! that class's backlog from one outage.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Queue, Tier};
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 use super::latest::Latest;
 use super::log_name::{self, LogName};
-use super::record::Buffered;
+use super::record::{Append, Buffered, Head};
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
 /// refused or dropped). The position is that of the oldest unsettled message, so a restart also
@@ -74,9 +76,14 @@ pub(super) struct Log {
 pub(super) struct Inserted {
     /// The index of the link connection that can now fetch the inserted message, if any.
     pub(super) connection: Option<usize>,
-    /// The sequence number and size of the older message on the same topic that the new one
-    /// replaced because of the `latest` option, if any.
-    pub(super) replaced: Option<(u64, usize)>,
+    pub(super) replaced: SmallVec<[Replaced; 2]>,
+}
+
+/// A message that a newer one on its topic has replaced, because of the `latest` option.
+pub(super) struct Replaced {
+    pub(super) sequence: u64,
+    pub(super) size: usize,
+    pub(super) is_in_flight: bool,
 }
 
 impl Log {
@@ -109,7 +116,7 @@ impl Log {
     /// delivered.
     pub(super) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
         let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
-            Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into()) {
+            Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into(), self.is_latest()) {
                 Some(entry) => _ = self.insert(entry, cache_left),
                 None => tracing::warn!(number, "link buffer holds a record of another version"),
             },
@@ -144,11 +151,30 @@ impl Log {
         self.cached_bytes
     }
 
-    /// Returns the queued message that a new one on the same topic would replace, if the class
-    /// keeps only the newest message per topic (`latest`). `lane` is the topic's hash in such a
-    /// class.
-    pub(super) fn replaced_by(&self, lane: u64) -> Option<&Buffered> {
-        self.queue.get(self.latest.as_ref()?.of_topic(lane)?)
+    /// The queued messages that a new one with `head` would replace because of `latest`.
+    pub(super) fn replaced_by(&self, head: Head) -> impl Iterator<Item = &Buffered> {
+        let sequences = self.latest.iter().flat_map(move |latest| latest.replaced_by(head));
+        sequences.filter_map(|sequence| self.queue.get(sequence))
+    }
+
+    /// Returns what to append for a message that was recovered from a lost node. With `latest`, it
+    /// must not replace a newer message.
+    pub(super) fn merge_recovered(&self, mut append: Append) -> [Option<Append>; 2] {
+        let Some(latest) = &self.latest else { return [Some(append), None] };
+        append.head = append.head.with_retain_flag(&append.record);
+        let newer = |is_retained| {
+            let queued = self.queue.get(latest.of_topic(append.head.lane, is_retained)?)?;
+            (queued.head.at_ms > append.head.at_ms).then_some(queued)
+        };
+        match (newer(true), newer(false)) {
+            (None, None) => [Some(append), None],
+            // The remote needs the retained value, and then the newer message.
+            (None, Some(plain)) if append.head.is_retained => {
+                let record = self.read(plain).ok().flatten();
+                [Some(append), record.map(|record| Append { head: plain.head, record, class: None })]
+            }
+            _ => [None, None],
+        }
     }
 
     /// Writes all QoS 1 and 2 entries to disk in one append, and sets their record numbers. Also
@@ -200,12 +226,21 @@ impl Log {
             return Vec::new();
         }
         let mut left = 2 * new.iter().map(|entry| entry.size).sum::<usize>();
-        let read = |sequence: &u64| {
-            let bytes = self.read(self.queue.get(*sequence).filter(|_| left > 0)?).ok()??;
-            left = left.saturating_sub(bytes.len());
-            Some((*sequence, bytes))
-        };
-        latest.by_record.values().map_while(read).collect()
+        let (mut moved, mut seen) = (Vec::new(), HashSet::new());
+        for entry in latest.by_record.values().filter_map(|sequence| self.queue.get(*sequence)) {
+            // A retained record takes its topic's plain record along. Otherwise it would replace
+            // that newer message when the log is read again.
+            let on_disk = latest.replaced_by(entry.head).filter_map(|sequence| {
+                let entry = self.queue.get(sequence).filter(|it| it.record.is_some())?;
+                seen.insert(sequence).then_some((sequence, entry))
+            });
+            let read: Option<Vec<_>> =
+                on_disk.map(|(sequence, entry)| Some((sequence, self.read(entry).ok()??))).collect();
+            let Some(read) = read.filter(|_| left > 0) else { break };
+            left = left.saturating_sub(read.iter().map(|(_, bytes)| bytes.len()).sum());
+            moved.extend(read);
+        }
+        moved
     }
 
     fn relocate(&mut self, sequence: u64, record: u64) {
@@ -252,19 +287,27 @@ impl Log {
                 self.cached_bytes = cached;
             }
         }
-        let mut replaced = None;
-        if let Some(latest) = &mut self.latest {
+        let mut replaced = SmallVec::new();
+        if let Some(latest) = &self.latest {
             // Copy the bytes, so that a long-queued message does not pin a shared allocation.
             entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
-            match latest.of_topic(entry.head.lane) {
-                Some(sequence) if !self.queue.is_sent(sequence) => {
-                    let old = self.queue.replace(sequence, entry);
-                    let replaced = old.map(|old| (sequence, self.forget(&old)));
-                    self.index(sequence);
-                    return Inserted { connection: None, replaced };
+            let mut position = None;
+            for sequence in latest.replaced_by(entry.head) {
+                let is_in_flight = self.queue.is_sent(sequence);
+                let size = self.queue.get(sequence).map_or(0, |old| old.size);
+                replaced.push(Replaced { sequence, size, is_in_flight });
+                if is_in_flight || position.is_some() {
+                    self.remove(sequence);
+                } else {
+                    position = Some(sequence);
                 }
-                Some(sequence) => replaced = self.remove(sequence).map(|size| (sequence, size)),
-                None => {}
+            }
+            if let Some(sequence) = position {
+                if let Some(old) = self.queue.replace(sequence, entry) {
+                    self.forget(&old);
+                }
+                self.index(sequence);
+                return Inserted { connection: None, replaced };
             }
         }
         let connection = Some(self.queue.push(self.next, entry));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use spanmq_link_protocol::config::TrafficClass;
 use spanmq_link_protocol::forward::LATE;
-use spanmq_link_protocol::message::Qos;
+use spanmq_link_protocol::message::{DecodeLimits, MessageRecord, Qos};
 use spanmq_queue::{Queued, Tier};
 
 /// Record type byte: format version 1, message without an expiry time.
@@ -35,9 +35,19 @@ pub(crate) struct Head {
     pub(crate) at_ms: u64,
     /// Expiry time from the publisher's Message Expiry Interval, in Unix milliseconds.
     pub(crate) ends_ms: Option<u64>,
+    /// The message's retain flag. The stored header lacks it; see [`Self::with_retain_flag`].
+    pub(crate) is_retained: bool,
 }
 
 impl Head {
+    /// Completes a header that was read from `record` with the retain flag of its message. This
+    /// decodes the message, so only logs with `latest`, which need the flag, do it.
+    pub(super) fn with_retain_flag(self, record: &Bytes) -> Self {
+        let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+        let decoded = MessageRecord::decode(self.payload(record.clone()), limits);
+        Self { is_retained: decoded.is_ok_and(|it| it.message.retain), ..self }
+    }
+
     /// The size of the encoded header in bytes.
     fn len(self) -> usize {
         HEADER_BYTES + if self.ends_ms.is_some() { END_BYTES } else { 0 }
@@ -86,6 +96,7 @@ impl Head {
             qos: Qos::from_int((*qos).into())?,
             at_ms: u64::from_be_bytes(*at_ms),
             ends_ms,
+            is_retained: false,
         })
     }
 }
@@ -164,9 +175,10 @@ pub(super) struct Buffered {
 
 impl Buffered {
     /// Parses a record from disk. Returns `None` for a format written by a newer version.
-    pub(super) fn read(record: u64, bytes: Bytes) -> Option<Self> {
+    pub(super) fn read(record: u64, bytes: Bytes, is_latest: bool) -> Option<Self> {
         let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
         let head = Head::read(*kind, rest)?;
+        let head = if is_latest { head.with_retain_flag(&bytes) } else { head };
         Some(Self { head, size: bytes.len(), bytes: Some(bytes), record: Some(record) })
     }
 }
