@@ -201,6 +201,56 @@ fn send_only_link_restores_retained_values_after_the_remote_loses_them() -> Resu
 }
 
 #[test]
+fn values_are_restored_at_a_remote_that_restarts_during_a_comparison() -> Result<()> {
+    let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = single("site")?;
+    [port(&site), broker.port].into_iter().try_for_each(|side| retain(side, &["up/a=1"]))?;
+    link(&site, broker.port, json!({ "retained": "sync" }))?;
+    link_becomes(&site, HUB, |link| link["retained_sync"]["received"] == 1)?;
+    broker.stop()?;
+    broker.start()?;
+    wait_for_retained(broker.port, &["up/a=1"])
+}
+
+/// Simulates a busy broker that grants subscriptions, but sends retained messages only for the
+/// first `ANSWERS` of each connection.
+fn busy_broker<const ANSWERS: usize>() -> (Filter, Filter) {
+    let mut count = 0;
+    let rename = move |kind, body: &mut Vec<u8>| {
+        count += usize::from(kind == SUBSCRIBE);
+        if kind == SUBSCRIBE && count > ANSWERS {
+            // Replace `down` with `dOwn`, so that the filters match nothing.
+            body.iter_mut().skip(2).filter(|it| **it == b'o').for_each(|it| *it = b'O');
+        }
+        true
+    };
+    (Box::new(rename), passes())
+}
+
+/// Syncs two values, and then compares them through `busy`.
+fn busy_remote_causes_no_deletion(busy: fn() -> (Filter, Filter)) -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    retain(broker.port, &["down/a=1", "down/b=2"])?;
+    let site = site(broker.port, json!({ "retained": "sync", "topics": ["down/a", "down/b"] }))?;
+    sync_ends(&site, "complete")?;
+    change_link(&site, HUB, &json!({ "server": format!("127.0.0.1:{}", relay(&broker, busy)?) }))?;
+    link_becomes(&site, HUB, |link| link["retained_sync"]["state"] == "comparing")?;
+    let warned = eventually(2 * SETTLE, || warns(&site, "retained_sync_unconfirmed"))?;
+    assert_eq!(warned["retained_sync"]["state"], "incomplete");
+    wait_for_retained(port(&site), &["down/a=1", "down/b=2"])
+}
+
+#[test]
+fn retained_sync_deletes_nothing_while_the_remote_is_silent() -> Result<()> {
+    busy_remote_causes_no_deletion(busy_broker::<0>)
+}
+
+#[test]
+fn retained_sync_deletes_nothing_if_the_remote_stops_answering_halfway() -> Result<()> {
+    busy_remote_causes_no_deletion(busy_broker::<1>)
+}
+
+#[test]
 fn inbound_backlog_reaches_a_slow_subscriber_without_loss() -> Result<()> {
     const COUNT: usize = 3_000;
     let config = "max_queued_messages 0\nmax_inflight_messages 0";

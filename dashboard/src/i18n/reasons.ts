@@ -279,6 +279,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The retained messages could not be compared with the remote's.", "The status message names the cause. If the remote refuses the login or a subscription, allow the link's user to connect with the client ID {clientid}:retained and to subscribe to the link's `topics` filters."],
     zh: ["无法与远程比对保留消息。", "请查看详情。若远程拒绝登录或订阅，请允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
   },
+  retained_sync_unconfirmed: {
+    en: ["The remote is either busy or has no retained messages for some topics, so the local values are kept for now.", "Wait: the link asks again, and believes a silent remote after ten minutes. Any retained message at the remote that matches the link's `topics` avoids this wait."],
+    zh: ["远程可能繁忙，也可能没有某些主题的保留消息，因此暂时保留本地的值。", "请等待：连接会再次询问，远程持续十分钟无应答后才视为没有这些消息。只要远程有一条匹配接收主题的保留消息，就无需等待。"],
+  },
   retained_sync_incomplete: {
     en: ["The remote has left out some of its retained messages, so values may be missing here.", "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split the link's `topics` into narrower filters."],
     zh: ["远程遗漏了部分保留消息，本集群可能缺少一些值。", "请将远程的队列上限调到高于其保留消息数（mosquitto：max_queued_messages），或把主题拆分为范围更小的过滤器。"],

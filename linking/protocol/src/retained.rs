@@ -6,9 +6,11 @@
 
 mod reading;
 mod recent;
+mod silence;
 
 pub use reading::{ReadPlan, Refusal};
 pub use recent::RecentRetained;
+pub use silence::{Silences, Unanswered};
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -214,6 +216,10 @@ impl SuspectTopics {
     /// or its state is unknown.
     pub fn suspect_remote(&mut self) {
         self.is_remote_new = true;
+    }
+
+    pub fn is_remote_suspect(&self) -> bool {
+        self.is_remote_new
     }
 
     /// Takes the topics whose retained messages are due for comparison. The flag is true if all

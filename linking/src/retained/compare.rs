@@ -2,15 +2,16 @@
 //!
 //! It subscribes to the link's filters, and repairs each value as it arrives. It then subscribes by
 //! exact name to the local topics that were not received, because some brokers truncate long
-//! results and some send no retained messages for wildcards. Only then does a value count as
-//! missing at the remote.
+//! results and some send no retained messages for wildcards. A value counts as missing at the
+//! remote when a known one that was requested after it has arrived, or else as `Silences` decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::retained::{ReadPlan, Refusal, Scope, SyncReport, SyncState};
+use spanmq_link_protocol::retained::{ReadPlan, Refusal, Scope, Silences, SyncReport, SyncState, Unanswered};
 use spanmq_topic::{is_subset, union};
 
 use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
@@ -33,9 +34,13 @@ pub(super) struct Comparison {
     /// for topics that cannot be compared because the remote denies the subscription.
     is_remote_new: bool,
     /// Payload size and topic of the smallest retained message received from the remote. This topic
-    /// is subscribed to again at the end of each batch of exact-topic subscriptions, so that its
-    /// message marks the end of the batch's results.
+    /// is subscribed to again after each batch of subscriptions, so that its message marks the end
+    /// of the batch's results.
     sentinel: Option<(usize, String)>,
+    /// Whether the sentinel has failed to arrive. It is not used again, because its late arrival
+    /// would seem to end a later batch.
+    is_sentinel_overdue: bool,
+    pub(super) silences: Silences,
     /// Whether wildcard subscriptions have returned any retained message.
     answers_wildcards: bool,
     /// A topic whose retained message the remote returned for an exact subscription but not for a
@@ -84,6 +89,8 @@ impl Comparison {
             is_by_name: false,
             is_remote_new,
             sentinel: None,
+            is_sentinel_overdue: false,
+            silences: Silences::default(),
             answers_wildcards: false,
             left_out: None,
             is_prompt: false,
@@ -146,14 +153,39 @@ impl Comparison {
             self.list_names().await?;
         }
         while self.read_names(reader).await? {}
+        let is_silent = self.plan.seen.is_empty() || self.is_sentinel_overdue;
+        let may_be_slow = !reader.is_prompt && reader.retains;
+        if is_silent && may_be_slow && !self.context.link.topics.is_empty() {
+            self.silences.note(Instant::now(), Unanswered::Filters);
+        }
         Ok(())
+    }
+
+    /// The size of the next batch, which leaves one subscription for the sentinel.
+    fn batch_size(&self, reader: &Reader<'_>) -> usize {
+        (self.plan.at_once - usize::from(!reader.is_prompt)).max(1)
+    }
+
+    /// Requests the sentinel and waits for it. Returns whether it has arrived, which proves that the
+    /// remote has answered the earlier subscriptions.
+    async fn await_sentinel(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
+        let can_ask = !self.is_sentinel_overdue && reader.held.len() < self.plan.at_once;
+        let Some((_, topic)) = self.sentinel.clone().filter(|_| can_ask) else { return Ok(false) };
+        reader.expected.insert(topic.clone());
+        reader.subscribe(std::slice::from_ref(&topic), self).await?;
+        if reader.refused.pop().is_some() {
+            return Ok(false);
+        }
+        reader.until_quiet(PACED_QUIET, |it| !it.expected.contains(&topic), self).await?;
+        self.is_sentinel_overdue = reader.expected.contains(&topic);
+        Ok(!self.is_sentinel_overdue)
     }
 
     /// Fetches the remote's retained messages for as many filters as its subscription limit allows.
     /// Subscribes to one filter at a time, so that their results do not overflow the session's
     /// queue at the remote. Returns false if no filters were left.
     async fn read_filters(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
-        let filters = self.plan.next(if reader.is_prompt { 1 } else { usize::MAX });
+        let filters = self.plan.next(if reader.is_prompt { 1 } else { self.batch_size(reader) });
         let mut cut_short = Vec::new();
         for filter in &filters {
             reader.has_dropped = false;
@@ -174,6 +206,7 @@ impl Comparison {
             reader
                 .until_quiet(PACED_QUIET, |it| !has_wildcards && it.expected.is_empty(), self)
                 .await?;
+            self.await_sentinel(reader).await?;
         } else if !reader.held.is_empty() && !reader.held.iter().any(|it| it.contains(['+', '#'])) {
             reader.until_quiet(QUIET, |_| false, self).await?;
         }
@@ -224,40 +257,34 @@ impl Comparison {
 
     /// Subscribes to the next batch of topics without wildcards. Returns false if none were left.
     async fn read_names(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
-        let sentinel = self.sentinel.clone().filter(|_| !reader.is_prompt && self.plan.at_once > 1);
-        let sentinel = sentinel.map(|(_, topic)| topic);
-        let names = self.plan.next(self.plan.at_once - usize::from(sentinel.is_some()));
+        let names = self.plan.next(self.batch_size(reader));
         if names.is_empty() {
             return Ok(false);
         }
-        let asked: Vec<_> = names.iter().chain(&sentinel).cloned().collect();
-        (reader.expected, reader.has_dropped) = (asked.iter().cloned().collect(), false);
-        reader.subscribe(&asked, self).await?;
+        (reader.expected, reader.has_dropped) = (names.iter().cloned().collect(), false);
+        reader.subscribe(&names, self).await?;
         let denied_before = self.plan.denied.len();
         let is_over_quota = self.note_refusals(reader);
         let is_open = |it: &Reader<'_>| names.iter().any(|name| it.expected.contains(name));
-        // A remote that rate-limits retained messages needs a long wait for them. Skip that wait in
-        // a full comparison that has no retained message to use as an end marker.
-        let may_pause = !reader.is_prompt && (self.sentinel.is_some() || !self.is_full());
-        if may_pause && !is_over_quota {
-            let is_marked = |it: &Reader<'_>| {
-                sentinel
-                    .as_ref()
-                    .is_some_and(|at| it.held.contains(at) && !it.expected.contains(at))
-            };
-            reader.until_quiet(PACED_QUIET, |it| !is_open(it) || is_marked(it), self).await?;
-            self.sentinel.take_if(|_| is_open(reader) && sentinel.is_some() && !is_marked(reader));
-        }
-        reader.until_quiet(QUIET, |it| !is_open(it), self).await?;
+        // A comparison of a few topics has time to wait for a remote that rate-limits its answers.
+        let is_paced = !reader.is_prompt && !is_over_quota;
+        let has_time = is_paced && !self.is_full() && self.sentinel.is_none();
+        reader.until_quiet(if has_time { PACED_QUIET } else { QUIET }, |it| !is_open(it), self).await?;
+        let is_answered =
+            reader.is_prompt || (is_paced && is_open(reader) && self.await_sentinel(reader).await?);
         let (missing, found): (Vec<_>, Vec<_>) = names
             .into_iter()
             .filter(|it| reader.held.contains(it))
-            .partition(|it| reader.expected.contains(it));
+            .partition(|it| !self.plan.seen.contains(it));
         found.iter().for_each(|name| self.plan.done(name));
         if reader.has_dropped && self.plan.at_once > 1 {
             self.plan.at_once /= 2;
         } else if !is_over_quota {
-            self.repairs.missing(&missing).await?;
+            if is_answered {
+                self.repairs.missing(&missing).await?;
+            } else {
+                self.repairs.unanswered(&missing, self.is_remote_new, &mut self.silences).await?;
+            }
             missing.iter().for_each(|name| self.plan.done(name));
         }
         self.send_unreadable(self.plan.denied.get(denied_before..).unwrap_or_default().to_vec())
@@ -285,7 +312,9 @@ impl Comparison {
                     format!("received {count} values; the result for {what} was incomplete");
                 Some(Reason::with_detail(ReasonWord::RetainedSyncIncomplete, &detail))
             }
-            (None, None) => None,
+            (None, None) => {
+ self.silences.retry_at(Instant::now()).map(|_| ReasonWord::RetainedSyncUnconfirmed.into())
+ }
         }
     }
 }

@@ -14,7 +14,7 @@ use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
-use spanmq_link_protocol::retained::{Direction, Reading, Scope, Trials};
+use spanmq_link_protocol::retained::{Direction, Reading, Scope, Silences, Trials};
 use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
 
@@ -46,6 +46,9 @@ struct Sync {
     /// Why the last comparison of all retained messages with the remote may have missed some of
     /// them.
     shortcoming: Option<Reason>,
+    /// What the remote left unanswered in the last full comparison, and when to ask again.
+    silences: Silences,
+    retry_at: Option<Instant>,
 }
 
 /// Runs retained sync for one link, until the task is aborted.
@@ -58,6 +61,8 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         is_check: false,
         at_once,
         shortcoming: None,
+ silences: Silences::default(),
+ retry_at: None,
     };
     let mut trials = Trials::default();
     context.state.doubts.lock().suspect_remote();
@@ -76,8 +81,9 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         }
         let is_due =
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
-        let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);
-        if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
+        if compared_since.replace(since) != Some(since) {
+            sync.reconnected();
+        } else if (is_due || sync.retry_at.is_some_and(|at| at <= Instant::now())) && !sync.is_full() {
             context.state.doubts.lock().suspect_all();
         }
         // Postpone the comparison during a backlog, and while the link's volume cap is reached,
@@ -85,7 +91,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
-        let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);
+        let is_full = sync.is_full();
         let compared = match may_read(&context, mqtt.as_ref(), &mut trials, since).await {
             Ok(true) => sync.compare().await,
             Ok(false) => continue,
@@ -104,8 +110,28 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
 }
 
 impl Sync {
+    fn is_full(&self) -> bool {
+        self.comparison.as_ref().is_some_and(Comparison::is_full)
+    }
+
+    /// Schedules a full comparison, unless an interrupted one can resume. What that one has read is
+    /// obsolete if the remote has lost its data meanwhile.
+    fn reconnected(&mut self) {
+        let mut doubts = self.context.state.doubts.lock();
+        // A clean session is new at every connection. Its comparison finishes first, or it might
+        // never finish on a bad line.
+        let mqtt = self.context.link.mqtt.as_ref();
+        if doubts.is_remote_suspect() && mqtt.is_some_and(|it| it.session_expiry.as_ms() > 0) {
+            self.comparison = None;
+        }
+        if doubts.is_remote_suspect() || !self.is_full() {
+            doubts.suspect_all();
+        }
+    }
+
     fn resign(&mut self) {
         (self.comparison, self.shortcoming) = (None, None);
+ (self.silences, self.retry_at) = Default::default();
         let mut warnings = self.context.state.warnings.lock();
         (warnings.retained_sync, warnings.of_retained_sync) = (None, None);
     }
@@ -114,9 +140,12 @@ impl Sync {
         if self.comparison.is_none()
             && let Some((scope, is_remote_new)) = self.context.state.doubts.lock().take()
         {
-            self.comparison =
-                Some(Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new));
-            self.is_check = false;
+            let mut comparison = Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new);
+            if comparison.is_full() {
+                comparison.silences = std::mem::take(&mut self.silences).next_comparison();
+                self.retry_at = None;
+            }
+            (self.comparison, self.is_check) = (Some(comparison), false);
         }
         self.comparison.is_some()
     }
@@ -148,6 +177,8 @@ impl Sync {
         self.context.state.warnings.lock().clear(ReasonWord::RetainedSyncFailed);
         if comparison.is_full() {
             self.show(shortcoming);
+            self.silences = std::mem::take(&mut comparison.silences);
+            self.retry_at = self.silences.retry_at(Instant::now());
         }
         let repaired = comparison.into_repaired();
         // Compare the corrected topics once more, because a correction may have overwritten a newer

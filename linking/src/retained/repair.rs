@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
 use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::{Direction, Provenance, Repair, Value, repair};
+use spanmq_link_protocol::retained::{Direction, Provenance, Repair, Silences, Unanswered, Value, repair};
 use spanmq_state::{Retained, Stamp};
 
 use crate::client::Login;
@@ -89,6 +90,32 @@ impl Repairs {
     pub(super) async fn missing(&mut self, topics: &[String]) -> Result<(), Reason> {
         let local = topics.iter().filter_map(|it| self.context.link.prefixes.inward(it, None));
         self.repair(local.map(|topic| (topic.into(), None)).collect()).await
+    }
+
+    /// Handles topics for which the remote has sent nothing, perhaps only because it is slow. Such a
+    /// topic counts as missing at once only if sending our value is safe or urgent: the link does not
+    /// receive the topic, or the remote may have lost its data.
+    pub(super) async fn unanswered(
+        &mut self,
+        topics: &[String],
+        is_remote_new: bool,
+        silences: &mut Silences,
+    ) -> Result<(), Reason> {
+        let link = &self.context.link;
+        let is_missing = |topic: &Arc<str>| {
+            let Some(ours) = ours(&self.context, &self.before, topic) else { return false };
+            match repair(link, self.remote_retains, topic, Some(ours.value()), None) {
+                None => false,
+                Some(Repair::Give) if is_remote_new || !crossing::receives(link, topic) => true,
+                Some(_) => {
+                    let written_ms = ours.record.timestamp_ms.cast_unsigned();
+                    silences.note(Instant::now(), Unanswered::Topic(topic.clone(), written_ms))
+                }
+            }
+        };
+        let local = topics.iter().filter_map(|it| link.prefixes.inward(it, None)).map(Arc::from);
+        let missing = local.filter(is_missing).map(|topic| (topic, None)).collect();
+        self.repair(missing).await
     }
 
     async fn repair(&mut self, topics: Vec<Theirs>) -> Result<(), Reason> {
