@@ -63,7 +63,7 @@ pub struct LinkBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
     /// Settings for `protocol = mqtt`: `version`, `bridge`, `retain`, `keepalive`,
-    /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`.
+    /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`, `state_topic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
     /// Settings for `protocol = http`: `method`, `headers`, `body`, `payload_encoding`,

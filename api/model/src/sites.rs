@@ -22,6 +22,9 @@ pub struct NewInvitation {
     /// Whether the site sends only those topics of `from_site` that have subscribers at the hub.
     /// Default: false.
     pub on_demand: Option<bool>,
+    /// Topic below `prefix` on which the hub retains `1` while the site is connected, and otherwise
+    /// `0`. Default: none, as with an empty text.
+    pub state_topic: Option<String>,
     /// Hub addresses that the site connects to, separated by commas. Default: one listener of each
     /// member.
     pub server: Option<String>,
@@ -118,6 +121,8 @@ pub struct SiteView {
     pub sync_retained: bool,
     /// Whether the invitation limits the site to sending topics that have subscribers at the hub.
     pub on_demand: bool,
+    /// Topic below `prefix` that shows whether the site is connected. Empty if there is none.
+    pub state_topic: String,
     /// The backlog that the site last reported. Absent if it has not reported since the hub
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]

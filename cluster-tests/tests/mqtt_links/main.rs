@@ -13,6 +13,7 @@ mod retained;
 mod sinks;
 mod slow_lines;
 mod spread;
+mod state_topic;
 mod strict;
 mod subscriptions;
 mod transit;

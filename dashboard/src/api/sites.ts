@@ -19,6 +19,7 @@ export interface Site {
   prefix: string;
   sync_retained: boolean;
   on_demand: boolean;
+  state_topic: string;
   /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
 }

@@ -81,6 +81,8 @@ export const enSites = {
   "form.version": "MQTT Version",
   "form.version.hint": "Automatic tries 5.0, then 3.1.1.",
   "choice.version.auto": "Automatic",
+  "form.state_topic": "State Topic",
+  "form.state_topic.hint": "Optional. Below the prefix, the remote or hub retains 1 on this topic while the link is connected, and otherwise 0.",
   "form.websocket": "WebSocket Path",
   "form.websocket.hint": "For example, /mqtt. Leave empty to connect without WebSocket.",
   "form.keepalive": "Keep Alive",

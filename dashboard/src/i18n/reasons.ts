@@ -275,6 +275,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The remote allows one session per login, regardless of the client id, so a second connection disconnects the link.", "To use retained = sync or run a full link test, configure the remote to use the client ID that each client sends (mosquitto: use_username_as_clientid false)."],
     zh: ["无论客户端 ID 是什么，远程只为该登录保留一个会话，第二个连接会挤掉本连接。", "若要同步保留消息或完整测试连接，请让远程使用客户端发送的 ID（mosquitto：use_username_as_clientid false）。"],
   },
+  state_topic_refused: {
+    en: ["The remote has not accepted the link's state message, so the link does not appear as connected there.", "Allow the link's user to publish retained messages to mqtt.state_topic at the remote. The link publishes its state again when it reconnects."],
+    zh: ["远程未接受本连接的状态消息，因此在远程不会显示为已连接。", "请在远程允许该用户向 mqtt.state_topic 发布保留消息。连接会在重连时再次发布状态。"],
+  },
   retained_sync_failed: {
     en: ["The retained messages could not be compared with the remote's.", "The status message names the cause. If the remote refuses the login or a subscription, allow the link's user to connect with the client ID {clientid}:retained and to subscribe to the link's `topics` filters."],
     zh: ["无法与远程比对保留消息。", "请查看详情。若远程拒绝登录或订阅，请允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],

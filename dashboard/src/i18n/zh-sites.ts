@@ -83,6 +83,8 @@ export const zhSites: Record<keyof typeof enSites, string> = {
   "form.version": "MQTT 版本",
   "form.version.hint": "自动模式先尝试 5.0，再尝试 3.1.1。",
   "choice.version.auto": "自动",
+  "form.state_topic": "状态主题",
+  "form.state_topic.hint": "可选。远程或中心在前缀下的此主题上保留连接状态：已连接为 1，否则为 0。",
   "form.websocket": "WebSocket 路径",
   "form.websocket.hint": "例如 /mqtt。留空则不使用 WebSocket。",
   "form.keepalive": "保活时间",

@@ -39,7 +39,7 @@ export interface LinkForm extends BudgetForm {
   transit: boolean;
   compression: string;
   sink: Record<string, string>;
-  mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string };
+  mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string; stateTopic: string };
   ssl: {
     enable: boolean;
     verify: boolean;
@@ -126,6 +126,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
       sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "24", unit: "h" },
       maxSubscriptions: text(mqtt["max_subscriptions"], "100"),
       websocketPath: text(mqtt["websocket_path"]),
+      stateTopic: text(mqtt["state_topic"]),
     },
   };
 }
@@ -289,6 +290,7 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(mqtt, "session_expiry", quantity(form.mqtt.sessionExpiry));
   put(mqtt, "max_subscriptions", number(form.mqtt.maxSubscriptions));
   put(mqtt, "websocket_path", form.mqtt.websocketPath.trim());
+  put(mqtt, "state_topic", form.mqtt.stateTopic.trim());
 }
 
 /** Writes the settings of an HTTP or Kafka link, and removes the hidden fields that only apply to broker links. */

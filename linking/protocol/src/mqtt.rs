@@ -15,6 +15,7 @@ mod machine;
 mod outbox;
 mod plan;
 mod remote;
+mod state_topic;
 mod streams;
 mod subscriptions;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use echoes::Echoes;
 pub use intake::Intake;
 pub use machine::Session;
 pub use remote::{Remote, SessionReport};
+pub use state_topic::STATE_DOWN;
 pub use streams::{Allowance, Offer, Offered, Receipt, SendResult, UNSENT_BYTES_MAX};
 pub use subscriptions::FILTERS_PER_PACKET;
 

@@ -29,6 +29,10 @@ pub struct Terms {
     /// otherwise it sends all of them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub on_demand: bool,
+    /// The topic, without `prefix`, on which the hub retains whether the site is connected. Empty
+    /// for none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub state_topic: String,
 }
 
 /// Why an invitation could not be issued.
@@ -66,13 +70,18 @@ impl Terms {
         self.at_hub(&self.from_site).collect()
     }
 
+    fn state_topic(&self) -> Option<&str> {
+        Some(self.state_topic.as_str()).filter(|topic| !topic.is_empty())
+    }
+
     fn at_hub(&self, filters: &[String]) -> impl Iterator<Item = String> {
         filters.iter().map(|filter| format!("{}{filter}", self.prefix))
     }
 
     /// The publish and subscribe permissions of `site` at the hub; everything else is denied.
     pub fn grant(&self, site: &str) -> Option<Grant> {
-        let sent: Vec<_> = self.at_hub(&self.from_site).chain([site_report(site)]).collect();
+        let state = self.state_topic().map(|topic| format!("{}{topic}", self.prefix));
+ let sent: Vec<_> = self.at_hub(&self.from_site).chain(state).chain([site_report(site)]).collect();
         let received: Vec<_> = self.at_hub(&self.to_site).chain([site_demand(site)]).collect();
         Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok()
     }
@@ -84,6 +93,9 @@ impl Terms {
         }
         if self.prefix.contains(['+', '#']) || self.prefix.ends_with(|last| last != '/') {
             return Err(BadTerms::Prefix);
+        }
+        if let Some(topic) = self.state_topic() {
+            filter("state_topic", &self.prefix, topic)?;
         }
         for (field, texts) in [("to_site", &mut self.to_site), ("from_site", &mut self.from_site)] {
             texts.sort();
@@ -104,7 +116,7 @@ impl Terms {
         json!({
             "protocol": "mqtt",
             // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
-            "mqtt": { "version": "5.0", "on_demand": self.on_demand },
+            "mqtt": { "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() },
             "server": self.server,
             "ssl": {
                 "enable": !self.plaintext,

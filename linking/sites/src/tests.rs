@@ -90,6 +90,10 @@ fn invitation_with_invalid_terms_is_not_issued() {
     }
     assert_eq!(issue("p", terms(&[])), Err(BadTerms::FilterCount));
     assert_eq!(issue("p", Terms { prefix: "p1".into(), ..terms(&["a"]) }), Err(BadTerms::Prefix));
+    for topic in ["#", "$SYS/x", "${clientid}"] {
+        let refusal = issue("p", Terms { state_topic: topic.into(), ..terms(&["a"]) }).unwrap_err();
+        assert!(refusal.to_string().contains("state_topic"), "{refusal}");
+    }
     let nowhere = Terms { server: "hub:port".into(), ..terms(&["a"]) };
     assert!(matches!(issue("p", nowhere), Err(BadTerms::Link(_))));
     assert_eq!(issue("p", terms(&["a/b", "a/#", "a/#"])).unwrap().terms.to_site, ["a/#"]);

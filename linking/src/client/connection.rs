@@ -31,6 +31,7 @@ pub(crate) struct Connection {
     server: Arc<Server>,
     pub(crate) variant: Variant,
     is_link_protocol: bool,
+ has_will: bool,
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
@@ -83,6 +84,7 @@ impl Connection {
             server: login.server.clone(),
             variant: remote.variant,
             is_link_protocol: login.is_link_protocol,
+ has_will: login.will_topic.is_some(),
             packet_bytes_max,
             aliases: aliases.into(),
             packets: packets.into(),
@@ -305,8 +307,11 @@ impl Connection {
         self.liveness.borrow().pings()
     }
 
+    /// Closes the connection. If it has a will, DISCONNECT is left out, because that would cancel it.
     pub(crate) fn disconnect(&self) {
-        self.stream.write(&[&[0xE0, 0]]);
+        if !self.has_will {
+            self.stream.write(&[&[0xE0, 0]]);
+        }
         self.stream.close();
     }
 }

@@ -9,7 +9,7 @@ use ntex_mqtt::v3::codec as v3;
 use ntex_mqtt::v5::codec::{self as v5, QoS};
 use smallvec::SmallVec;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, Variant};
+use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, STATE_DOWN, Variant};
 
 use super::login::Login;
 
@@ -48,6 +48,27 @@ fn text(text: &str) -> ByteString {
     text.into()
 }
 
+fn will(login: &Login) -> Option<v3::LastWill> {
+    let (topic, retain) = (text(login.will_topic.as_ref()?), login.link.mqtt.as_ref()?.retain);
+    Some(v3::LastWill { qos: QoS::AtLeastOnce, retain, topic, message: Bytes::from_static(STATE_DOWN) })
+}
+
+fn as_v5(v3::LastWill { qos, retain, topic, message }: v3::LastWill) -> v5::LastWill {
+    v5::LastWill {
+        qos,
+        retain,
+        topic,
+        message,
+        will_delay_interval_sec: None,
+        correlation_data: None,
+        message_expiry_interval: None,
+        content_type: None,
+        user_properties: Vec::new(),
+        is_utf8_payload: None,
+        response_topic: None,
+    }
+}
+
 pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>) -> Encoded {
     let (client_id, keep_alive) = (text(&login.client_id), login.keepalive_s);
     let (username, password) =
@@ -57,6 +78,7 @@ pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>)
         let is_ordinary = !login.is_link_protocol;
         return of_v5(v5::Packet::Connect(Box::new(v5::Connect {
             clean_start: clean,
+ last_will: will(login).map(as_v5),
             session_expiry_interval_secs: login.session_expiry_s,
             receive_max: RECEIVE_MAXIMUM.filter(|_| is_ordinary),
             user_properties: Vec::from_iter(is_ordinary.then(|| (text(LINK_PROPERTY), text("1")))),
@@ -72,7 +94,7 @@ pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>)
     let connect = v3::Connect {
         clean_session: clean,
         keep_alive,
-        last_will: None,
+        last_will: will(login),
         client_id,
         username,
         password,

@@ -26,6 +26,8 @@ pub(crate) struct Login {
     pub(super) packet_bytes_max: usize,
     /// The index of the server address to try first.
     pub(super) preferred: Option<usize>,
+    /// The topic of the will, if the connection has one.
+    pub(super) will_topic: Option<String>,
     deadline: Option<Instant>,
 }
 
@@ -48,7 +50,8 @@ impl Login {
             variants: options.variants(),
             packet_bytes_max,
             preferred: None,
-            deadline: None,
+            will_topic: None,
+ deadline: None,
         }
     }
 
@@ -77,6 +80,11 @@ impl Login {
     /// Requests a clean session, which discards any existing session of this client ID.
     pub(crate) fn clean(self) -> Self {
         Self { session_expiry_s: 0, ..self }
+    }
+
+    /// Adds the will for `mqtt.state_topic`, if that is set. Only the link's own connection has it.
+    pub(crate) fn with_state_will(self) -> Self {
+        Self { will_topic: self.link.state_topic(), ..self }
     }
 
     pub(crate) fn without_bridge_bit(mut self) -> Self {

@@ -66,6 +66,9 @@ pub const REMOUNT_LEVEL: u32 = 10;
 /// The feature level that introduces access rules per user and client, and the import of users.
 pub const RULE_SETS_LEVEL: u32 = 10;
 
+/// The feature level at which a hub lets a site publish on its state topic.
+pub const STATE_TOPIC_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

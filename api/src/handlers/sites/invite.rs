@@ -7,7 +7,7 @@ use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
 use spanmq_link_protocol::config::Servers;
 use spanmq_sites::{Identity, Invitation, Site, Terms};
 use spanmq_state::State;
-use spanmq_state::command::{BANS_LEVEL, SITES_LEVEL};
+use spanmq_state::command::{BANS_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL};
 use spanmq_tls::Source;
 
 use super::SITES_MAX;
@@ -61,6 +61,11 @@ fn check_can_invite(state: &State, new: &NewInvitation, exists: bool) -> ApiResu
         let message = format!("Node {old} does not support on_demand sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
     }
+    let has_state_topic = new.state_topic.as_ref().is_some_and(|topic| !topic.is_empty());
+    if let Some(old) = state.cluster().member_below(STATE_TOPIC_LEVEL).filter(|_| has_state_topic) {
+        let message = format!("Node {old} does not support state_topic; upgrade it first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
     if exists && !new.replace {
         let message = format!(
             "Site {} is already invited; --replace issues a new token and revokes the old one",
@@ -102,6 +107,7 @@ async fn terms(
         prefix: new.prefix.unwrap_or(old.prefix),
         sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
         on_demand: new.on_demand.unwrap_or(old.on_demand),
+ state_topic: new.state_topic.unwrap_or(old.state_topic),
     };
     match (new.cacert, new.trust) {
         _ if keeps_trust => terms.authorities = old.authorities,

@@ -121,3 +121,22 @@ fn hub_rejects_a_site_status_report_from_a_client_that_is_not_the_site() -> Resu
     assert_ne!(sites["data"][0]["backlog"]["messages"], 777);
     Ok(())
 }
+
+#[test]
+fn hub_retains_the_state_of_a_site_until_it_is_revoked() -> Result<()> {
+    let (hub, _site, line) = linked(1, 1, "--prefix p/a/ --topic data/# --state-topic online")?;
+    let state_is = |state: &[u8]| {
+        eventually(WAIT_TIMEOUT, || {
+            let retained = subscriber(&hub, "p/a/online")?.payloads_until_silence()?;
+            anyhow::ensure!(retained == [state], "{retained:?} instead of {state:?}");
+            Ok(())
+        })
+    };
+    state_is(b"1")?;
+    line.set(Fault::reset());
+    state_is(b"0")?;
+    line.heal();
+    state_is(b"1")?;
+    link(&hub, "revoke a --yes", 0, "")?;
+    state_is(b"0")
+}

@@ -52,6 +52,7 @@ export function MqttFields(props: PartProps) {
     <section class="card fields">
       {choose("mqtt.version", "form.version", "form.version.hint", form.mqtt.version, optionsOf("choice.version", ["auto", "5.0", "3.1.1"]), (version) => set({ version }))}
       {text("mqtt.websocket_path", "form.websocket", "form.websocket.hint", form.mqtt.websocketPath, (websocketPath) => set({ websocketPath }))}
+      {text("mqtt.state_topic", "form.state_topic", "form.state_topic.hint", form.mqtt.stateTopic, (stateTopic) => set({ stateTopic }))}
       {duration("mqtt.keepalive", "form.keepalive", "form.keepalive.hint", "keepalive")}
       {duration("mqtt.session_expiry", "form.session_expiry", "form.session_expiry.hint", "sessionExpiry")}
       {text("mqtt.max_subscriptions", "form.max_subscriptions", "form.max_subscriptions.hint", form.mqtt.maxSubscriptions, (maxSubscriptions) => set({ maxSubscriptions }))}

@@ -28,10 +28,11 @@ export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onI
         { name: "cacert", label: "form.cacertfile", kind: "area", required: true, when: (all) => all["trust"] === "file" },
         { name: "retained", label: "form.retained", initial: String(former?.sync_retained ?? false), options: optionsOf("choice", ["false", "true"]) },
         { name: "on_demand", label: "sites.on_demand", initial: String(former?.on_demand ?? false), options: optionsOf("choice", ["false", "true"]) },
+        { name: "state_topic", label: "form.state_topic", hint: "form.state_topic.hint", initial: former?.state_topic },
         { name: "days", label: "sites.valid", options: [1, 7, 30, 365].map((days) => ({ value: String(days), text: t("sites.days", { days }) })) },
       ]}
-      onSubmit={async ({ name, prefix, from_site, to_site, server, trust, cacert, retained, on_demand, days }) => {
-        const terms = { prefix, from_site: lines(from_site), to_site: lines(to_site), server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true" };
+      onSubmit={async ({ name, prefix, from_site, to_site, server, trust, cacert, retained, on_demand, state_topic, days }) => {
+        const terms = { prefix, from_site: lines(from_site), to_site: lines(to_site), server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true", state_topic: state_topic.trim() };
         const security = trust === "file" ? { cacert } : trust === "same" ? {} : { trust };
         onIssued(await sites.invite({ name, ...terms, ...security, valid_s: Number(days) * 86_400, replace: !!former }));
       }}

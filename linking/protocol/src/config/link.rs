@@ -90,6 +90,11 @@ impl LinkConfig {
         self.mqtt.as_ref().is_some_and(|mqtt| mqtt.on_demand)
     }
 
+    /// The full name of `mqtt.state_topic` at the remote.
+    pub fn state_topic(&self) -> Option<String> {
+        Some(format!("{}{}", self.prefixes.remote, self.mqtt.as_ref()?.state_topic.as_ref()?))
+    }
+
     /// Returns an error text if a cluster member is too old for the link's settings and would
     /// silently ignore them. `member_below` returns the name of a member below the given feature
     /// level.
@@ -98,6 +103,7 @@ impl LinkConfig {
             (8, self.sink.is_some(), "protocol = http or kafka"),
             (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
             (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
+ (10, self.state_topic().is_some(), "mqtt.state_topic"),
         ];
         settings.into_iter().filter(|(_, is_used, _)| *is_used).find_map(|(level, _, names)| {
             let (link, node) = (&self.name, member_below(level)?);

@@ -31,6 +31,9 @@ pub struct MqttOptions {
     pub websocket_path: Option<String>,
     /// At a site, send only those `send` topics that the hub has subscribers for. Default: false.
     pub on_demand: bool,
+    /// The topic, below `remote_prefix`, on which the remote retains `1` while the link is
+    /// connected, and otherwise `0`. Default: none.
+    pub state_topic: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +66,7 @@ impl Default for MqttOptions {
             max_subscriptions: 100,
             websocket_path: None,
             on_demand: false,
+ state_topic: None,
         }
     }
 }
@@ -103,6 +107,9 @@ impl MqttOptions {
         });
         if let Some(path) = &self.websocket_path {
             out["websocket_path"] = json!(path);
+        }
+        if let Some(topic) = &self.state_topic {
+            out["state_topic"] = json!(topic);
         }
         if self.on_demand {
             out["on_demand"] = json!(true);
@@ -181,7 +188,13 @@ fn read_section(fields: &mut Fields<'_, '_>) -> MqttOptions {
         let advice = "Use the path of the URL, such as /mqtt, with spaces percent-encoded.";
         fields.fail("websocket_path", ValidationError::advised("invalid_path", advice));
     }
+    let state_topic = fields.text_not_empty("state_topic");
+    if state_topic.as_ref().is_some_and(|topic| spanmq_topic::check_name(topic).is_err()) {
+        let advice = "Use a topic without wildcards, such as link/state.";
+        fields.fail("state_topic", ValidationError::advised("invalid_topic", advice));
+    }
     MqttOptions {
+        state_topic,
         send: defaults.send,
         version: fields.word("version", &versions).unwrap_or(defaults.version),
         bridge: fields.flag("bridge").unwrap_or(defaults.bridge),

@@ -75,6 +75,7 @@ fn invalid_settings_are_reported_with_their_field_path() {
         (json!({ "remote_prefix": "$LINK/" }), "remote_prefix"),
         (json!({ "retained": true }), "retained"),
         (json!({ "mqtt": { "keepalive": "0s" } }), "mqtt.keepalive"),
+        (json!({ "mqtt": { "state_topic": "state/#" } }), "mqtt.state_topic"),
         (json!({ "mqtt": { "websocket_path": "/a\r\nb" } }), "mqtt.websocket_path"),
         (json!({ "ssl": { "alpn": [""] } }), "ssl.alpn"),
     ] {

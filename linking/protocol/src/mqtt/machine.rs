@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use spanmq_topic::TopicFilter;
 
 use super::outbox::Outbox;
+use super::state_topic::{Announcement, STATE_ID};
 use super::subscriptions::Subscriptions;
 use super::{Allowance, Command, Event, Filters, Offer, Receipt, Remote, SessionReport, Variant};
 use crate::Entropy;
@@ -43,6 +44,7 @@ struct Connection {
     has_answered: bool,
     /// Whether the subscriptions have been in sync at least once on this connection.
     is_ready: bool,
+ announcement: Option<Announcement>,
 }
 
 impl Session {
@@ -79,10 +81,11 @@ impl Session {
 
     /// While connected, returns the session's status and the limitations that the remote imposes.
     pub fn report(&self, node: &str, sees_echoes: bool) -> Option<(SessionReport, Vec<Reason>)> {
-        let State::Up(Connection { remote, .. }) = &self.state else { return None };
+        let State::Up(Connection { remote, announcement, .. }) = &self.state else { return None };
         let mut report = remote.report(node, &self.options, self.subscriptions.count());
         let mut limitations = remote.limitations(&self.options, self.link.syncs_retained);
         limitations.extend(self.subscriptions.limitations());
+        limitations.extend(announcement.as_ref().and_then(Announcement::warning));
         if sees_echoes && remote.variant == Variant::Bridge {
             "echo_filter".clone_into(&mut report.loop_prevention);
             limitations.push(ReasonWord::RemoteEchoes.into());
@@ -123,11 +126,16 @@ impl Session {
         }
         if let State::Up(connection) = &mut self.state {
             self.subscriptions.pump(now, &mut out);
-            connection.is_ready |= self.subscriptions.is_in_sync();
+            if !connection.is_ready && self.subscriptions.is_in_sync() {
+                let announce = |topic| Announcement::new(now, topic, self.options.retain);
+                connection.announcement = self.link.state_topic().map(announce);
+                connection.is_ready = true;
+            }
+            let is_announcing = connection.announcement.as_mut().is_some_and(|it| it.pump(now, &mut out));
             let is_stable = connection.has_answered && self.subscriptions.waiting_since().is_none();
             // Send queued messages only once the link has subscribed at the remote. Otherwise the
             // replies that they trigger there would be lost.
-            if connection.is_ready {
+            if connection.is_ready && !is_announcing {
                 self.outbox.pump(now, &connection.remote, is_stable, &mut out);
             }
         }
@@ -158,6 +166,10 @@ impl Session {
             (Event::Answered { id, codes }, State::Up(_)) => {
                 self.subscriptions.answered(now, id, &codes, out)
             }
+            (Event::PubAck { id: STATE_ID, code }, State::Up(connection)) => {
+                connection.announcement.take_if(|_| !code.is_failure());
+                connection.announcement.iter_mut().for_each(|it| it.refused(now, code));
+            }
             (Event::PubAck { id, code }, State::Up(_)) => {
                 return self.outbox.acknowledged(now, id, code, out);
             }
@@ -173,7 +185,7 @@ impl Session {
         let objection = remote.objection(&self.options, &self.link.topics);
         if objection.is_none() {
             self.outbox.connected(&remote);
-            self.state = State::Up(Connection { remote, has_answered: false, is_ready: false });
+            self.state = State::Up(Connection { remote, has_answered: false, is_ready: false, announcement: None });
             out.push(Command::Ping);
         }
         objection

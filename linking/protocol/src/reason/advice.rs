@@ -97,6 +97,7 @@ fn about_any_broker(word: W, clientid: &str) -> String {
         W::SessionLost => "Enable session persistence at the remote, and set mqtt.session_expiry to longer than the outages that you expect.".to_owned(),
         W::ClientIdShared => "To use retained = sync or run a full link test, configure the remote to use the client ID that each client sends (mosquitto: use_username_as_clientid false).".to_owned(),
         W::RetainedSyncFailed => format!("The status message names the cause. If the remote refuses the login or a subscription, allow the link's user to connect with the client ID {clientid}:retained and to subscribe to the link's `topics` filters."),
+        W::StateTopicRefused => "Allow the link's user to publish retained messages to mqtt.state_topic at the remote. The link publishes its state again when it reconnects.".to_owned(),
         W::RetainedSyncUnconfirmed => "Wait: the link asks again, and believes a silent remote after ten minutes. Any retained message at the remote that matches the link's `topics` avoids this wait.".to_owned(),
         W::RetainedSyncIncomplete => "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split the link's `topics` into narrower filters.".to_owned(),
         W::RetainedWildcardsIgnored => "Add each retained topic to the link's `topics` by its full name, without wildcards.".to_owned(),

@@ -95,6 +95,7 @@ words! {
     SessionLost = "session_lost", "The remote did not keep the session. Messages published there while the link was down are lost.";
     ClientIdShared = "clientid_shared", "The remote allows one session per login, regardless of the client id, so a second connection disconnects the link.";
     RetainedSyncFailed = "retained_sync_failed", "The retained messages could not be compared with the remote's.";
+    StateTopicRefused = "state_topic_refused", "The remote has not accepted the link's state message, so the link does not appear as connected there.";
     RetainedSyncUnconfirmed = "retained_sync_unconfirmed", "The remote is either busy or has no retained messages for some topics, so the local values are kept for now.";
     RetainedSyncIncomplete = "retained_sync_incomplete", "The remote has left out some of its retained messages, so values may be missing here.";
     RetainedWildcardsIgnored = "retained_wildcards_ignored", "The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.";

@@ -135,6 +135,10 @@ pub(crate) struct Settings {
     /// Connect over WebSocket with this path, such as /mqtt; with --protocol mqtt
     #[arg(long, value_name = "PATH")]
     pub websocket_path: Option<String>,
+    /// Topic on which the remote retains 1 while the link is connected, and otherwise 0; with
+    /// --protocol mqtt
+    #[arg(long, value_name = "TOPIC")]
+    pub state_topic: Option<String>,
     /// Enable TLS; without --cacertfile, the system's CAs are trusted
     #[arg(long)]
     pub tls: bool,

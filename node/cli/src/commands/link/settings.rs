@@ -51,7 +51,7 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         set("transit", json!(transit));
     }
     let mqtt =
-        present(&[("version", &given.mqtt_version), ("websocket_path", &given.websocket_path)]);
+        present(&[("version", &given.mqtt_version), ("websocket_path", &given.websocket_path), ("state_topic", &given.state_topic)]);
     if !mqtt.is_empty() {
         set("mqtt", mqtt.into());
     }

@@ -50,6 +50,9 @@ pub(crate) struct InviteArgs {
     /// The site sends only retained messages and messages that have subscribers at the hub
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     on_demand: Option<bool>,
+    /// Topic on which the hub retains 1 while the site is connected, and otherwise 0
+    #[arg(long, value_name = "TOPIC")]
+    state_topic: Option<String>,
     /// HOST:PORT that the site connects to; separate several with commas [default: the addresses of
     /// the members]
     #[arg(long, value_name = "ADDR")]
@@ -125,7 +128,10 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
     });
-    // Send `on_demand` only if it is set, because hubs of older releases reject the field.
+    // Send these fields only if they are set, because hubs of older releases reject them.
+    if let Some(topic) = &args.state_topic {
+        body["state_topic"] = json!(topic);
+    }
     if let Some(on_demand) = args.on_demand {
         body["on_demand"] = json!(on_demand);
     }
@@ -196,6 +202,7 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         ("receives", &terms.to_site.join(" ")),
         ("sends", &terms.from_site.join(" ")),
         ("on demand", &if terms.on_demand { "yes".to_owned() } else { String::new() }),
+        ("state", &terms.state_topic),
         ("hub prefix", &terms.prefix),
     ];
     let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
