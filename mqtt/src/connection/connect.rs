@@ -12,7 +12,7 @@ use spanmq_state::command::Subscription;
 use tokio::time::timeout;
 
 use super::abandoned::is_abandoned;
-use super::fetch::{Fetched, obtain};
+use super::fetch::{Fetched, former_events, obtain};
 use super::login::identify;
 use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
@@ -279,6 +279,7 @@ async fn enter(
     let obtaining = async {
         let obtained = obtain(worker, shared, client, claimed, claim).await?;
         former_wills(worker, shared, client, obtained.1.epoch).await;
+        former_events(worker, shared).await;
         Ok::<_, Refusal>(obtained)
     };
     let (fetched, claimed, claim) = tokio::select! {

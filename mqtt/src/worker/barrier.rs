@@ -18,8 +18,8 @@ pub(crate) struct Barrier {
 }
 
 impl Barrier {
-    /// Makes every worker send a marker to worker `to`, after its pending deliveries. The returned
-    /// receiver completes when all markers have arrived.
+    /// Makes every worker send a marker to worker `to`, after its pending messages for workers,
+    /// peers and links. The returned receiver completes when all markers have arrived.
     pub(crate) fn raise(workers: &[Mailbox<Mail>], to: u16) -> oneshot::Receiver<()> {
         let (done, complete) = oneshot::channel();
         let open = AtomicUsize::new(workers.len());

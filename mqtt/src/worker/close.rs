@@ -102,10 +102,10 @@ impl Worker {
             WillAction::Publish if is_expected_back => WillAction::Defer,
             action => action,
         };
+        self.announce_disconnected(&client, connected_at_ms, close);
         if !moves {
             self.detach(key, expiry, will);
         }
-        self.announce_disconnected(&client, connected_at_ms, close);
         Step::End
     }
 

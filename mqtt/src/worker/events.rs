@@ -6,6 +6,7 @@
 //! Links to HTTP and Kafka get the same events directly, at QoS 1, with the fields of EMQX's webhooks.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 use spanmq_reason_code::ReasonCode;
@@ -51,7 +52,9 @@ impl Worker {
         connected_at_ms: u64,
         close: Close,
     ) {
+        let shared = self.shared.clone();
         let fields = || {
+            shared.has_disconnect_events.store(true, Ordering::Release);
             let mut fields = describe(client, connected_at_ms);
             fields["reason"] = reason(close, client).into();
             fields["disconnected_at"] = fields["ts"].clone();

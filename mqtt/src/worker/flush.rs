@@ -66,9 +66,9 @@ impl Worker {
         // before the records that other workers write for the same message.
         self.store.send_if_due();
         self.outbox.send_deliveries(&self.shared);
-        self.outbox.send_barriers(&self.shared);
         self.send_peers();
         self.outbox.send_links(&self.shared);
+        self.outbox.send_barriers(&self.shared);
         self.outbox.send_answers(&self.shared);
         self.send_unsent();
     }

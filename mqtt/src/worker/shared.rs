@@ -99,6 +99,8 @@ pub(crate) struct Shared {
     pub(crate) large_wills: Arc<Semaphore>,
     /// Number of retained messages that were routed but are not yet in the replicated state.
     pub(crate) retained_in_flight: Arc<AtomicU64>,
+    /// Whether a subscriber or a link has ever wanted a `disconnected` event of this home.
+    pub(crate) has_disconnect_events: AtomicBool,
     connections: Arc<AtomicU64>,
     /// How clients are disconnected, once the broker has begun to stop.
     stopping: watch::Sender<Option<Close>>,
@@ -144,6 +146,7 @@ impl Shared {
             reconnects,
             large_wills: node.large_wills,
             retained_in_flight: node.retained_in_flight,
+            has_disconnect_events: false.into(),
             connections,
             stopping: watch::Sender::new(None),
         }

@@ -23,6 +23,29 @@ fn payloads(receiver: &Receiver) -> Vec<String> {
 }
 
 #[test]
+fn events_of_quick_reconnects_alternate() -> Result<()> {
+    const ROUNDS: usize = 200;
+    let (site, receiver) = hook("/in", json!({ "send": ["$events/#"], "http": { "batch_size": 100 } }))?;
+    let mut monitor = listener(port(&site), "$SYS/brokers/+/clients/device/+")?;
+    for round in 0..ROUNDS {
+        let connect = Connect::new("device");
+        Client::connect(port(&site), &if round < ROUNDS / 2 { connect } else { connect.persistent() })?;
+    }
+    let posted = eventually(SETTLE, || {
+        let bodies = receiver.requests().into_iter().map(|it| it.json());
+        let events = Vec::from_iter(bodies.flat_map(|it| it.as_array().cloned()).flatten());
+        let events = Vec::from_iter(events.into_iter().filter(|it| it["clientid"] == "device"));
+        ensure!(events.len() == 2 * ROUNDS, "{} events", events.len());
+        Ok(events)
+    })?;
+    for (event, name) in posted.iter().zip(["connected", "disconnected"].into_iter().cycle()) {
+        assert_eq!(event["event"], format!("client.{name}"));
+        assert_eq!(next(&mut monitor)?.topic.rsplit('/').next(), Some(name));
+    }
+    Ok(())
+}
+
+#[test]
 fn client_events_and_messages_are_posted_in_order_with_emqx_fields() -> Result<()> {
     let (site, receiver) = hook("/in", json!({ "send": ["up/#", "$events/#"] }))?;
     let (mut device, _) = Client::connect(port(&site), &Connect::new("d1").persistent())?;
