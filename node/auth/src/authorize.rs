@@ -186,9 +186,10 @@ impl AccessPort {
         };
         let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
         let (rules, client) = (self.access.rules.in_force.load(), client.subject());
-        // Rely on the check made at CONNECT if the rules need the client's token, listener or
-        // certificate, which only its own node knew.
+        // Rely on the check made at CONNECT if the rules need the client's token, invitation,
+        // listener or certificate, which only its own node knew.
         self.access.has_external_sources()
+            || external_principal(principal).is_some()
             || rules.acl.needs_connection()
             || rules.database.needs_connection(&client)
             || rules.check(&client, action, rules.seen(principal, &message.topic)).is_allowed()

@@ -11,7 +11,10 @@ fn linked(
     site_nodes: usize,
     terms: &str,
 ) -> Result<(Cluster, Cluster, FaultProxy)> {
-    let hub = Setup::default().config("links.site_absent_after = 2s").start("hub", hub_nodes)?;
+    // The hub's rules must not apply to the site's will.
+    let rules = r#"{deny, all, publish, ["p/a/online"]}. {allow, all}."#;
+    let hub = Setup::default().file("acl.conf", rules);
+    let hub = hub.config("links.site_absent_after = 2s").start("hub", hub_nodes)?;
     let site = Setup::default().start("plant", site_nodes)?;
     let line = FaultProxy::start(([127, 0, 0, 1], hub.nodes[0].mqtt_port()).into())?;
     let words = format!("link invite a --trust plaintext --server {} {terms}", line.address());
@@ -124,19 +127,27 @@ fn hub_rejects_a_site_status_report_from_a_client_that_is_not_the_site() -> Resu
 
 #[test]
 fn hub_retains_the_state_of_a_site_until_it_is_revoked() -> Result<()> {
-    let (hub, _site, line) = linked(1, 1, "--prefix p/a/ --topic data/# --state-topic online")?;
-    let state_is = |state: &[u8]| {
-        eventually(WAIT_TIMEOUT, || {
-            let retained = subscriber(&hub, "p/a/online")?.payloads_until_silence()?;
+    let (mut hub, _site, line) = linked(1, 1, "--prefix p/a/ --topic data/# --state-topic online")?;
+    let state_is = |hub: &Cluster, state: &[u8]| {
+        eventually(Duration::from_secs(60), || {
+            let retained = subscriber(hub, "p/a/online")?.payloads_until_silence()?;
             anyhow::ensure!(retained == [state], "{retained:?} instead of {state:?}");
             Ok(())
         })
     };
-    state_is(b"1")?;
-    line.set(Fault::reset());
-    state_is(b"0")?;
-    line.heal();
-    state_is(b"1")?;
+    state_is(&hub, b"1")?;
+    for is_hub_killed in [false, true] {
+        if is_hub_killed {
+            hub.nodes[0].kill();
+        }
+        line.set(Fault::reset());
+        if is_hub_killed {
+            hub.nodes[0].start()?;
+        }
+        state_is(&hub, b"0")?;
+        line.heal();
+        state_is(&hub, b"1")?;
+    }
     link(&hub, "revoke a --yes", 0, "")?;
-    state_is(b"0")
+    state_is(&hub, b"0")
 }
