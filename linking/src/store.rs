@@ -303,7 +303,13 @@ fn encode(
                 continue;
             };
             indexes.push(index);
-            let head = Head { lane, qos: record.qos, at_ms, ends_ms: record.ends_ms(), is_retained: record.retain };
+            let head = Head {
+                lane,
+                qos: record.qos,
+                at_ms,
+                ends_ms: record.ends_ms(),
+                is_retained: record.retain,
+            };
             if reads_compact {
                 appends.add(head, class.cloned(), record.compact_size_hint(), |out| {
                     record.encode_compact_into(share_address, out);

@@ -45,3 +45,20 @@ fn link_whose_state_is_denied_warns_and_forwards_messages() -> Result<()> {
     publish(port(&site), "up/a", "1")?;
     expect_messages(&mut there, &["up/a=1"])
 }
+
+#[test]
+fn own_will_is_not_sent_back_if_the_state_topic_is_synced_both_ways() -> Result<()> {
+    let hub = single(HUB)?;
+    let (line, mut there) = (proxy(port(&hub))?, listener(port(&hub), "#")?);
+    let settings = json!({
+        "topics": ["#"], "send": ["#"], "retained": "sync", "mqtt": { "state_topic": "state" }
+    });
+    let site = site(line.address().port(), settings)?;
+    expect_messages(&mut there, &["state=1"])?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    publish(port(&site), "data", "backlog")?;
+    line.heal();
+    expect_messages(&mut there, &["state=0", "state=1", "data=backlog"])?;
+    [&site, &hub].into_iter().try_for_each(|side| wait_for_retained(port(side), &["state=1"]))
+}

@@ -81,7 +81,8 @@ impl Terms {
     /// The publish and subscribe permissions of `site` at the hub; everything else is denied.
     pub fn grant(&self, site: &str) -> Option<Grant> {
         let state = self.state_topic().map(|topic| format!("{}{topic}", self.prefix));
- let sent: Vec<_> = self.at_hub(&self.from_site).chain(state).chain([site_report(site)]).collect();
+        let sent: Vec<_> =
+            self.at_hub(&self.from_site).chain(state).chain([site_report(site)]).collect();
         let received: Vec<_> = self.at_hub(&self.to_site).chain([site_demand(site)]).collect();
         Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok()
     }

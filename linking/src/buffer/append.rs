@@ -168,7 +168,8 @@ impl LinkBuffer {
         for entry in entries {
             let size = entry.size;
             let Inserted { connection, replaced } = log.insert(entry, cache_max);
-            self.drain.added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
+            self.drain
+                .added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
             class.counted.dropped_replaced += replaced.len() as u64;
             // If a replaced message is already in flight, remember it, so that it counts as sent
             // if the remote acknowledges it.

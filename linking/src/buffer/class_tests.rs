@@ -49,8 +49,13 @@ impl Rig {
             let topic = text.split('=').next().unwrap();
             let class = self.buffer.config.classes.of(topic).cloned();
             let lane = if class.as_ref().is_some_and(|it| it.latest) { lane_of(topic) } else { 0 };
-            let head =
-                Head { lane, qos: Qos::AtLeastOnce, at_ms: wall_ms() - age_ms, ends_ms: None, is_retained: false };
+            let head = Head {
+                lane,
+                qos: Qos::AtLeastOnce,
+                at_ms: wall_ms() - age_ms,
+                ends_ms: None,
+                is_retained: false,
+            };
             appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
         }
         self.buffer.append(appends.finish(), Some(&mut self.copies)).0

@@ -116,10 +116,12 @@ impl Log {
     /// delivered.
     pub(super) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
         let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
-            Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into(), self.is_latest()) {
-                Some(entry) => _ = self.insert(entry, cache_left),
-                None => tracing::warn!(number, "link buffer holds a record of another version"),
-            },
+            Replayed::Message(number, bytes) => {
+                match Buffered::read(number, bytes.into(), self.is_latest()) {
+                    Some(entry) => _ = self.insert(entry, cache_left),
+                    None => tracing::warn!(number, "link buffer holds a record of another version"),
+                }
+            }
             Replayed::DoneBefore(done) => {
                 while let Some((_, sequence)) = self.oldest_on_disk().filter(|it| it.0 < done) {
                     self.remove(sequence);
@@ -171,7 +173,10 @@ impl Log {
             // The remote needs the retained value, and then the newer message.
             (None, Some(plain)) if append.head.is_retained => {
                 let record = self.read(plain).ok().flatten();
-                [Some(append), record.map(|record| Append { head: plain.head, record, class: None })]
+                [
+                    Some(append),
+                    record.map(|record| Append { head: plain.head, record, class: None }),
+                ]
             }
             _ => [None, None],
         }
@@ -234,8 +239,9 @@ impl Log {
                 let entry = self.queue.get(sequence).filter(|it| it.record.is_some())?;
                 seen.insert(sequence).then_some((sequence, entry))
             });
-            let read: Option<Vec<_>> =
-                on_disk.map(|(sequence, entry)| Some((sequence, self.read(entry).ok()??))).collect();
+            let read: Option<Vec<_>> = on_disk
+                .map(|(sequence, entry)| Some((sequence, self.read(entry).ok()??)))
+                .collect();
             let Some(read) = read.filter(|_| left > 0) else { break };
             left = left.saturating_sub(read.iter().map(|(_, bytes)| bytes.len()).sum());
             moved.extend(read);

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use spanmq_link_protocol::config::TrafficClass;
 use spanmq_link_protocol::forward::LATE;
-use spanmq_link_protocol::message::{DecodeLimits, MessageRecord, Qos};
+use spanmq_link_protocol::message::{MessageRecord, Qos};
+use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::{Queued, Tier};
 
 /// Record type byte: format version 1, message without an expiry time.

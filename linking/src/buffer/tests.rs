@@ -186,7 +186,8 @@ fn message_expiry_time_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let (config, now) = (BufferConfig::default(), wall_ms());
-    let head = |ends_ms| Head { lane: 1, qos: Qos::AtLeastOnce, at_ms: now, ends_ms, is_retained: false };
+    let head =
+        |ends_ms| Head { lane: 1, qos: Qos::AtLeastOnce, at_ms: now, ends_ms, is_retained: false };
     let mut buffer = open(&dir, config.clone());
     let hour = now + 3_600_000;
     buffer.append(vec![until(head(Some(now)), "over"), until(head(Some(hour)), "lasts")], None);
@@ -203,7 +204,13 @@ fn message_expiry_time_survives_a_restart() {
 fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
-    let head = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms: wall_ms() - 5_000, ends_ms: None, is_retained: false };
+    let head = Head {
+        lane: 0,
+        qos: Qos::AtLeastOnce,
+        at_ms: wall_ms() - 5_000,
+        ends_ms: None,
+        is_retained: false,
+    };
     open(&dir, BufferConfig::default()).append(vec![until(head, "late"); 2_000], None);
     let mut buffer = open(&dir, BufferConfig::default());
     buffer.append(vec![append(0, "new"), append(1, "other lane")], None);
@@ -230,7 +237,13 @@ fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer(
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     let at_ms = wall_ms() - 5_000;
-    let old = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms, ends_ms: Some(at_ms + 1_000), is_retained: false };
+    let old = Head {
+        lane: 0,
+        qos: Qos::AtLeastOnce,
+        at_ms,
+        ends_ms: Some(at_ms + 1_000),
+        is_retained: false,
+    };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);
     // One fetch returns everything, because expired messages do not count against `replay_rate`.

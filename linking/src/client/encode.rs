@@ -50,7 +50,12 @@ fn text(text: &str) -> ByteString {
 
 fn will(login: &Login) -> Option<v3::LastWill> {
     let (topic, retain) = (text(login.will_topic.as_ref()?), login.link.mqtt.as_ref()?.retain);
-    Some(v3::LastWill { qos: QoS::AtLeastOnce, retain, topic, message: Bytes::from_static(STATE_DOWN) })
+    Some(v3::LastWill {
+        qos: QoS::AtLeastOnce,
+        retain,
+        topic,
+        message: Bytes::from_static(STATE_DOWN),
+    })
 }
 
 fn as_v5(v3::LastWill { qos, retain, topic, message }: v3::LastWill) -> v5::LastWill {
@@ -78,7 +83,7 @@ pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>)
         let is_ordinary = !login.is_link_protocol;
         return of_v5(v5::Packet::Connect(Box::new(v5::Connect {
             clean_start: clean,
- last_will: will(login).map(as_v5),
+            last_will: will(login).map(as_v5),
             session_expiry_interval_secs: login.session_expiry_s,
             receive_max: RECEIVE_MAXIMUM.filter(|_| is_ordinary),
             user_properties: Vec::from_iter(is_ordinary.then(|| (text(LINK_PROPERTY), text("1")))),

@@ -51,7 +51,7 @@ impl Login {
             packet_bytes_max,
             preferred: None,
             will_topic: None,
- deadline: None,
+            deadline: None,
         }
     }
 

@@ -209,7 +209,9 @@ impl MqttLink {
         let Some(run) = &mut self.run else { return };
         let batch = ReplicationCounters { batches: 1, ..Default::default() };
         match (command, &self.wire.connection) {
-            (Command::Connect, _) => client::connect(self, ctx, self.context.login().with_state_will(), async {}),
+            (Command::Connect, _) => {
+                client::connect(self, ctx, self.context.login().with_state_will(), async {})
+            }
             (Command::Close, _) => {
                 (run.awaited_ping, run.reporting, run.is_report_due) = (None, None, false);
                 self.wire.close();

@@ -11,7 +11,9 @@ use std::time::Instant;
 
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::retained::{ReadPlan, Refusal, Scope, Silences, SyncReport, SyncState, Unanswered};
+use spanmq_link_protocol::retained::{
+    ReadPlan, Refusal, Scope, Silences, SyncReport, SyncState, Unanswered,
+};
 use spanmq_topic::{is_subset, union};
 
 use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
@@ -269,9 +271,11 @@ impl Comparison {
         // A comparison of a few topics has time to wait for a remote that rate-limits its answers.
         let is_paced = !reader.is_prompt && !is_over_quota;
         let has_time = is_paced && !self.is_full() && self.sentinel.is_none();
-        reader.until_quiet(if has_time { PACED_QUIET } else { QUIET }, |it| !is_open(it), self).await?;
-        let is_answered =
-            reader.is_prompt || (is_paced && is_open(reader) && self.await_sentinel(reader).await?);
+        reader
+            .until_quiet(if has_time { PACED_QUIET } else { QUIET }, |it| !is_open(it), self)
+            .await?;
+        let is_answered = reader.is_prompt
+            || (is_paced && is_open(reader) && self.await_sentinel(reader).await?);
         let (missing, found): (Vec<_>, Vec<_>) = names
             .into_iter()
             .filter(|it| reader.held.contains(it))
@@ -312,9 +316,10 @@ impl Comparison {
                     format!("received {count} values; the result for {what} was incomplete");
                 Some(Reason::with_detail(ReasonWord::RetainedSyncIncomplete, &detail))
             }
-            (None, None) => {
- self.silences.retry_at(Instant::now()).map(|_| ReasonWord::RetainedSyncUnconfirmed.into())
- }
+            (None, None) => self
+                .silences
+                .retry_at(Instant::now())
+                .map(|_| ReasonWord::RetainedSyncUnconfirmed.into()),
         }
     }
 }

@@ -61,8 +61,8 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         is_check: false,
         at_once,
         shortcoming: None,
- silences: Silences::default(),
- retry_at: None,
+        silences: Silences::default(),
+        retry_at: None,
     };
     let mut trials = Trials::default();
     context.state.doubts.lock().suspect_remote();
@@ -83,7 +83,9 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
         if compared_since.replace(since) != Some(since) {
             sync.reconnected();
-        } else if (is_due || sync.retry_at.is_some_and(|at| at <= Instant::now())) && !sync.is_full() {
+        } else if (is_due || sync.retry_at.is_some_and(|at| at <= Instant::now()))
+            && !sync.is_full()
+        {
             context.state.doubts.lock().suspect_all();
         }
         // Postpone the comparison during a backlog, and while the link's volume cap is reached,
@@ -131,7 +133,7 @@ impl Sync {
 
     fn resign(&mut self) {
         (self.comparison, self.shortcoming) = (None, None);
- (self.silences, self.retry_at) = Default::default();
+        (self.silences, self.retry_at) = Default::default();
         let mut warnings = self.context.state.warnings.lock();
         (warnings.retained_sync, warnings.of_retained_sync) = (None, None);
     }
@@ -140,7 +142,8 @@ impl Sync {
         if self.comparison.is_none()
             && let Some((scope, is_remote_new)) = self.context.state.doubts.lock().take()
         {
-            let mut comparison = Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new);
+            let mut comparison =
+                Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new);
             if comparison.is_full() {
                 comparison.silences = std::mem::take(&mut self.silences).next_comparison();
                 self.retry_at = None;

@@ -8,7 +8,9 @@ use std::time::Instant;
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
 use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::{Direction, Provenance, Repair, Silences, Unanswered, Value, repair};
+use spanmq_link_protocol::retained::{
+    Direction, Provenance, Repair, Silences, Unanswered, Value, repair,
+};
 use spanmq_state::{Retained, Stamp};
 
 use crate::client::Login;

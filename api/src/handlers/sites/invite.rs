@@ -107,7 +107,7 @@ async fn terms(
         prefix: new.prefix.unwrap_or(old.prefix),
         sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
         on_demand: new.on_demand.unwrap_or(old.on_demand),
- state_topic: new.state_topic.unwrap_or(old.state_topic),
+        state_topic: new.state_topic.unwrap_or(old.state_topic),
     };
     match (new.cacert, new.trust) {
         _ if keeps_trust => terms.authorities = old.authorities,

@@ -108,7 +108,7 @@ fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
         prefix: site.terms.prefix,
         sync_retained: site.terms.sync_retained,
         on_demand: site.terms.on_demand,
- state_topic: site.terms.state_topic,
+        state_topic: site.terms.state_topic,
         backlog: None,
     }
 }

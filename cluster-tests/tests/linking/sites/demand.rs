@@ -12,7 +12,7 @@ fn linked(
     terms: &str,
 ) -> Result<(Cluster, Cluster, FaultProxy)> {
     // The hub's rules must not apply to the site's will.
-    let rules = r#"{deny, all, publish, ["p/a/online"]}. {allow, all}."#;
+    let rules = r##"{deny, all, publish, ["p/a/online"]}. {allow, all, all, ["#", "$LINK/#"]}."##;
     let hub = Setup::default().file("acl.conf", rules);
     let hub = hub.config("links.site_absent_after = 2s").start("hub", hub_nodes)?;
     let site = Setup::default().start("plant", site_nodes)?;
@@ -115,8 +115,8 @@ fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() ->
 #[test]
 fn hub_rejects_a_site_status_report_from_a_client_that_is_not_the_site() -> Result<()> {
     let (hub, _site, _line) = linked(1, 1, "--from-site data/#")?;
-    // Use a client ID that the test ACL allows on `$LINK/#`, so that the publish can be refused
-    // only because the client is not the site.
+    // The hub's rules allow `$LINK/#`, so the publish can be refused only because the client is not
+    // the site.
     let mut stranger = Client::simple(hub.nodes[0].mqtt_port(), "clink-stranger")?;
     stranger.send_publish("$LINK/cluster/site/a", br#"{"messages":777}"#, 0, false, &[])?;
     stranger.expect_close(WAIT_TIMEOUT)?;

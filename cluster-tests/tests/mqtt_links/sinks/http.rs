@@ -25,11 +25,20 @@ fn payloads(receiver: &Receiver) -> Vec<String> {
 #[test]
 fn events_of_quick_reconnects_alternate() -> Result<()> {
     const ROUNDS: usize = 200;
-    let (site, receiver) = hook("/in", json!({ "send": ["$events/#"], "http": { "batch_size": 100 } }))?;
+    let setup = Setup::default().file("acl.conf", r##"{allow, all, subscribe, ["$SYS/#"]}."##);
+    let (site, receiver) = (setup.config("node.workers = 4").start("site", 1)?, Receiver::start()?);
+    let server = format!("http://{}/in", receiver.address);
+    let link = json!({ "name": HUB, "protocol": "http", "server": server, "send": ["$events/#"],
+                       "http": { "batch_size": 100 } });
+    create_link(&site, &link)?;
+    running(&site, HUB)?;
     let mut monitor = listener(port(&site), "$SYS/brokers/+/clients/device/+")?;
     for round in 0..ROUNDS {
         let connect = Connect::new("device");
-        Client::connect(port(&site), &if round < ROUNDS / 2 { connect } else { connect.persistent() })?;
+        Client::connect(
+            port(&site),
+            &if round < ROUNDS / 2 { connect } else { connect.persistent() },
+        )?;
     }
     let posted = eventually(SETTLE, || {
         let bodies = receiver.requests().into_iter().map(|it| it.json());

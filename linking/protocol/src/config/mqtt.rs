@@ -66,7 +66,7 @@ impl Default for MqttOptions {
             max_subscriptions: 100,
             websocket_path: None,
             on_demand: false,
- state_topic: None,
+            state_topic: None,
         }
     }
 }

@@ -44,7 +44,7 @@ struct Connection {
     has_answered: bool,
     /// Whether the subscriptions have been in sync at least once on this connection.
     is_ready: bool,
- announcement: Option<Announcement>,
+    announcement: Option<Announcement>,
 }
 
 impl Session {
@@ -131,7 +131,8 @@ impl Session {
                 connection.announcement = self.link.state_topic().map(announce);
                 connection.is_ready = true;
             }
-            let is_announcing = connection.announcement.as_mut().is_some_and(|it| it.pump(now, &mut out));
+            let is_announcing =
+                connection.announcement.as_mut().is_some_and(|it| it.pump(now, &mut out));
             let is_stable = connection.has_answered && self.subscriptions.waiting_since().is_none();
             // Send queued messages only once the link has subscribed at the remote. Otherwise the
             // replies that they trigger there would be lost.
@@ -185,7 +186,12 @@ impl Session {
         let objection = remote.objection(&self.options, &self.link.topics);
         if objection.is_none() {
             self.outbox.connected(&remote);
-            self.state = State::Up(Connection { remote, has_answered: false, is_ready: false, announcement: None });
+            self.state = State::Up(Connection {
+                remote,
+                has_answered: false,
+                is_ready: false,
+                announcement: None,
+            });
             out.push(Command::Ping);
         }
         objection

@@ -65,7 +65,8 @@ impl Announcement {
 
     /// The warning for the link's status, once the link has stopped waiting.
     pub(super) fn warning(&self) -> Option<Reason> {
-        let answer = self.refusal.map_or_else(|| "no answer".to_owned(), |code| format!("{code:#04x}"));
+        let answer =
+            self.refusal.map_or_else(|| "no answer".to_owned(), |code| format!("{code:#04x}"));
         let detail = format!("{}: {answer}", self.record.topic);
         self.deadline.is_none().then(|| Reason::with_detail(ReasonWord::StateTopicRefused, &detail))
     }

@@ -58,7 +58,8 @@ impl Silences {
     /// When to compare again. `None` if the current comparison has left nothing in doubt.
     pub fn retry_at(&self, now: Instant) -> Option<Instant> {
         let in_doubt = self.current.values().filter(|it| !it.is_believed);
-        let due = |it: &Streak| if it.comparisons + 1 < COMPARISONS { now } else { it.since + SPAN };
+        let due =
+            |it: &Streak| if it.comparisons + 1 < COMPARISONS { now } else { it.since + SPAN };
         in_doubt.map(due).min().map(|at| at.max(now + RETRY))
     }
 }

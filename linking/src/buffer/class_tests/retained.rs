@@ -1,6 +1,7 @@
 //! Retained and plain messages on one topic of a class with `latest`.
 
-use spanmq_link_protocol::message::{DecodeLimits, MessageRecord, Sender};
+use spanmq_link_protocol::message::{MessageRecord, Sender};
+use spanmq_link_protocol::term::DecodeLimits;
 
 use super::*;
 
@@ -25,7 +26,8 @@ impl Rig {
                 properties: Default::default(),
             };
             let (lane, at_ms) = (lane_of(&record.topic), wall_ms() - age_ms);
-            let head = Head { lane, qos: record.qos, at_ms, ends_ms: None, is_retained: record.retain };
+            let head =
+                Head { lane, qos: record.qos, at_ms, ends_ms: None, is_retained: record.retain };
             let mut appends = Appends::default();
             let class = self.buffer.config.classes.of(&record.topic).cloned();
             appends.add(head, class, 0, |out| record.encode_compact_into(false, out));
@@ -36,7 +38,8 @@ impl Rig {
     /// Fetches up to `count` messages, which stay in flight.
     fn letters(&mut self, count: usize) -> String {
         let items = fetch(&mut self.buffer, 0, count).into_iter();
-        let records = items.flat_map(|it| MessageRecord::decode(it.payload, DecodeLimits::default()));
+        let records =
+            items.flat_map(|it| MessageRecord::decode(it.payload, DecodeLimits::default()));
         records.map(|it| char::from(it.message.payload[0])).collect()
     }
 }

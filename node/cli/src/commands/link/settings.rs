@@ -33,6 +33,7 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         ("local_prefix", &given.local_prefix),
         ("remote_prefix", &given.remote_prefix),
         ("retained", &given.retained),
+        ("compression", &given.compression),
     ] {
         if let Some(value) = value {
             set(field, json!(value));
@@ -44,14 +45,14 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
     if !given.send.is_empty() {
         set("send", json!(given.send));
     }
-    if let Some(compression) = &given.compression {
-        set("compression", json!(compression));
-    }
     if let Some(transit) = given.transit {
         set("transit", json!(transit));
     }
-    let mqtt =
-        present(&[("version", &given.mqtt_version), ("websocket_path", &given.websocket_path), ("state_topic", &given.state_topic)]);
+    let mqtt = present(&[
+        ("version", &given.mqtt_version),
+        ("websocket_path", &given.websocket_path),
+        ("state_topic", &given.state_topic),
+    ]);
     if !mqtt.is_empty() {
         set("mqtt", mqtt.into());
     }
