@@ -17,8 +17,9 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     });
     let mut found = Vec::new();
     for (from, until, event) in cannot_write {
-        for node in event.value["affected"].as_array().into_iter().flatten() {
-            let node = node.as_str().unwrap_or_default();
+        let affected = event.value["affected"].as_array().into_iter().flatten();
+        // `*` is no node: it says that the fault affects the whole cluster.
+        for node in affected.filter_map(|node| node.as_str()).filter(|node| *node != "*") {
             found.extend(acknowledged(history, node, from, until));
             let answers = history
                 .iter()
