@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, binary, eventually, on_node};
 
+use crate::disk_retries::disk;
+
 fn keeper() -> Connect {
     Connect::new("keeper").persistent()
 }
@@ -365,55 +367,6 @@ fn peer_queue_resumes_from_its_spool_after_a_panic() -> anyhow::Result<()> {
         assert_eq!(client.payload()?, [number]);
     }
     client.expect_silence()
-}
-
-/// Sets the fail point `actions` for all later disk writes of `node`.
-fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
-    let actions = serde_json::json!({ "actions": actions });
-    let answer = node.rest().put("/debug/fail-points/disk::write", &actions)?;
-    answer.expect(204).map(drop)
-}
-
-// Regression test: a node retries sending to a peer with a full disk, and must not add duplicates.
-#[test]
-fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()> {
-    const MESSAGES: u8 = 10;
-    let cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
-    let leader = cluster.leader()?;
-    let (full, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
-    let connect = |name: &str| Connect::new(name).persistent();
-    let (mut stays, _) = Client::connect(full.mqtt_port(), &connect("stays"))?;
-    let (mut away, _) = Client::connect(full.mqtt_port(), &connect("away"))?;
-    for client in [&mut stays, &mut away] {
-        client.subscribe("q/#", 2)?;
-    }
-    away.disconnect()?;
-    disk(full, "return(full)")?;
-    let mut publisher = Client::simple(other.mqtt_port(), "pub")?;
-    for number in 0..MESSAGES {
-        for qos in [1, 2] {
-            publisher.publish(&format!("q/{qos}"), &[number, qos], qos)?;
-        }
-    }
-    // Keep the disk full for several retries of the sending node, which come every 500 ms.
-    std::thread::sleep(Duration::from_secs(2));
-    disk(full, "off")?;
-    let mut away = eventually(Duration::from_secs(20), || {
-        Ok(Client::connect(full.mqtt_port(), &connect("away"))?.0)
-    })?;
-    let expected = |qos| (0..MESSAGES).map(|number| vec![number, qos]).collect::<Vec<_>>();
-    for (name, client) in [("stays", &mut stays), ("away", &mut away)] {
-        let mut got: Vec<Vec<u8>> = Vec::new();
-        while got.len() < 2 * usize::from(MESSAGES) {
-            got.push(client.payload()?);
-        }
-        got.extend(client.payloads_until_silence()?);
-        for qos in [1, 2] {
-            let of: Vec<_> = got.iter().filter(|payload| payload[1] == qos).cloned().collect();
-            assert_eq!(of, expected(qos), "{name}, QoS {qos}");
-        }
-    }
-    Ok(())
 }
 
 // Regression test: a starting node that loses the leader must retry instead of exiting.

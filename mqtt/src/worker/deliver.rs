@@ -15,6 +15,7 @@ use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::ports::{BUSY, Outcome};
+use crate::session_store::Loaded;
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
@@ -183,6 +184,11 @@ impl Worker {
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
         {
+            // If the first delivery was spilled and its write failed, the queue has no body for it.
+            if slot.session.spilled_messages() > 0 && self.store.is_enabled() {
+                self.store.journal_body(message, None, &mut self.tickets);
+                self.qos2_history.bodies_rewritten += 1;
+            }
             self.store.await_copies(ticket, &mut self.tickets);
             return None;
         }
@@ -293,16 +299,25 @@ impl Worker {
         if ids.is_empty() {
             return;
         }
-        let mailbox = self.mailbox().clone();
+        let (mailbox, rewritten) = (self.mailbox().clone(), self.qos2_history.bodies_rewritten);
         self.store.load(ids, move |messages| {
-            mailbox.send(Mail::Task(Box::new(move |worker| {
-                if let Some(slot) = worker.slots.get_mut(key) {
-                    slot.session.loaded(messages, &mut worker.scratch.ops);
-                    worker.journal(key);
-                    worker.mark_dirty(key);
-                }
-            })));
+            mailbox.send(Mail::Task(Box::new(move |it| it.on_loaded(key, messages, rewritten))));
         });
+    }
+
+    /// Gives a session the messages that it has requested. One that the store lacks is dropped, so
+    /// its sender's retry must not count as a duplicate.
+    fn on_loaded(&mut self, key: SlotKey, mut messages: Loaded, rewritten_before: u64) {
+        let Some(slot) = self.slots.get_mut(key) else { return };
+        if self.qos2_history.bodies_rewritten != rewritten_before {
+            // That retry may have come during the load. The session requests the rest again.
+            messages.truncate(messages.iter().take_while(|(_, body)| body.is_some()).count());
+        }
+        let lost = messages.iter().filter(|(_, body)| body.is_none()).map(|(id, _)| *id).collect();
+        self.qos2_history.forget(&lost, slot.session.client_id());
+        slot.session.loaded(messages, &mut self.scratch.ops);
+        self.journal(key);
+        self.mark_dirty(key);
     }
 
     fn write_outgoing(&mut self, key: SlotKey, outgoing: &[Outgoing], bytes: usize) {

@@ -31,6 +31,8 @@ pub(crate) struct Qos2History {
     asked: Option<(MessageId, HashSet<u64>)>,
     /// Deliveries flagged as possible duplicates, by message and session.
     repeats: FifoMap<(MessageId, u64), (), REPEATS_MAX>,
+    /// How often a duplicate has written its body to the store again.
+    pub(super) bodies_rewritten: u64,
 }
 
 impl Qos2History {
@@ -47,6 +49,15 @@ impl Qos2History {
             && *asked == message
         {
             had.insert(session);
+        }
+    }
+
+    /// Forgets that the session received these messages, because the store does not have them.
+    pub(crate) fn forget(&mut self, messages: &HashSet<MessageId>, client_id: &str) {
+        if !messages.is_empty() {
+            let session = self.names.hash_one(client_id);
+            self.deliveries.retain(|(id, to)| *to != session || !messages.contains(id));
+            self.asked = None;
         }
     }
 

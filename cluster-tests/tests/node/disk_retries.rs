@@ -1,0 +1,90 @@
+//! A node repeats the messages that a peer with a full disk has refused.
+
+use std::time::Duration;
+
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+
+/// Sets the fail point `actions` for all later disk writes of `node`.
+pub(crate) fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
+    let actions = serde_json::json!({ "actions": actions });
+    let answer = node.rest().put("/debug/fail-points/disk::write", &actions)?;
+    answer.expect(204).map(drop)
+}
+
+// Regression test: a node retries sending to a peer with a full disk, and must not add duplicates.
+#[test]
+fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()> {
+    const MESSAGES: u8 = 10;
+    let cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
+    let leader = cluster.leader()?;
+    let (full, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
+    let connect = |name: &str| Connect::new(name).persistent();
+    let (mut stays, _) = Client::connect(full.mqtt_port(), &connect("stays"))?;
+    let (mut away, _) = Client::connect(full.mqtt_port(), &connect("away"))?;
+    for client in [&mut stays, &mut away] {
+        client.subscribe("q/#", 2)?;
+    }
+    away.disconnect()?;
+    disk(full, "return(full)")?;
+    let mut publisher = Client::simple(other.mqtt_port(), "pub")?;
+    for number in 0..MESSAGES {
+        for qos in [1, 2] {
+            publisher.publish(&format!("q/{qos}"), &[number, qos], qos)?;
+        }
+    }
+    // Keep the disk full for several retries of the sending node, which come every 500 ms.
+    std::thread::sleep(Duration::from_secs(2));
+    disk(full, "off")?;
+    let mut away = eventually(Duration::from_secs(20), || {
+        Ok(Client::connect(full.mqtt_port(), &connect("away"))?.0)
+    })?;
+    let expected = |qos| (0..MESSAGES).map(|number| vec![number, qos]).collect::<Vec<_>>();
+    for (name, client) in [("stays", &mut stays), ("away", &mut away)] {
+        let mut got: Vec<Vec<u8>> = Vec::new();
+        while got.len() < 2 * usize::from(MESSAGES) {
+            got.push(client.payload()?);
+        }
+        got.extend(client.payloads_until_silence()?);
+        for qos in [1, 2] {
+            let of: Vec<_> = got.iter().filter(|payload| payload[1] == qos).cloned().collect();
+            assert_eq!(of, expected(qos), "{name}, QoS {qos}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn refused_qos_2_message_for_a_spilled_queue_arrives_once() -> anyhow::Result<()> {
+    let mut options = NodeOptions::without_copies();
+    options.env.push(("SPANMQ_MQTT__MAX_MQUEUE_LEN".into(), "2".into()));
+    options.env.push(("SPANMQ_LIMITS__SESSION_STORED_MESSAGES".into(), "100".into()));
+    let cluster = Cluster::start_with("trio", 3, &options)?;
+    let leader = cluster.leader()?;
+    let (full, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
+    let connect = |name: &str| Client::connect(full.mqtt_port(), &Connect::new(name).persistent());
+    // One client reads its queue while the disk is full, and the other after the retry.
+    let ((mut early, _), (mut late, _)) = (connect("early")?, connect("late")?);
+    early.subscribe("q", 2)?;
+    late.subscribe("q", 2)?;
+    late.disconnect()?;
+    let mut publisher = Client::simple(other.mqtt_port(), "pub")?;
+    for number in 0..60 {
+        if number == 50 {
+            disk(full, "return(full)")?;
+        }
+        assert_eq!(publisher.publish("q", &[number], 2)?, 0);
+    }
+    let read = |client: &mut Client, mut numbers: std::ops::Range<u8>| {
+        numbers.try_for_each(|number| client.payload().map(|it| assert_eq!(it, [number])))
+    };
+    read(&mut early, 0..50)?;
+    disk(full, "off")?;
+    read(&mut early, 50..60)?;
+    let (mut late, _) = eventually(Duration::from_secs(20), || connect("late"))?;
+    read(&mut late, 0..60)?;
+    assert!(
+        early.payloads_until_silence()?.is_empty() && late.payloads_until_silence()?.is_empty()
+    );
+    Ok(())
+}
