@@ -1,17 +1,17 @@
 //! The context that the tasks of a running link share.
 
+mod outdated;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::forward::Item;
-use spanmq_link_protocol::message::{MessageRecord, is_compact};
+use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::{BUSY, Outcome};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, NodeId, State};
@@ -43,6 +43,11 @@ pub(crate) struct Common {
 }
 
 impl Common {
+    /// How far the cluster clock is ahead of the wall clock, by which a buffer dates its messages.
+    pub(crate) fn clock_offset_ms(&self) -> i64 {
+        self.ports.cluster.date_ms().cast_signed() - spanmq_clock::wall_ms().cast_signed()
+    }
+
     /// Stores or removes a replicated setting, unless it already has that value. Returns false if
     /// there is no quorum.
     pub(crate) async fn put_setting(&self, key: &str, value: Option<&str>) -> bool {
@@ -96,8 +101,7 @@ impl LinkContext {
     }
 
     /// Takes the next messages to send with [`LinkBuffer::fetch`], within the link's volume cap.
-    /// Clears the retain flag of a message if its topic has a newer retained message, so that it
-    /// cannot overwrite the newer one at the remote.
+    /// Keeps them in order with the other nodes' messages and with newer retained values (`order`).
     pub(crate) fn fetch(
         &self,
         buffer: &Mutex<LinkBuffer>,
@@ -108,35 +112,19 @@ impl LinkContext {
         if self.link.has_budget() {
             room.volume = room.volume.min(self.state.status.server().meter.volume_left());
         }
-        let mut items = buffer.lock().fetch(generation, connection, room, now)?;
-        for item in
-            items.iter_mut().filter(|item| item.may_be_overtaken && self.link.sink.is_none())
-        {
-            if let Some(payload) = self.without_outdated_retain(&item.payload) {
-                item.payload = payload;
-            }
+        let holds =
+            self.common.registry.marks.holds(&self.link.name, || self.common.clock_offset_ms());
+        let mut items = buffer.lock().holding(holds).fetch(generation, connection, room, now)?;
+        let may_be_value = |item: &Item| item.is_retained || item.has_waited;
+        if self.link.sink.is_none() && items.iter().any(may_be_value) {
+            let has_values = self.common.ports.cluster.get(|it| !it.retained().is_unused());
+            let values =
+                items.iter_mut().filter(|it| it.is_retained || it.has_waited && has_values);
+            let sent = values.filter_map(|it| Some((it.seq, outdated::prepare(self, it, now)?)));
+            let (sent, values) = (Vec::from_iter(sent), &mut buffer.lock().sent_values);
+            sent.into_iter().for_each(|(seq, value)| values.sent(now, seq, connection, value));
         }
         Some(items)
-    }
-
-    fn without_outdated_retain(&self, payload: &Bytes) -> Option<Bytes> {
-        let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-        let record = MessageRecord::decode(payload.clone(), limits).ok()?.message;
-        let topic = self.link.prefixes.inward(&record.topic, None).filter(|_| record.retain)?;
-        let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
-        let stored = || self.common.ports.cluster.get(|state| state.retained().stamp(&topic));
-        let has_later = self.state.recent_retained.lock().has_later(&topic, &record.id);
-        if !has_later && !stored()?.replaces(at_ms, &record.payload) {
-            return None;
-        }
-        let (record, mut out) = (MessageRecord { retain: false, ..record }, Vec::new());
-        match is_compact(payload) {
-            true => record.encode_compact_into(self.link.share_client_address, &mut out),
-            false => {
-                out.extend_from_slice(&record.encode_compressed(self.link.share_client_address))
-            }
-        }
-        Some(out.into())
     }
 
     /// Adds a warning to the link's status and logs it.

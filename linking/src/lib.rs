@@ -27,9 +27,11 @@ mod inbound_counters;
 mod incarnation;
 mod latency;
 mod log_limit;
+mod marks;
 mod mqtt_handle;
 mod mqtt_link;
 mod nodes;
+mod order;
 pub mod ports;
 mod probe;
 mod rates;
@@ -122,6 +124,8 @@ pub struct LinkingConfig {
     pub packet_bytes_max: usize,
     /// Time until a disconnected site raises an alarm (`links.site_absent_after`); zero = never.
     pub site_absent_after: Duration,
+    /// How long messages wait for another node's backlog that does not move (`cluster.lost_after`).
+    pub lost_after: Duration,
 }
 
 /// The handle to the linking subsystem of this node.
@@ -187,6 +191,7 @@ impl Linking {
         });
         let parts = (common.clone(), hub.clone());
         supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
+        order::start(&common, config.lost_after, &supervisor);
         let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
         supervisor.spawn("checkups of links", move || {
@@ -469,6 +474,7 @@ impl Linking {
 
     /// Closes all connections to remotes, and stores each link's volume usage.
     pub async fn stop(&self) {
+        self.send_marked().await;
         let _ = self.reconciler.send(StopAll).await;
         let links = self.registry.all();
         let storing = links.iter().map(|state| cap::store_count(&self.common, state));

@@ -25,6 +25,8 @@ pub(crate) enum Kind {
     /// Requests the latest status report that the node has received from each site. The request's
     /// link name is unused.
     SiteReports = 8,
+    /// Asks how far the node has sent the class that the request names.
+    Front = 9,
 }
 
 pub(crate) fn request<'p>(

@@ -133,6 +133,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// A watch channel that changes whenever this node applies a Raft log entry.
     fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
 
+    /// The current date by the cluster clock, in Unix milliseconds.
+    fn date_ms(&self) -> u64;
+
+    /// Whether this node has its lease and has applied all that it knows to be committed.
+    fn is_current(&self) -> bool;
+
     /// The node that runs a link's retained sync and, for an MQTT link, holds its connection: the
     /// owner of an MQTT link, or else the Raft leader. `None` without a quorum or an owner. It is
     /// this node only while this node holds its lease.

@@ -15,7 +15,7 @@ use spanmq_link_protocol::health_check::Checkup;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::line::Backlog;
 use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::{RecentRetained, SuspectTopics};
+use spanmq_link_protocol::retained::SuspectTopics;
 use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
 
@@ -80,9 +80,6 @@ pub(crate) struct LinkState {
     pub(crate) mqtt: RwLock<Option<Arc<MqttHandle>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<SuspectTopics>,
-    /// The retained messages recently added to the link's buffer, used to detect those that a newer
-    /// one on the same topic has replaced. Used only with traffic classes.
-    pub(crate) recent_retained: Mutex<RecentRetained>,
     /// The volume usage at the last check. `None` if the link has no volume cap.
     pub(crate) volume: Mutex<Option<Volume>>,
     pub(crate) rate_demand: Mutex<RateDemand>,
@@ -110,7 +107,6 @@ impl LinkState {
             warnings: Arc::default(),
             doubts: Mutex::default(),
             class_metrics: Mutex::default(),
-            recent_retained: Mutex::default(),
             volume: Mutex::default(),
             rate_demand: Mutex::default(),
             hub_demand: RwLock::default(),
@@ -244,6 +240,7 @@ pub(crate) struct Registry {
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
     pub(crate) coverage: Coverage,
+    pub(crate) marks: crate::marks::Marks,
     /// Links whose buffer was dropped on purpose since the node started.
     pub(crate) dropped: Mutex<std::collections::HashSet<String>>,
 }

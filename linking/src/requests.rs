@@ -9,6 +9,7 @@ use spanmq_sites::login_name;
 use crate::hub::ReportedBacklog;
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
+use crate::order::Front;
 use crate::{InboundClient, Linking};
 
 /// Timeout for asking another node for the reports that sites sent it about their buffers.
@@ -18,7 +19,7 @@ impl Linking {
     /// Handles a request that another node has sent with [`crate::ports::Cluster::ask`].
     pub async fn answer(&self, request: Bytes) -> Bytes {
         let answer = async {
-            let (kind, link, parts) = nodes::split(request)?;
+            let (kind, link, mut parts) = nodes::split(request)?;
             if kind == Kind::SiteReports {
                 return Some(json(&self.hub.reports()));
             }
@@ -26,6 +27,10 @@ impl Linking {
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
                 Kind::Backlog => Some(json(&site::backlog(&state))),
+                Kind::Front => {
+                    let class = parts.next()?;
+                    Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))
+                }
                 _ => {
                     runner_requests::answer(&state, &*self.common.ports.publish, kind, parts).await
                 }

@@ -338,6 +338,12 @@ impl Status {
         inner.replication.values().any(|(timed, _)| timed.state == Phase::Online)
     }
 
+    /// Whether any sending connection is up.
+    pub(crate) fn can_send(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.connections.values().any(|it| it.0.state == ConnectionState::Connected)
+    }
+
     /// Counts the reason codes with which the remote has acknowledged forwarded messages.
     pub(crate) fn answered(&self, codes: impl Iterator<Item = ReasonCode>) {
         let mut answers = self.answers.lock();

@@ -339,11 +339,7 @@ fn leaving<'r>(
         state.status.inbound.looped.fetch_add(1, Ordering::Relaxed);
     }
     let is_retained = record.retain && config.mqtt.as_ref().is_none_or(|mqtt| mqtt.retain);
-    let left = left.ok().filter(|it| demand.is_none_or(|hub| hub.wants(&it.topic, is_retained)))?;
-    if is_retained && !config.buffer.classes.is_empty() {
-        state.recent_retained.lock().note(Instant::now(), record.topic.clone(), record.id);
-    }
-    Some(left)
+    left.ok().filter(|it| demand.is_none_or(|hub| hub.wants(&it.topic, is_retained)))
 }
 
 #[cfg(test)]

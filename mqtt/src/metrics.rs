@@ -206,6 +206,12 @@ metrics! {
     wills_published: Counter,
     /// Wills not published because their client was no longer allowed to publish them.
     wills_denied: Counter,
+    /// Retained wills not stored or published because their topic had a newer value.
+    wills_superseded: Counter,
+    /// Retained messages not stored because their topic had a newer value.
+    retained_superseded: Counter,
+    /// Retained values sent to a subscriber again, because an older one had reached it later.
+    retained_corrections: Counter,
     /// Retained messages refused by a limit.
     retained_refused: Counter,
     /// Bytes of retained payloads that this node keeps on disk instead of in memory.

@@ -14,13 +14,13 @@ use spanmq_mqtt::{BrokerHandle, Countdown, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, MessageId};
-use spanmq_state::command::{RetainedCommand, SessionCommand, WillAction};
-use spanmq_state::{Command, Epoch, NodeId, portions};
+use spanmq_state::command::{DATES_LEVEL, RetainedCommand, SessionCommand, WillAction};
+use spanmq_state::{Command, Epoch, Millis, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
 
 use crate::sessions::countdown::{self, Key};
-use crate::sessions::lost_clients;
+use crate::sessions::{lost_clients, will_dates};
 
 /// Interval between housekeeping rounds for sessions and wills.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -139,6 +139,7 @@ struct DueWill {
     client_id: Arc<str>,
     epoch: Epoch,
     message: Option<Message>,
+    ended_ms: Option<Millis>,
 }
 
 impl Housekeeping {
@@ -183,7 +184,7 @@ impl Housekeeping {
     }
 
     /// Scans one page of the session directory. Returns its last client ID, and `Detached` commands
-    /// for the connections of lost nodes.
+    /// for the connections of lost nodes, each after the command that dates its will.
     fn detachments(
         &self,
         members: &BTreeSet<NodeId>,
@@ -199,14 +200,19 @@ impl Housekeeping {
             let is_member = members.contains(&session.owner.node) || is_known;
             session.detached_at_ms.is_none() && !is_member
         });
-        let detach = gone.map(|(client_id, session)| {
-            Command::Session(SessionCommand::Detached {
+        let detach = gone.flat_map(|(client_id, session)| {
+            let (cluster, epoch) = (state.cluster(), session.owner.epoch);
+            let will = session.will.as_deref().filter(|_| cluster.features() >= DATES_LEVEL);
+            let last_lease_ms = self.raft.last_lease_ms(cluster.primary_of(session.owner.node));
+            let date =
+                will.and_then(|it| will_dates::command((client_id, epoch, it), last_lease_ms));
+            date.into_iter().chain([Command::Session(SessionCommand::Detached {
                 client_id: client_id.clone(),
-                epoch: session.owner.epoch,
+                epoch,
                 at_ms,
                 expiry_s: session.expiry_s,
                 will: WillAction::Publish,
-            })
+            })])
         });
         (last, detach.collect())
     }
@@ -240,11 +246,13 @@ impl Housekeeping {
         let (mut done, mut in_flight) = (Vec::new(), Vec::new());
         let mut earlier = std::mem::take(&mut self.in_flight);
         let running = self.running_wills().await;
-        for DueWill { client_id, epoch, message, principal } in self.abandoned_wills(&running) {
-            let key = (client_id, epoch);
+        for will in self.abandoned_wills(&running) {
+            let DueWill { client_id, epoch, message, principal, ended_ms } = will;
+            let (key, publish) = ((client_id, epoch), |it| self.publish(it, (epoch, ended_ms)));
             match message.filter(|message| self.access.allows_will(message, &principal)) {
-                Some(message) => in_flight
-                    .push((earlier.remove(&key).unwrap_or_else(|| self.publish(message)), key)),
+                Some(message) => {
+                    in_flight.push((earlier.remove(&key).unwrap_or_else(|| publish(message)), key))
+                }
                 None => done.push(key),
             }
         }
@@ -262,7 +270,11 @@ impl Housekeeping {
 
     /// Publishes a will. The receiver yields true if the outcome is final, and false if the will
     /// must be retried.
-    fn publish(&self, message: Message) -> oneshot::Receiver<bool> {
+    fn publish(
+        &self,
+        message: Message,
+        connection: (Epoch, Option<Millis>),
+    ) -> oneshot::Receiver<bool> {
         tracing::info!(client = ?message.from, topic = %message.topic, "publishing a will on behalf of a lost node");
         let (sender, receiver) = oneshot::channel();
         let answered = Done::new(move |outcomes: Option<Outcomes>| {
@@ -274,7 +286,7 @@ impl Housekeeping {
             // another leader handles the will.
             let _ = sender.send(taken);
         });
-        self.broker.publish(vec![Arc::new(message)], answered);
+        self.broker.publish_will(message, connection, answered);
         receiver
     }
 
@@ -320,7 +332,8 @@ impl Housekeeping {
                 true => None,
                 false => decoded(&client_id, epoch, &pending.will.message.0),
             };
-            left.push(DueWill { client_id, epoch, message, principal: pending.principal.clone() });
+            let (principal, ended_ms) = (pending.principal.clone(), pending.will.ended_ms);
+            left.push(DueWill { client_id, epoch, message, principal, ended_ms });
         }
         left
     }
@@ -354,7 +367,6 @@ fn decoded(client_id: &Arc<str>, epoch: Epoch, bytes: &[u8]) -> Option<Message> 
         .inspect_err(|error| tracing::error!(%error, %client_id, "a will cannot be read"));
     let mut message = found.ok()?;
     message.id = id_of(client_id, epoch);
-    message.timestamp_ms = expiry_clock_ms();
     Some(message)
 }
 

@@ -35,16 +35,18 @@ pub(crate) fn follow_links(
     });
 }
 
-/// Notifies `linking` whenever a remote completes a handshake with any node of this cluster.
+/// Notifies `linking` whenever a remote completes a handshake with any node of this cluster, and
+/// whenever a setting changes.
 pub(crate) fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor: &Supervisor) {
     let (raft, linking) = (raft.clone(), linking.clone());
     supervisor.spawn("remotes", move || remotes(raft.clone(), linking.clone()));
 }
 
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
-    let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
+    let mut events = raft.events(|event| matches!(event, Event::Remote { .. } | Event::Cluster));
     loop {
-        // Ignore missed events: they only make a link reconnect early, and it retries after its
+        linking.settings_changed();
+        // Ignore missed handshakes: they only make a link reconnect early, and it retries after its
         // backoff anyway.
         let StateNotification::Events(events) = events.next().await else { continue };
         for event in events {

@@ -33,6 +33,7 @@ use crate::validate::Checked;
 use crate::wiring::links::durable::DurableHub;
 use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{LinkPort, LinkingPorts, LinkingSlot};
+use crate::wiring::retained_writes;
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, sys_topics, systemd,
     unreachable, watch,
@@ -190,10 +191,11 @@ impl Node {
         access.catch_up(&raft);
         let launcher =
             launcher(&config, &raft, &runtime, &broker_slot, &supervisor, &link_port, &access)?;
-        let peers = launcher.peers.clone();
+        let (peers, last_subscribe) = (launcher.peers.clone(), launcher.last_subscribe.clone());
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.get_or_init(|| broker.clone());
+        retained_writes::follow(&raft, &broker, &last_subscribe, &supervisor);
         let crls = revocation::watch(&broker, &config, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
         access.follow(&raft, &broker, &supervisor);
@@ -265,13 +267,15 @@ impl Node {
         Ok(())
     }
 
-    /// Stops links, sessions, listeners, HTTP and Raft, in this order.
+    /// Moves the homes away, and stops links, sessions, listeners, HTTP and Raft, in this order.
     async fn stop(self) {
         tracing::info!("stopping");
         systemd::stopping();
         #[cfg(feature = "testing")]
         let _ = tokio::task::spawn_blocking(|| fail::fail_point!("node::stop")).await;
         self.link_owners.leave().await;
+        // The links still run, so that they can send what the moving clients have published.
+        self.homes.leave(STOP_LIMIT).await;
         self.linking.stop().await;
         self.homes.stop(STOP_LIMIT).await;
         self.api.stop().await;
@@ -321,6 +325,7 @@ fn launcher(
         links: links.clone(),
         access: Arc::new(AccessPort::new(access.clone(), raft.clone())),
         lost_after: config.cluster.lost_after,
+        last_subscribe: Default::default(),
         runtime: runtime.clone(),
         supervisor: supervisor.clone(),
         retiring: Default::default(),

@@ -45,7 +45,8 @@ impl Core {
         snapshots: SnapshotDir,
     ) -> Self {
         let leadership = Arc::new(Leadership::new(&options, &consensus, &port));
-        let leases = Arc::new(Leases::new(&options, &consensus, &port, &leadership, lease));
+        let leases =
+            Arc::new(Leases::new(&options, &consensus, &port, &leadership, &identity, lease));
         let reconfigurer = Arc::new(Reconfigurer::new(&options, &consensus, &port, &leadership));
         let service = Arc::new(LeaderService::new(&consensus, &leadership, &leases, &reconfigurer));
         let client = Arc::new(LeaderClient::new(&options, &consensus, &port, &service));

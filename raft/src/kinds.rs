@@ -8,6 +8,8 @@ pub(crate) const LEASE: u16 = 3;
 pub(crate) const REPORT: u16 = 4;
 /// A vote request with a report. The answer has a report too, and no vote if the member abstains.
 pub(crate) const VOTE_WITH_REPORT: u16 = 5;
+/// A lease request whose answer also sets the cluster clock, from feature level 10.
+pub(crate) const DATED_LEASE: u16 = 6;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;

@@ -334,6 +334,7 @@ fn make_node(
     let member = Member { id, name: name(id), ..member() };
     replicated.apply(vec![Command::Cluster(ClusterCommand::PutMember(member))]).unwrap();
     let config = LinkingConfig {
+        lost_after: std::time::Duration::from_secs(60),
         cluster: CLUSTER.into(),
         node: name(id),
         data_dir: data.path().to_owned(),

@@ -237,6 +237,14 @@ impl linking::Learnt for LinkingPort {
 /// No node runs MQTT links in this rig. `cluster-tests/tests/mqtt_links` tests them with real
 /// nodes.
 impl linking::Cluster for LinkingPort {
+    fn date_ms(&self) -> u64 {
+        spanmq_clock::wall_ms()
+    }
+
+    fn is_current(&self) -> bool {
+        true
+    }
+
     fn read(&self, look: &mut dyn FnMut(&State)) {
         self.0.look(look);
     }

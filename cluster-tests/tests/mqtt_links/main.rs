@@ -4,6 +4,7 @@
 mod brokers;
 mod budget;
 mod compression;
+mod device_state;
 mod limits;
 mod one_id;
 mod operating;

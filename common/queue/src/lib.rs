@@ -12,6 +12,7 @@
 mod classes;
 mod fifo_map;
 mod gather;
+mod id_flags;
 mod outcome;
 mod overflow;
 mod queue;
@@ -23,6 +24,7 @@ use std::hash::Hasher;
 pub use classes::{ClassAdmission, ClassUsage, admit_to_class};
 pub use fifo_map::{FifoMap, FifoSet};
 pub use gather::Gather;
+pub use id_flags::IdFlag;
 pub use outcome::{
     BUSY, EXPIRED, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
 };

@@ -86,13 +86,26 @@ pub struct Item {
     /// Whether a newer message with the same topic may have been sent before this one.
     #[debug(skip)]
     pub may_be_overtaken: bool,
+    /// Whether the message is known to have the retain flag. That is not stored in its header.
+    pub is_retained: bool,
+    /// Whether the message is part of a backlog, or was read from disk at the start.
+    pub has_waited: bool,
 }
 
 impl Item {
     /// Creates an item of the default class that never expires.
     pub fn new(seq: u64, qos: Qos, payload: Bytes) -> Self {
         let class = ClassTag::default();
-        Self { seq, qos, payload, expires_at: None, class, may_be_overtaken: false }
+        Self {
+            seq,
+            qos,
+            payload,
+            expires_at: None,
+            class,
+            may_be_overtaken: false,
+            is_retained: false,
+            has_waited: false,
+        }
     }
 }
 

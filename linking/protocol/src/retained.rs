@@ -5,11 +5,9 @@
 //! predate the link, messages lost in an outage, and concurrent writes on both sides.
 
 mod reading;
-mod recent;
 mod silence;
 
 pub use reading::{ReadPlan, Refusal};
-pub use recent::RecentRetained;
 pub use silence::{Silences, Unanswered};
 
 use std::collections::{BTreeSet, HashMap};

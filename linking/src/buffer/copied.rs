@@ -86,7 +86,9 @@ impl LinkBuffer {
             return None;
         }
         let (log, recovered) = (&class.logs[place.1], batches.into_iter().flat_map(records));
-        let appends = recovered.flat_map(|append| log.merge_recovered(append)).flatten().collect();
+        let appends: Vec<_> =
+            recovered.flat_map(|append| log.merge_recovered(append)).flatten().collect();
+        self.adopted_ms = appends.iter().map(|it| it.head.at_ms).fold(self.adopted_ms, u64::max);
         let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
         let class = &mut self.classes[place.0];
         if place.1 + 1 == class.logs.len() {

@@ -2,6 +2,7 @@
 //! that have waited long are limited to the link's `replay_rate`.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
@@ -44,12 +45,38 @@ struct Fetch {
     now_ms: u64,
     items: Vec<Item>,
     bytes: usize,
-    /// Whether a queued message was left in the buffer because of the count limit, the byte limit
-    /// or the link's `replay_rate` setting.
+    /// Whether a queued message was left in the buffer because of the count limit, the byte limit,
+    /// the link's `replay_rate` setting or another node's backlog.
     is_waiting: bool,
 }
 
 impl LinkBuffer {
+    /// Holds back the messages of each listed class that were appended after its time.
+    pub(crate) fn holding(&mut self, holds: Vec<(Arc<str>, u64)>) -> &mut Self {
+        self.holds = holds;
+        self
+    }
+
+    /// The classes that keep their order and have unacknowledged messages.
+    pub(crate) fn waiting_classes(&self) -> impl Iterator<Item = Arc<str>> {
+        let waits = |it: &&Class| !it.is_live_first() && it.stats().messages > 0;
+        self.classes.iter().filter(waits).map(|class| class.name.clone())
+    }
+
+    /// When the first unacknowledged message of a class was appended, and a number that changes when
+    /// its backlog moves, or that of a class that is sent before it.
+    pub(crate) fn front(&self, name: &str) -> (Option<u64>, u64) {
+        let Some(class) = self.classes.iter().find(|it| *it.name == *name) else {
+            return (None, 0);
+        };
+        let now_ms = wall_ms();
+        let is_ahead =
+            |it: &&Class| it.tag().priority > class.tag().priority && it.has_late_messages(now_ms);
+        let logs = self.classes.iter().filter(is_ahead).chain([class]).flat_map(|it| &it.logs);
+        let progress = logs.filter_map(|log| log.queue.first_sequence()).fold(0, u64::wrapping_add);
+        (class.stats().oldest_at_ms, progress)
+    }
+
     /// Returns the next messages for `connection` to send, or an empty list if the caller's
     /// `generation` is not the buffer's current one. `None` means that messages are queued but
     /// throttled, so the caller should retry soon. If only the volume cap blocks them, the result
@@ -93,6 +120,8 @@ impl LinkBuffer {
         let (tag, max_age) = (class.tag(), class.max_age(&self.config.max_age));
         let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
+        let holds = self.holds.iter().filter(|(name, _)| *name == class.name);
+        let held_after_ms = holds.map(|(_, after_ms)| *after_ms).min().unwrap_or(u64::MAX);
         let log = &mut class.logs[log];
         // Apply `replay_rate` only to old messages that have not expired. Expired ones are never
         // sent, so they must not delay the others.
@@ -104,6 +133,7 @@ impl LinkBuffer {
             };
             if fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
+                || entry.head.at_ms > held_after_ms
                 || (is_paced(entry)
                     && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
@@ -124,12 +154,15 @@ impl LinkBuffer {
                 }
             };
             let left = |ends: u64| Duration::from_millis(ends.saturating_sub(now_ms));
+            let has_waited =
+                head.is_late(now_ms) || head.at_ms <= self.reordered_ms.max(self.adopted_ms);
             fetch.bytes += payload.len();
             fetch.items.push(Item {
                 expires_at: head.ends_ms(max_age).map(|ends| fetch.now + left(ends)),
                 class: tag,
-                may_be_overtaken: has_classes
-                    && (head.is_late(now_ms) || head.at_ms <= self.reordered_ms),
+                may_be_overtaken: has_classes && has_waited || head.at_ms <= self.adopted_ms,
+                is_retained: head.is_retained,
+                has_waited,
                 ..Item::new(seq, head.qos, payload)
             });
         }
@@ -142,6 +175,7 @@ impl LinkBuffer {
     pub(crate) fn give_back(&mut self, generation: u64, sequences: &[u64]) {
         for &sequence in sequences.iter().rev().filter(|_| generation == self.generation) {
             self.dropped_in_flight.remove(&sequence);
+            self.sent_values.unsent(sequence);
             if let Some((class, log)) = find(&mut self.classes, sequence) {
                 class.logs[log].queue.mark_unsent(sequence);
             }
@@ -152,6 +186,10 @@ impl LinkBuffer {
     /// expired were acknowledged or refused by the remote.
     pub(crate) fn settle(&mut self, done: &[(u64, bool)]) {
         for &(sequence, has_expired) in done {
+            match has_expired {
+                true => self.sent_values.unsent(sequence),
+                false => self.sent_values.acknowledged(sequence, Instant::now),
+            }
             let is_any_dropped = !self.dropped_in_flight.is_empty();
             let dropped =
                 is_any_dropped.then(|| self.dropped_in_flight.remove(&sequence)).flatten();

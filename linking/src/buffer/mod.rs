@@ -17,12 +17,14 @@ mod latest;
 mod log;
 mod log_name;
 mod record;
+mod sent_values;
 mod stats;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use spanmq_clock::wall_ms;
@@ -40,6 +42,8 @@ use log::Log;
 use log_name::LogName;
 pub(crate) use log_name::classes_dir;
 pub(crate) use record::{Append, Appends, Head, is_late};
+use sent_values::SentValues;
+pub(crate) use sent_values::{Landed, SentValue};
 pub use stats::BufferStats;
 
 /// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
@@ -71,6 +75,11 @@ pub(crate) struct LinkBuffer {
     /// The last time from which newer messages may overtake older ones, in Unix milliseconds: the
     /// buffer was opened, its classes changed, or a class began to send new messages first.
     reordered_ms: u64,
+    /// When the newest message that was recovered from a lost buffer had been appended there.
+    adopted_ms: u64,
+    /// The classes that wait for another node's backlog, each with the time after which it does.
+    holds: Vec<(Arc<str>, u64)>,
+    pub(crate) sent_values: SentValues,
     pace: Pace,
     drain: Drain,
     /// Accumulated counters of the classes that were removed.
@@ -107,6 +116,9 @@ impl LinkBuffer {
             dropped_in_flight: HashMap::new(),
             turn: 0,
             reordered_ms: wall_ms(),
+            adopted_ms: 0,
+            holds: Vec::new(),
+            sent_values: SentValues::default(),
             pace: Pace::default(),
             drain: Drain::default(),
             counted: BufferStats::default(),
@@ -180,6 +192,7 @@ impl LinkBuffer {
         self.connections = connections;
         self.logs_mut().for_each(|log| log.queue.rewind(connections));
         self.dropped_in_flight.clear();
+        self.sent_values.all_unsent();
         self.generation += 1;
         self.generation
     }

@@ -105,7 +105,7 @@ impl Reader {
             _ => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
         };
         entered.map_err(|why| counters.dropped(&why)).ok()?;
-        crate::retained::received(context, &record);
+        crate::retained::received(context, &mut record);
         Some(record)
     }
 }

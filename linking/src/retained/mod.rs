@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 
 use crate::context::LinkContext;
 use compare::{Comparison, Interrupted};
+pub(crate) use repair::send_again;
 
 const PERIOD: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -277,13 +278,19 @@ pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
 
 /// Notes for retained sync that an MQTT link has received `record`, if it is retained. Its topic
 /// has already been mapped to the local one.
-pub(crate) fn received(context: &LinkContext, record: &MessageRecord) {
+pub(crate) fn received(context: &LinkContext, record: &mut MessageRecord) {
     if record.retain && context.link.syncs_retained {
         crossed(context, &record.topic, Direction::In);
         // If the retained message arrived late, schedule its topic for comparison with the remote.
         // It may be stale, because a hub forwards it even if the hub has a newer one.
-        if Trail::of(record).and_then(|trail| trail.written_ms).is_some_and(is_late) {
+        let written_ms = Trail::of(record).and_then(|trail| trail.written_ms);
+        if written_ms.is_some_and(is_late) {
             context.state.doubts.lock().suspect_topic(record.topic.clone());
+        }
+        // On a topic that both sides write, the later write wins and not the later arrival.
+        if let Some(written_ms) = written_ms.filter(|_| sends_synced(&context.link, &record.topic))
+        {
+            repair::redate(record, written_ms.min(record.timestamp_ms.cast_unsigned()));
         }
     }
 }

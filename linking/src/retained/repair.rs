@@ -237,11 +237,23 @@ fn adopted(
 }
 
 /// Changes a message's timestamp while keeping its absolute expiry time.
-fn redate(record: &mut MessageRecord, at_ms: u64) {
+pub(super) fn redate(record: &mut MessageRecord, at_ms: u64) {
     let left_s = record.ends_ms().map(|ends| ends.saturating_sub(at_ms).div_ceil(1_000));
     record.properties.message_expiry_interval_s =
         left_s.map(|s| u32::try_from(s).unwrap_or(u32::MAX));
     record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
+}
+
+/// Sends the stored values of these local topics again, as new messages.
+pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) {
+    if topics.is_empty() {
+        return;
+    }
+    let stored = context.common.ports.cluster.get(|state| state.retained().clone());
+    let values = topics.iter().filter_map(|topic| ours(context, &stored, topic));
+    let mut values = Vec::from_iter(values.filter(|it| it.provenance == Provenance::Here));
+    values.iter_mut().for_each(|it| it.record.id = rand::random());
+    give(context, values).await;
 }
 
 async fn give(context: &LinkContext, values: Vec<Ours>) {

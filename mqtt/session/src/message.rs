@@ -10,6 +10,7 @@ use bincode::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
+use spanmq_queue::IdFlag;
 use spanmq_topic::TopicName;
 
 /// Fixed overhead in bytes added to each message's size, so that empty messages count too.
@@ -34,7 +35,8 @@ pub struct Message {
     pub from: Arc<str>,
     /// The publisher's username, address and protocol version.
     pub publisher: Publisher,
-    /// Wall-clock receipt time in Unix milliseconds. For display and rules, never for expiry.
+    /// Receipt time in Unix milliseconds, never used for expiry. For a retained message it is the date
+    /// by the cluster clock, which orders the values of a topic.
     pub timestamp_ms: u64,
     /// Monotonic receipt time, from which expiry counts. Decoding derives it from the stored age.
     pub received: Instant,
@@ -98,6 +100,36 @@ pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Encode,
 )]
 pub struct MessageId(pub [u8; 16]);
+
+impl MessageId {
+    /// This ID, marked as that of a retained will.
+    #[must_use]
+    pub fn for_will(self) -> Self {
+        Self(IdFlag::Will.set(self.0))
+    }
+
+    /// This ID, marked as that of a retained message with an earlier date than its publication.
+    #[must_use]
+    pub fn backdated(self) -> Self {
+        Self(IdFlag::Backdated.set(self.0))
+    }
+
+    #[must_use]
+    pub fn is_will(self) -> bool {
+        IdFlag::Will.is_set(&self.0)
+    }
+
+    #[must_use]
+    pub fn is_backdated(self) -> bool {
+        IdFlag::Backdated.is_set(&self.0)
+    }
+
+    /// Whether the message is dropped wherever its topic is known to have a newer value.
+    #[must_use]
+    pub fn yields(self) -> bool {
+        self.is_will() || self.is_backdated()
+    }
+}
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -10,6 +10,7 @@ mod listing;
 mod presence;
 mod relay;
 pub(crate) mod reload;
+mod retained;
 mod rights;
 pub(crate) mod standby;
 mod subscribing;

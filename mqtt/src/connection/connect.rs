@@ -24,6 +24,7 @@ use crate::ports::{Client, LinkOffer, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
+use crate::worker::dating::Date;
 use crate::worker::directory::{abandon, claim_session, withdraw};
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
@@ -57,6 +58,8 @@ struct AttachParts {
     client: Arc<Client>,
     terms: ConnectTerms,
     will: Option<Will>,
+    /// The date of the will, if the client gave up before its CONNACK.
+    will_date: Option<Date>,
     epoch: Epoch,
     fetched: Fetched,
     subscriptions: Vec<Subscription>,
@@ -119,8 +122,8 @@ impl Admitted {
             moved,
         });
         worker.after_attach(key, parts.clean_start);
-        if let Some((seen, slot)) = seen.zip(worker.slots.get_mut(key)) {
-            slot.seen = Some(seen);
+        if let Some(slot) = worker.slots.get_mut(key) {
+            (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
         yield_to_claim(&mut worker, &client.client_id, parts.epoch);
         drop(worker);
@@ -189,9 +192,11 @@ pub(crate) async fn admit(
     if connect.has_auth_method {
         return Err(ReasonCode::BAD_AUTHENTICATION_METHOD.into());
     }
+    let has_retained_will = connect.will.as_ref().is_some_and(|will| will.retain);
+    let arrived = has_retained_will.then(|| worker.borrow_mut().date_of_connect());
     let is_cancellable = opened.via.is_none() || connect.will.is_none();
     let admitting = admit_inner(worker, shared, opened, connect, known);
-    tokio::select! {
+    let mut destination = tokio::select! {
         biased;
         admitted = timeout(ADMIT_TIMEOUT, admitting) => {
             admitted.unwrap_or(Err(ReasonCode::SERVER_BUSY.into()))
@@ -199,7 +204,13 @@ pub(crate) async fn admit(
         // Refuse at once on shutdown. Waiting would delay both the shutdown and the client's
         // reconnect to another node. In a home, `enter` first withdraws the will.
         () = shared.stopped(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
+    }?;
+    // A client that has given up this attempt may have been back for a while, under another ID.
+    if let Destination::Here(admitted) = &mut destination {
+        let abandoned = arrived.filter(|_| is_abandoned(&opened.io));
+        admitted.attach.will_date = abandoned.map(|it| Date::backdated(it.ms));
     }
+    Ok(destination)
 }
 
 fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
@@ -297,6 +308,7 @@ async fn enter(
         client: client.clone(),
         terms,
         will,
+        will_date: None,
         epoch: claimed.epoch,
         fetched,
         subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },

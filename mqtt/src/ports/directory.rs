@@ -45,6 +45,15 @@ pub struct OrphanedWill {
     pub epoch: Epoch,
     /// The will message, in an encoding that only this crate reads.
     pub message: Opaque,
+    /// When its connection ended, by the cluster clock, if that is known.
+    pub ended_ms: Option<Millis>,
+}
+
+impl OrphanedWill {
+    #[must_use]
+    pub fn new(epoch: Epoch, will: &spanmq_state::command::Will) -> Self {
+        Self { epoch, message: will.message.clone(), ended_ms: will.ended_ms }
+    }
 }
 
 /// Converts a subscription to the format of the session directory.

@@ -25,6 +25,7 @@ use spanmq_state::{Command, Epoch, NodeId, Reply};
 use spanmq_topic::{Subscription, TopicName};
 use tokio::io::ReadBuf;
 
+pub use spanmq_state::StoredWrite;
 pub use spanmq_state::view::Targets;
 
 pub use self::access::{
@@ -34,7 +35,7 @@ pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::identity::{Identity, NO_HOME};
-pub use self::retained::{Retained, RetainedPage, RetainedSource};
+pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
 /// A boxed future that may be awaited on any thread.
@@ -340,9 +341,15 @@ pub trait LinkOut: Send + Sync + 'static {
         false
     }
 
-    /// Adds the write timestamp to the command that stores `message` as retained.
-    fn stamped(&self, command: Command, _message: &Message) -> Command {
-        command
+    /// The user property that tells another cluster's MQTT link the date of a retained message, unless
+    /// the message has it already.
+    fn date_property(&self, _message: &Message) -> Option<UserProperty> {
+        None
+    }
+
+    /// The date that another cluster's MQTT link has reported for a retained message.
+    fn reported_date(&self, _message: &Message) -> Option<u64> {
+        None
     }
 }
 

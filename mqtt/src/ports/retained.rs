@@ -1,8 +1,8 @@
-//! The port through which workers read retained messages.
+//! The port through which workers read retained messages, and the clock that dates them.
 
 use std::sync::Arc;
 
-use spanmq_state::{Millis, Payload};
+use spanmq_state::{Millis, Payload, Revision, Stamp};
 use spanmq_topic::TopicFilter;
 
 /// One retained message as stored.
@@ -18,6 +18,16 @@ pub struct Retained {
 
 /// A page of retained messages, and the cursor of the next page (`None` after the last).
 pub type RetainedPage = (Vec<Retained>, Option<usize>);
+
+/// A reading of the cluster clock.
+#[derive(Debug, Clone, Copy)]
+pub struct ClockReading {
+    pub now_ms: Millis,
+    /// If this node has lost its lease, the date of its last renewal.
+    pub lost_lease_ms: Option<Millis>,
+    /// False during a rolling upgrade, while each node still uses its own clock.
+    pub is_shared: bool,
+}
 
 /// Reads retained messages from this node's copy of the replicated state.
 pub trait RetainedSource: Send + Sync + 'static {
@@ -35,6 +45,22 @@ pub trait RetainedSource: Send + Sync + 'static {
         limit: usize,
     ) -> Option<RetainedPage> {
         self.page(filter, cursor, limit)
+    }
+
+    /// The stamp of a topic's value or deletion. Waits while the state is being modified.
+    fn stamp(&self, _topic: &str) -> Option<Stamp> {
+        None
+    }
+
+    fn clock(&self) -> ClockReading {
+        ClockReading { now_ms: crate::expiry_clock_ms(), lost_lease_ms: None, is_shared: true }
+    }
+
+    /// Asks for [`BrokerHandle::retained_stored`](crate::BrokerHandle::retained_stored) to be called
+    /// for the writes that a subscription granted at this date may miss. Returns the last Raft index
+    /// that this node has applied.
+    fn watch_writes(&self, _granted_ms: Millis) -> Revision {
+        0
     }
 
     /// Runs `job`, which reads payloads from disk, on a thread that may block. The default

@@ -49,9 +49,10 @@ impl Worker {
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
         self.scratch.ops.clear();
+        self.read_clock();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
-            ..Conn::new(conn, self.now)
+            ..Conn::new(conn, self.now, self.dating.open(self.now))
         };
         let mut slot = Slot::new(session, client);
         slot.node = Some(conn.via.as_ref().unwrap_or(&self.shared.ports.identity.name).clone());

@@ -76,6 +76,7 @@ impl Worker {
             self.shared.ports.link_in.closed(conn.number);
         }
         let connected_at_ms = conn.connected_at_ms;
+        let (dates, heard) = (conn.dates, conn.last_seen);
         let is_moved = close.reason == CloseReason::Planned || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]
@@ -89,6 +90,9 @@ impl Worker {
             will.on_close(now, close.cause, expiry, &self.limits)
         });
         self.journal(key);
+        let will_date = self.date_connection_end(key, verdict, |dating| {
+            dating.of_will(now, &dates, heard, close.reason == CloseReason::KeepAlive)
+        });
         self.pause_replays(key);
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
@@ -102,6 +106,9 @@ impl Worker {
             WillAction::Publish if is_expected_back => WillAction::Defer,
             action => action,
         };
+        if let Some(command) = will_date.filter(|_| will != WillAction::Discard) {
+            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+        }
         self.announce_disconnected(&client, connected_at_ms, close);
         if !moves {
             self.detach(key, expiry, will);

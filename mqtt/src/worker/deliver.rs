@@ -10,11 +10,12 @@ use spanmq_session::{
 };
 
 use super::mail::{Delivery, Mail, SlotKey};
+use super::retained_order::late_date;
 use super::slot::Slot;
 use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
-use crate::ports::{BUSY, Outcome};
+use crate::ports::{BUSY, Outcome, UserProperty};
 use crate::session_store::Loaded;
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
@@ -71,13 +72,13 @@ impl Worker {
 
     /// Delivers the message to all its [`Self::plain_matches`]. Returns whether there were any.
     pub(super) fn deliver_plain(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
-        let matches = self.plain_matches(message);
+        let mut matches = self.plain_matches(message);
+        if !matches.is_empty() && !self.admit_live(message) {
+            matches.clear();
+        }
         let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
             .then(|| Arc::new(Message::clone(message)));
         let message = copied.as_ref().unwrap_or(message);
-        if !matches.is_empty() {
-            self.replayer.note_live(self.now, message);
-        }
         for (slot, options) in &matches {
             self.deliver_one(*slot, message, options, ticket);
         }
@@ -90,8 +91,8 @@ impl Worker {
     pub(crate) fn deliver_sys(&mut self, messages: &[Arc<Message>], node: Option<&Arc<str>>) {
         for message in messages {
             let matches = self.plain_matches(message);
-            if !matches.is_empty() {
-                self.replayer.note_live(self.now, message);
+            if !matches.is_empty() && message.retain {
+                self.replayer.note_live(self.now, message, Default::default());
             }
             for (index, options) in &matches {
                 if node.is_none()
@@ -336,7 +337,10 @@ impl Worker {
             match packet {
                 Outgoing::Publish(publish) => {
                     sent += 1;
-                    write_head(encoder, &conn.mountpoint, publish, properties, out);
+                    let is_dated = publish.retain && conn.inflow.is_some();
+                    let date = is_dated
+                        .then(|| late_date(&self.shared, self.now, encoder, &publish.message));
+                    write_head(encoder, &conn.mountpoint, publish, date.flatten(), properties, out);
                     let payload = &publish.message.payload;
                     if payload.len() < UNCOPIED_FROM {
                         out.extend_from_slice(payload);
@@ -380,6 +384,7 @@ fn write_head(
     encoder: Encoder,
     mountpoint: &str,
     publish: &OutgoingPublish,
+    extra: Option<UserProperty>,
     properties: &mut Vec<u8>,
     out: &mut Vec<u8>,
 ) {
@@ -387,6 +392,9 @@ fn write_head(
     properties.clear();
     if encoder.version.is_v5() {
         put_properties(publish, properties);
+        if let Some((name, value)) = extra {
+            put_user_property(name, &value, properties);
+        }
     }
     let topic = match publish.alias {
         AliasUse::Known(_) => "",
@@ -438,10 +446,14 @@ fn put_properties(publish: &OutgoingPublish, list: &mut Vec<u8>) {
         list.extend(alias.to_be_bytes());
     }
     for (key, value) in &properties.user {
-        list.push(0x26);
-        put_text(key.as_bytes(), list);
-        put_text(value.as_bytes(), list);
+        put_user_property(key, value, list);
     }
+}
+
+fn put_user_property(name: &str, value: &str, list: &mut Vec<u8>) {
+    list.push(0x26);
+    put_text(name.as_bytes(), list);
+    put_text(value.as_bytes(), list);
 }
 
 fn put_text(bytes: &[u8], list: &mut Vec<u8>) {

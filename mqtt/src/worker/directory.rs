@@ -169,6 +169,7 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
         topic: will.topic.as_str().into(),
         delay_s: will.delay_s,
         message: Opaque::new(bytes),
+        ended_ms: None,
     }
 }
 

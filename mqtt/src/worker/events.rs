@@ -17,7 +17,7 @@ use super::mail::SlotKey;
 use super::{Close, CloseReason, Worker, lane_of};
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
-use crate::ports::{Client, LinkForward, LinkOut, Ports};
+use crate::ports::{Client, LinkForward, LinkOut, Ports, UNCLAIMED};
 
 /// The pseudo-topics that a link's configuration lists in order to forward client connect and
 /// disconnect events.
@@ -69,7 +69,7 @@ impl Worker {
     fn publish_event(&mut self, event: &str, client: &Client, fields: impl FnOnce() -> Value) {
         let Some(topic) = self.subscribed_topic(client, event) else { return };
         let message = message(topic, &fields(), &mut self.ids);
-        self.publish(&message, lane_of(&client.client_id), None);
+        self.publish(&message, UNCLAIMED, lane_of(&client.client_id), None);
     }
 
     fn send_to_links(&mut self, topic: &str, client: &Client, fields: impl FnOnce() -> Value) {

@@ -116,9 +116,10 @@ impl Worker {
                 matches = self.plain_matches(&message);
             }
             let ticket = owners.next().map(|owner| self.tickets.open(owner));
-            self.replayer.note_live(self.now, &message);
-            for (slot, options) in &matches {
-                self.deliver_one(*slot, &message, options, ticket);
+            if !matches.is_empty() && self.admit_live(&message) {
+                for (slot, options) in &matches {
+                    self.deliver_one(*slot, &message, options, ticket);
+                }
             }
             if let Some(ticket) = ticket {
                 self.release(ticket, Matched::of(!matches.is_empty()).outcome());

@@ -14,6 +14,7 @@ pub(crate) mod clients;
 mod close;
 pub(crate) mod close_reason;
 mod compressed;
+pub(crate) mod dating;
 mod deliver;
 mod denial_log;
 pub(crate) mod denied;
@@ -45,6 +46,7 @@ mod relay;
 mod reload;
 mod replay;
 mod retained;
+mod retained_order;
 mod route_waits;
 pub(crate) mod shared;
 pub(crate) mod siblings;
@@ -116,6 +118,7 @@ pub(crate) struct Worker {
     pub(crate) store: StoreGate,
     groups: Groups,
     replayer: Replayer,
+    dating: dating::Dating,
     route_waits: RouteWaits<PendingSuback>,
     tentative: Tentative<(SlotKey, spanmq_topic::Subscription)>,
     awaiting_lease: VecDeque<AwaitingLease>,
@@ -198,6 +201,7 @@ impl Worker {
             store: StoreGate::new(id, None, flusher.clone()),
             groups: Groups::new(&shared),
             replayer: Replayer::new(shared.ports.retained.clone()),
+            dating: dating::Dating::default(),
             route_waits: RouteWaits::new(),
             tentative: Tentative::new(),
             awaiting_lease: VecDeque::new(),

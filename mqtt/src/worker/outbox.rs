@@ -83,6 +83,7 @@ pub(crate) enum CommandWaiter {
     Retained {
         ticket: Option<u32>,
         charge: Option<Charge>,
+        id: spanmq_session::MessageId,
     },
     /// The command records in the directory that a will was published. The client's next connection
     /// waits for the reply.

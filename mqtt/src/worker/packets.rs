@@ -22,7 +22,7 @@ use super::ticket::Owner;
 use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
 use crate::config::DenyAction;
 use crate::mountpoint::mounted;
-use crate::ports::{Action, Outcome};
+use crate::ports::{Action, Outcome, UNCLAIMED};
 
 impl Worker {
     /// Handles the complete packets at the start of `input`, and returns the bytes consumed.
@@ -201,7 +201,7 @@ impl Worker {
         let Begun { message: id, repeated, noted } = self.begin_routing(key, flow, packet.dup);
         let Some(slot) = self.slots.get(key) else { return Ok(()) };
         let Some(conn) = &slot.conn else { return Ok(()) };
-        let message = Arc::new(Message {
+        let mut message = Arc::new(Message {
             id,
             payload: Bytes::copy_from_slice(packet.payload),
             qos,
@@ -216,9 +216,11 @@ impl Worker {
             topic,
         });
         let (lane, owner) = (conn.lane, flow.map(|flow| Owner::Flow { key, flow }));
+        let retained = packet.retain.then(|| Arc::get_mut(&mut message)).flatten();
+        let epoch = retained.map_or(UNCLAIMED, |it| self.date_write(key, it));
         (self.outbox.only_when_stored, self.outbox.publisher) =
             (noted && self.store.is_enabled(), Some(key));
-        self.publish(&message, lane, owner);
+        self.publish(&message, epoch, lane, owner);
         (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use spanmq_queue::lane_of;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
+use spanmq_state::Epoch;
 use spanmq_topic::SharedFilter;
 
 use super::mail::{Delivery, SlotKey, TicketAddress};
@@ -15,11 +16,18 @@ use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
+use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes, UNCLAIMED};
 
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
-    pub(crate) fn publish(&mut self, message: &Arc<Message>, lane: u64, owner: Option<Owner>) {
+    /// `epoch` is that of the publisher's session, and matters only for a retained message.
+    pub(crate) fn publish(
+        &mut self,
+        message: &Arc<Message>,
+        epoch: Epoch,
+        lane: u64,
+        owner: Option<Owner>,
+    ) {
         let ticket = owner.map(|owner| self.tickets.open(owner));
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
@@ -31,7 +39,7 @@ impl Worker {
         // updates would stop arriving without subscribers, and the stored value would become stale.
         let should_store = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
         if message.retain && should_store() && self.shared.config.rules.retainer.keeps {
-            self.keep_retained(message, ticket);
+            self.keep_retained(message, epoch, ticket);
             if message.payload.is_empty() && self.shared.config.rules.retainer.hides_clearing {
                 if let Some(ticket) = ticket {
                     self.release(ticket, Outcome::NoSubscribers);
@@ -205,23 +213,24 @@ impl Worker {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
             let lane = lane_of(&message.from);
             let owner = Owner::Batch { batch, index, is_publisher: true };
-            self.publish(message, lane, Some(owner));
+            let dated = message.retain.then(|| self.date_relayed(message)).flatten();
+            self.publish(dated.as_ref().unwrap_or(message), UNCLAIMED, lane, Some(owner));
         }
         self.tickets.close_batch(batch);
     }
 
     /// Proposes the message through Raft as its topic's retained message. The publisher's
     /// acknowledgement also waits for this write.
-    fn keep_retained(&mut self, message: &Arc<Message>, ticket: Option<u32>) {
-        let rules = self.shared.config.rules.retainer;
-        match super::retained::command(message, self.now, &self.limits, rules) {
+    fn keep_retained(&mut self, message: &Arc<Message>, epoch: Epoch, ticket: Option<u32>) {
+        let (rules, stamp) = (self.shared.config.rules.retainer, self.stamp_of(message, epoch));
+        match super::retained::command(message, stamp, self.now, &self.limits, rules) {
             Ok(command) => {
-                let command = self.shared.ports.link_out.stamped(command, message);
                 self.tickets.hold(ticket);
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
                 let charge =
                     self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
-                self.outbox.command(command, CommandWaiter::Retained { ticket, charge });
+                let id = message.id;
+                self.outbox.command(command, CommandWaiter::Retained { ticket, charge, id });
             }
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();

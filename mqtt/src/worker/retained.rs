@@ -8,14 +8,15 @@ use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
-use spanmq_session::{Limits, MatchedOptions, Message};
+use spanmq_session::{Limits, MatchedOptions, Message, MessageId};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
-use spanmq_state::{Command, Opaque, Reply};
+use spanmq_state::{Command, Opaque, Reply, Stamp, Timing};
 
 use super::Worker;
 use super::mail::{Mail, SlotKey};
 use super::replay::{Actions, DiskRead, Next};
 use super::timers::Due;
+use crate::clock::expiry_clock_ms_at;
 use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
 
@@ -28,34 +29,40 @@ const FEED_TIME: Duration = Duration::from_millis(1);
 /// [`NOT_RETAINED`] if the message is too large to be retained (L8).
 pub(super) fn command(
     message: &Message,
+    (stamp, timing): (Stamp, Timing),
     now: Instant,
     limits: &Limits,
     rules: RetainerRules,
 ) -> Result<Command, ReasonCode> {
-    let topic = message.topic.clone().into();
+    let put = |encoded, expiry_at_ms| {
+        let (topic, writer) = (message.topic.clone().into(), stamp.writer);
+        let put =
+            RetainedCommand::Put { topic, message: encoded, expiry_at_ms, stamp, writer, timing };
+        Ok(Command::Retained(put))
+    };
     if message.payload.is_empty() {
-        return Ok(Command::Retained(RetainedCommand::Clear { topic }));
+        return put(None, None);
     }
     if message.payload.len() > limits.retained_message_bytes_max as usize {
         return Err(NOT_RETAINED);
     }
     let mut bytes = Vec::new();
     encode_message(message, now, &mut bytes).map_err(|_| NOT_RETAINED)?;
-    let expiry_at_ms = message
-        .properties
-        .message_expiry
-        .or(rules.expiry_s)
-        .map(|seconds| message.timestamp_ms.saturating_add(u64::from(seconds) * 1_000));
+    // Count the expiry from the receipt, because the date of a will may be much earlier.
+    let expiry_at_ms = message.properties.message_expiry.or(rules.expiry_s).map(|seconds| {
+        let left = (message.received + Duration::from_secs(seconds.into())) - now;
+        expiry_clock_ms_at(now) + left.as_millis() as u64
+    });
     // Copy the encoded message into an allocation of its exact size, because the replicated state
     // keeps that allocation for as long as the message is retained.
-    let message = Opaque::new(Bytes::copy_from_slice(&bytes));
-    Ok(Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }))
+    put(Some(Opaque::new(Bytes::copy_from_slice(&bytes))), expiry_at_ms)
 }
 
 impl Worker {
     pub(super) fn on_retained_reply(
         &mut self,
         ticket: Option<u32>,
+        id: MessageId,
         reply: Result<&Reply, Option<&ProposeError>>,
     ) {
         let outcome = match reply {
@@ -64,6 +71,15 @@ impl Worker {
             Ok(Reply::Retained(RetainedReply::Done { .. }))
             // Also a success: the write is committed, and lagging nodes will apply it later.
             | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
+            Ok(Reply::Retained(RetainedReply::Superseded)) if id.is_will() => {
+                self.shared.metrics.wills_superseded.inc();
+                Outcome::NoSubscribers
+            }
+            // A backdated write may in fact be the newer one. Its publisher can send it again.
+            Ok(Reply::Retained(RetainedReply::Superseded)) => {
+                self.shared.metrics.retained_superseded.inc();
+                if id.is_backdated() { Outcome::Refused(NO_MAJORITY) } else { Outcome::NoSubscribers }
+            }
             Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
             | Err(Some(ProposeError::TooLarge)) => {
                 self.shared.metrics.retained_refused.inc();

@@ -16,6 +16,7 @@ use spanmq_session::{
 };
 use spanmq_topic::{Subscription, TopicName};
 
+use super::dating::{ConnDates, Date};
 use super::denial_log::LoggedDenials;
 use super::mail::SlotKey;
 use super::output::Output;
@@ -42,6 +43,8 @@ pub(crate) struct Slot {
     /// The will of the current connection, or the delayed will of the previous one.
     pub(crate) will: Option<Box<Will>>,
     pub(crate) will_due: Option<Instant>,
+    /// When the connection of a retained `will` ended.
+    pub(crate) will_date: Option<Date>,
     pub(crate) ends_at: Option<Instant>,
     /// Whether the session is in the worker's list of sessions with output to send.
     pub(crate) dirty: bool,
@@ -99,6 +102,7 @@ impl Slot {
             node: None,
             will: None,
             will_due: None,
+            will_date: None,
             ends_at: None,
             dirty: false,
             journaled: false,
@@ -146,6 +150,7 @@ pub(crate) struct Conn {
     /// near a timeout or has output waiting.
     pub(super) sampler: Option<Box<Sampler>>,
     pub(crate) connected_at_ms: u64,
+    pub(super) dates: ConnDates,
     /// Since when the write buffer has been full without progress. Sending pauses until it drains.
     pub(crate) stalled_since: Option<Instant>,
     /// Whether the next PUBLISH or SUBSCRIBE stays unread until an earlier one is answered.
@@ -231,7 +236,7 @@ pub(crate) struct ConnStart {
 }
 
 impl Conn {
-    pub(crate) fn new(start: ConnStart, now: Instant) -> Self {
+    pub(crate) fn new(start: ConnStart, now: Instant, dates: ConnDates) -> Self {
         Self {
             number: start.number,
             lane: start.lane,
@@ -251,6 +256,7 @@ impl Conn {
             last_seen: now,
             sampler: None,
             connected_at_ms: crate::clock::expiry_clock_ms(),
+            dates,
             stalled_since: None,
             is_backpressured: false,
             subacks_pending: 0,

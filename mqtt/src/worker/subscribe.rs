@@ -344,8 +344,9 @@ impl Worker {
                 self.write(key, |encoder, out| encoder.suback(id, &pending.codes, out))
             }
         }
+        let now = (self.now, self.read_clock());
         if let Some(replays) = self.slots.replays(key) {
-            replays.release(pending.number);
+            self.replayer.release(now, (key, replays), pending.number);
             self.mark_dirty(key);
         }
     }

@@ -85,7 +85,12 @@ impl Worker {
         let missed = self.timers.missed(now);
         self.discount_pause(missed);
         self.recheck_lease(now);
-        self.replayer.expire(now);
+        self.read_clock();
+        // After a lapse, the store may still have to catch up.
+        if !self.dating.of_input(now).is_backdated {
+            self.replayer.expire(now);
+        }
+        self.correct_last_values();
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }

@@ -4,17 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_session::Message;
 use spanmq_session::codec::decode_message;
+use spanmq_session::{Message, WillVerdict};
 use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 
 use super::Worker;
+use super::dating::{Date, Dating};
 use super::mail::SlotKey;
 use super::outbox::CommandWaiter;
 use super::ticket::Owner;
 use crate::clock::expiry_clock_ms;
-use crate::ports::{Action, Client, OrphanedWill, Outcome, UNCLAIMED};
+use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
 
 /// A will that is being published.
 pub(crate) struct PendingWill {
@@ -25,6 +26,23 @@ pub(crate) struct PendingWill {
 }
 
 impl Worker {
+    /// Dates the retained will of a connection that has just ended. Returns the command that tells the
+    /// directory, in case another node has to publish the will.
+    pub(super) fn date_connection_end(
+        &mut self,
+        key: SlotKey,
+        verdict: WillVerdict,
+        date: impl FnOnce(&Dating) -> Date,
+    ) -> Option<SessionCommand> {
+        let is_retained = self.slots.get(key)?.will.as_ref()?.retain;
+        (is_retained && verdict != WillVerdict::Discard).then(|| self.read_clock())?;
+        let slot = self.slots.get_mut(key).filter(|_| self.dating.is_enabled())?;
+        let date = slot.will_date.get_or_insert_with(|| date(&self.dating));
+        date.is_backdated |= verdict != WillVerdict::Publish;
+        let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
+        Some(SessionCommand::DateWill { client_id, epoch, ended_ms: date.ms })
+    }
+
     /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
     /// directory must keep or discard the will when it records the disconnect.
     pub(super) fn publish_will(&mut self, key: SlotKey) -> WillAction {
@@ -32,11 +50,11 @@ impl Worker {
         slot.will_due = None;
         let Some(will) = slot.will.take().map(|will| *will) else { return WillAction::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
-        let publisher = client.publisher();
+        let (publisher, ended) = (client.publisher(), slot.will_date.take());
         let id = self.ids.next();
         let from = client.client_id.clone();
         let message = will.into_message(self.now, expiry_clock_ms(), id, from, publisher);
-        self.send_will(&client, epoch, message)
+        self.send_will(&client, epoch, message, ended)
     }
 
     /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
@@ -45,12 +63,11 @@ impl Worker {
             return;
         }
         self.begin();
-        for OrphanedWill { epoch, message } in left {
+        for OrphanedWill { epoch, message, ended_ms } in left {
             match decode_message(&message.0, self.now, Duration::ZERO) {
-                Ok(mut message) => {
-                    message.id = self.ids.next();
-                    message.timestamp_ms = expiry_clock_ms();
-                    self.send_will(client, *epoch, message);
+                Ok(message) => {
+                    let message = Message { id: self.ids.next(), ..message };
+                    self.send_will(client, *epoch, message, ended_ms.map(Date::backdated));
                 }
                 Err(error) => {
                     tracing::error!(%error, client_id = ?client.client_id, "a will cannot be read");
@@ -59,19 +76,42 @@ impl Worker {
         }
     }
 
-    fn send_will(&mut self, client: &Client, epoch: Epoch, message: Message) -> WillAction {
+    /// Publishes a will from the directory for the leader, which has authorized it.
+    pub(crate) fn publish_lost_will(
+        &mut self,
+        (will, epoch, ended_ms): (Message, Epoch, Option<u64>),
+        done: Done<Outcomes>,
+    ) {
+        let Some(will) = self.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
+            return done.answer(Outcomes::All(Outcome::NoSubscribers));
+        };
+        let (batch, lane) = (self.tickets.open_batch(1, done), super::lane_of(&will.from));
+        let owner = Owner::Batch { batch, index: 0, is_publisher: true };
+        self.publish(&Arc::new(will), epoch, lane, Some(owner));
+        self.tickets.close_batch(batch);
+    }
+
+    fn send_will(
+        &mut self,
+        client: &Client,
+        epoch: Epoch,
+        message: Message,
+        ended: Option<Date>,
+    ) -> WillAction {
         let client_id = client.client_id.clone();
         let leaving = PendingWill { client_id: client_id.clone(), epoch, is_published: false };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
         self.shared.wills.begin(client_id, epoch);
         let action = Action::Publish { qos: message.qos, retain: message.retain };
-        if !self.shared.ports.authorize.denies(client, action, &message.topic) {
-            self.shared.metrics.wills_published.inc();
-            let lane = super::lane_of(&message.from);
-            self.publish(&Arc::new(message), lane, Some(Owner::Will { index }));
-        } else {
+        if self.shared.ports.authorize.denies(client, action, &message.topic) {
             self.shared.metrics.wills_denied.inc();
             self.log_denied_will(client, action, &message.topic);
+            self.on_will_published(index, Outcome::NoSubscribers);
+        } else if let Some(message) = self.dated_will(message, epoch, ended) {
+            self.shared.metrics.wills_published.inc();
+            let lane = super::lane_of(&message.from);
+            self.publish(&Arc::new(message), epoch, lane, Some(Owner::Will { index }));
+        } else {
             self.on_will_published(index, Outcome::NoSubscribers);
         }
         match self.wills.get(index as usize) {

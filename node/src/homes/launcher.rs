@@ -22,6 +22,7 @@ use crate::settings;
 use crate::wiring::broker::RaftPort;
 use crate::wiring::instance_peers::{Inherited, InstancePeers};
 use crate::wiring::links::LinkPort;
+use crate::wiring::retained_writes::LastSubscribe;
 
 /// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
@@ -36,6 +37,7 @@ pub(crate) struct Launcher {
     pub(crate) links: Arc<LinkPort>,
     pub(crate) access: Arc<AccessPort>,
     pub(crate) lost_after: Duration,
+    pub(crate) last_subscribe: LastSubscribe,
     pub(crate) upgrading: crate::sessions::legacy::Marker,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
@@ -110,7 +112,8 @@ impl Launcher {
         .await?;
         let served = Served::new(broker.clone(), fence.clone());
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
-        let former = FormerPrimary { run: former, lost_at: Instant::now() + self.lost_after };
+        let former =
+            FormerPrimary { run: former, left_at: Instant::now(), lost_after: self.lost_after };
         let upgrading = (id == raft.id()).then(|| self.upgrading.clone());
         DirectoryFollower { raft, home: id, broker, journal, upgrading, fence, runtime }
             .follow(origin, former, &self.supervisor)
@@ -137,8 +140,8 @@ impl Launcher {
 
     fn plan(&self, home: NodeId, epoch: u64) -> (Ports, Planned) {
         let planned = Planned { fence: Fence::default(), inherited: Arc::default() };
-        let raft =
-            Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
+        let (fence, last_subscribe) = (planned.fence.clone(), self.last_subscribe.clone());
+        let raft = Arc::new(RaftPort { raft: self.raft.clone(), home, fence, last_subscribe });
         let inherited = planned.inherited.clone();
         let peers = InstancePeers {
             raft: self.raft.clone(),

@@ -237,9 +237,8 @@ impl Homes {
         matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
     }
 
-    /// Moves homes to other nodes where possible, then stops the broker and closes all journal
-    /// copies.
-    pub(crate) async fn stop(&self, limit: Duration) {
+    /// Closes the listeners, and moves homes to other nodes where possible.
+    pub(crate) async fn leave(&self, limit: Duration) {
         // Close the listeners first, so that the clients of a moving home do not return to this node.
         let _ = tokio::time::timeout(limit, self.broker.stop_accepting()).await;
         self.stopping.store(true, Ordering::Release);
@@ -256,6 +255,10 @@ impl Homes {
         if tokio::time::timeout(LEAVE_LIMIT, leaving).await.is_err() {
             tracing::warn!("stopping before other nodes have taken over this node's homes");
         }
+    }
+
+    /// Stops the broker and closes all journal copies. Call [`Self::leave`] first.
+    pub(crate) async fn stop(&self, limit: Duration) {
         self.broker.stop(limit).await;
         self.launcher.wait_for_retired().await;
         let copies: Vec<_> = self.copies.lock().values().cloned().collect();

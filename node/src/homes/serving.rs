@@ -175,7 +175,7 @@ impl HomeRole {
         }
         served.broker.release(moving.map(|_| FLUSH_LIMIT)).await;
         if let Some(serving) = moving {
-            serving.flush().await;
+            tokio::join!(serving.flush(), homes.launcher.links.mark_backlogs());
         }
         served.fence.raise();
         let is_large = homes.sessions_in(self.id) >= MANY_SESSIONS;

@@ -7,4 +7,5 @@ pub(crate) mod lost_clients;
 pub(crate) mod old_queues;
 pub(crate) mod placer;
 pub(crate) mod presence;
+pub(crate) mod will_dates;
 pub(crate) mod wills;

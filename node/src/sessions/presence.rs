@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, PLANNED_MOVES_LEVEL, SessionCommand, WillAction};
-use spanmq_state::{Command, Epoch, Incarnation, NodeId};
+use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId};
 use spanmq_supervisor::ticker;
 use tokio::task::coop::consume_budget;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -26,8 +26,10 @@ const AT_ONCE: usize = 256;
 pub(crate) struct FormerPrimary {
     /// Its ID and incarnation. `None` if there is no reason to wait for its clients.
     pub(crate) run: Option<(NodeId, Incarnation)>,
-    /// When its clients count as disconnected, unless it restarts or is removed before.
-    pub(crate) lost_at: Instant,
+    /// When its clients lost it. They count as disconnected `lost_after` later, unless it restarts or
+    /// is removed before.
+    pub(crate) left_at: Instant,
+    pub(crate) lost_after: Duration,
 }
 
 impl FormerPrimary {
@@ -37,7 +39,18 @@ impl FormerPrimary {
         let is_same = |(node, run)| {
             raft.state().cluster().member(node).is_some_and(|it| it.incarnation == run)
         };
-        Instant::now() < self.lost_at && self.run.is_some_and(is_same)
+        self.left_at.elapsed() < self.lost_after && self.run.is_some_and(is_same)
+    }
+
+    /// Counts the wait from the end of the oldest connection that is left, so that it does not start
+    /// again each time the home moves.
+    fn since(mut self, raft: &RaftNode, ended_ms: Millis) -> Self {
+        let ago = Duration::from_millis(raft.date_ms().saturating_sub(ended_ms));
+        // After a restart of the whole cluster, this node may know only the former primary's new run.
+        let is_up = |node| raft.peers().state(node).is_some_and(|it| it.borrow().is_up());
+        let has_restarted = raft.predates_start(ended_ms) && self.run.is_some_and(|it| is_up(it.0));
+        self.lost_after = self.lost_after.saturating_sub(ago);
+        Self { run: self.run.filter(|_| !has_restarted), left_at: Instant::now(), ..self }
     }
 }
 
@@ -54,6 +67,9 @@ pub(crate) async fn follow(
     let (mut lapses, mut was_alone) = (lease.lapses(), raft.is_alone());
     let mut synced_at = None::<Instant>;
     let mut omits_subgroups = raft.level() < PLANNED_MOVES_LEVEL;
+    let former_node = former.run.map_or(raft.id(), |(node, _)| node);
+    let ended_ms = super::will_dates::date_left_behind(&raft, (home, &broker), former_node).await;
+    let former = ended_ms.map_or(former, |ended_ms| former.since(&raft, ended_ms));
     loop {
         checks.tick().await;
         if omits_subgroups && raft.level() >= PLANNED_MOVES_LEVEL {

@@ -80,9 +80,9 @@ pub(crate) async fn former(
 fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
     let state = raft.state();
     let wills = state.sessions().wills_of(client_id).filter(|(epoch, _)| *epoch < before);
-    let waiting = wills.map(|(epoch, will)| {
-        let left = OrphanedWill { epoch, message: will.will.message.clone() };
-        UnsentWill { node: will.node, left }
+    let waiting = wills.map(|(epoch, will)| UnsentWill {
+        node: will.node,
+        left: OrphanedWill::new(epoch, &will.will),
     });
     waiting.collect()
 }

@@ -291,6 +291,7 @@ pub(crate) fn linking(
         signature,
         packet_bytes_max: usize::try_from(config.mqtt.max_packet_size.0).unwrap_or(usize::MAX),
         site_absent_after: links.site_absent_after,
+        lost_after: config.cluster.lost_after,
         expiry: ExpirySettings {
             ttl: links.actor_ttl,
             route_hold: links.route_hold,

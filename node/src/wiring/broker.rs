@@ -4,23 +4,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_mqtt::ports::{
-    BoxFuture, Directory, KnownSession, OrphanedWill, Propose, ProposeError, Retained,
-    RetainedPage, RetainedSource, Routes, RoutesReader, Waiter,
+    BoxFuture, ClockReading, Directory, KnownSession, OrphanedWill, Propose, ProposeError,
+    Retained, RetainedPage, RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
 use spanmq_state::command::{
-    BALANCE_LEVEL, BANS_LEVEL, PLANNED_MOVES_LEVEL, SessionCommand, WillAction,
+    BALANCE_LEVEL, BANS_LEVEL, DATES_LEVEL, PLANNED_MOVES_LEVEL, RetainedCommand, SessionCommand,
+    WillAction,
 };
 use spanmq_state::view::{Targets, ViewReader};
-use spanmq_state::{Command, Epoch, Millis, NodeId, Reply};
+use spanmq_state::{Command, Epoch, Millis, NodeId, Reply, Revision, Stamp};
 use spanmq_topic::{TopicFilter, TopicName};
 use spanmq_transport::Fence;
+
+use super::retained_writes::LastSubscribe;
 
 /// Gives one broker instance access to the Raft node.
 pub(crate) struct RaftPort {
     pub(crate) raft: RaftNode,
     pub(crate) home: NodeId,
     pub(crate) fence: Fence,
+    pub(crate) last_subscribe: LastSubscribe,
 }
 
 /// Time limit for one page of retained messages, so that a filter with few matches among many
@@ -67,7 +71,7 @@ impl Directory for RaftPort {
         let state = self.raft.state();
         let (_, pending) = state.sessions().wills_of(client_id).find(|(of, _)| *of == epoch)?;
         state.sessions().get(client_id).filter(|it| it.owner.epoch == epoch)?;
-        Some((pending.due_at_ms, OrphanedWill { epoch, message: pending.will.message.clone() }))
+        Some((pending.due_at_ms, OrphanedWill::new(epoch, &pending.will)))
     }
 }
 
@@ -78,6 +82,15 @@ impl Propose for RaftPort {
         }
         let raft = self.raft.clone();
         let level = raft.level();
+        for command in &mut commands {
+            let Command::Retained(retained) = command else { continue };
+            if let RetainedCommand::Put { writer, .. } = retained {
+                writer.node = raft.id() as u32;
+            }
+            if level < DATES_LEVEL {
+                retained.lower_to(level);
+            }
+        }
         for command in commands.iter_mut().take_while(|_| level < PLANNED_MOVES_LEVEL) {
             if let Command::Route(routes) = command {
                 routes.omit_subgroups();
@@ -157,6 +170,27 @@ impl RoutesReader for Reader {
 }
 
 impl RetainedSource for RaftPort {
+    fn stamp(&self, topic: &str) -> Option<Stamp> {
+        self.raft.state().retained().stamp(topic)
+    }
+
+    fn clock(&self) -> ClockReading {
+        let is_shared = self.raft.level() >= DATES_LEVEL;
+        let now_ms = if is_shared { self.raft.date_ms() } else { spanmq_mqtt::expiry_clock_ms() };
+        let renewed = (!self.raft.lease_held()).then(|| self.raft.lease().renewed_at()).flatten();
+        let ago_ms = renewed.map(|at| LeaseTime::now().since(at).as_millis() as Millis);
+        ClockReading {
+            now_ms,
+            lost_lease_ms: ago_ms.map(|it| now_ms.saturating_sub(it)),
+            is_shared,
+        }
+    }
+
+    fn watch_writes(&self, granted_ms: Millis) -> Revision {
+        self.last_subscribe.note(granted_ms);
+        self.raft.last_applied_index()
+    }
+
     fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
         self.raft.payloads().read_in_background(job);
     }

@@ -108,6 +108,13 @@ impl LinkPort {
         self.is_open.store(true, Ordering::Release);
     }
 
+    /// Makes the other nodes wait for this node's link backlogs, in a planned move.
+    pub(crate) async fn mark_backlogs(&self) {
+        if let Some(linking) = self.linking.get() {
+            linking.mark_backlogs().await;
+        }
+    }
+
     fn pass_to_links(&self, batch: Vec<LinkForward>, done: Done<Outcomes>) {
         let Some(linking) = self.linking.get() else {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
@@ -118,7 +125,7 @@ impl LinkPort {
             came_over: forward.message.origin.link().filter(|it| crossings.is_transit(it)).cloned(),
             links: forward.links,
             lane: forward.lane,
-            record: records::to_record(&forward.message),
+            record: records::to_live_record(&forward.message),
         };
         let batch = Box::new(move |all: &mut Vec<_>| all.extend(batch.into_iter().map(outbound)));
         let answer = move |outcomes| done.answer(Outcomes::Each(outcomes));
@@ -216,8 +223,12 @@ impl LinkOut for LinkPort {
         self.policy.has_returned(message)
     }
 
-    fn stamped(&self, command: Command, message: &Message) -> Command {
-        self.policy.stamped(command, message)
+    fn date_property(&self, message: &Message) -> Option<mqtt::UserProperty> {
+        policy::date_property(message)
+    }
+
+    fn reported_date(&self, message: &Message) -> Option<u64> {
+        policy::trail(message)?.written_ms
     }
 }
 

@@ -4,3 +4,4 @@
 pub(crate) mod broker;
 pub(crate) mod instance_peers;
 pub(crate) mod links;
+pub(crate) mod retained_writes;

@@ -1,6 +1,8 @@
 //! Leases: each member renews its lease with the leader. The leader tracks the grants and removes
-//! the routes of members whose lease has expired. The decisions are in `rules`.
+//! the routes of members whose lease has expired. The decisions are in `rules`. The renewals also
+//! distribute the cluster clock (`clock`).
 
+mod clock;
 mod route_gc;
 mod rules;
 
@@ -10,15 +12,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_port::RequestError;
+use spanmq_state::{Incarnation, Millis, command::DATES_LEVEL};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::consensus::Consensus;
+use crate::identity::Identity;
 use crate::leader::Leadership;
 use crate::lease_time::LeaseTime;
 use crate::options::RaftOptions;
 use crate::port::ClusterPort;
 use crate::types::NodeId;
 use crate::{codec, kinds};
+use clock::{Clock, Report};
 use rules::{Grantor, Visibility, held_for};
 
 pub use rules::HeldLease;
@@ -28,7 +33,7 @@ const REPORT_GAP: Duration = Duration::from_millis(20);
 
 /// A member's lease renewal request, which also reports its applied index.
 #[derive(Debug, Serialize, Deserialize)]
-struct LeaseRequest {
+pub(crate) struct LeaseRequest {
     /// Index of the next entry to be applied.
     applied: u64,
 }
@@ -36,8 +41,15 @@ struct LeaseRequest {
 /// The leader's response to a lease request. `None` means denied: the member must catch up first,
 /// or no quorum has confirmed the leader recently.
 #[derive(Debug, Serialize, Deserialize)]
-struct LeaseAnswer {
+pub(crate) struct LeaseAnswer {
     granted_ms: Option<u64>,
+}
+
+/// A [`LeaseAnswer`] with the leader's clock.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct DatedAnswer {
+    lease: LeaseAnswer,
+    clock: Report,
 }
 
 /// This node lost its leadership while waiting for the lease holders to apply a change.
@@ -56,7 +68,12 @@ pub(crate) struct Leases {
     consensus: Arc<Consensus>,
     port: Arc<ClusterPort>,
     leadership: Arc<Leadership>,
+    identity: Arc<Identity>,
     held: Arc<HeldLease>,
+    clock: Mutex<Clock>,
+    started_at: LeaseTime,
+    /// The newest date that this node had stored when it started, if any.
+    date_at_start_ms: Option<Millis>,
     leader_state: Mutex<Option<LeaderState>>,
     /// Notified when a member reports its applied index, or when leadership changes.
     leader_state_changed: Notify,
@@ -68,6 +85,7 @@ impl Leases {
         consensus: &Arc<Consensus>,
         port: &Arc<ClusterPort>,
         leadership: &Arc<Leadership>,
+        identity: &Arc<Identity>,
         held: Arc<HeldLease>,
     ) -> Self {
         Self {
@@ -75,7 +93,11 @@ impl Leases {
             consensus: consensus.clone(),
             port: port.clone(),
             leadership: leadership.clone(),
+            identity: identity.clone(),
             held,
+            clock: Mutex::new(Clock::new(LeaseTime::now(), spanmq_clock::wall_ms())),
+            started_at: LeaseTime::now(),
+            date_at_start_ms: Some(consensus.replica().newest_date_ms()).filter(|it| *it > 0),
             leader_state: Mutex::new(None),
             leader_state_changed: Notify::new(),
         }
@@ -84,6 +106,40 @@ impl Leases {
     /// This node's own lease.
     pub(crate) fn held(&self) -> &Arc<HeldLease> {
         &self.held
+    }
+
+    /// The current date by the cluster clock.
+    pub(crate) fn date_ms(&self) -> Millis {
+        let mut clock = self.clock.lock();
+        let now = LeaseTime::now();
+        clock.advance_to(now, self.consensus.replica().newest_date_ms());
+        clock.date_ms(now)
+    }
+
+    /// The date of the last lease that `node` had before it failed; for this node, before it started.
+    /// If no leader remembers it, this is the newest date that this node had stored when it started.
+    pub(crate) fn last_lease_ms(&self, node: NodeId) -> Option<Millis> {
+        let clock = self.clock.lock();
+        match node == self.consensus.me() {
+            true => clock.lease_before_return_ms(node),
+            false => clock.last_lease_ms(LeaseTime::now(), node),
+        }
+        .or(self.date_at_start_ms)
+    }
+
+    pub(crate) fn predates_start(&self, date_ms: Millis) -> bool {
+        let uptime_ms = LeaseTime::now().since(self.started_at).as_millis() as Millis;
+        date_ms <= self.date_ms().saturating_sub(uptime_ms)
+    }
+
+    /// Sets the cluster clock by this leader's wall clock.
+    fn lead_clock(&self) {
+        let (members, mut clock) = (self.consensus.members(), self.clock.lock());
+        let now = LeaseTime::now();
+        clock.advance_to(now, self.consensus.replica().newest_date_ms());
+        clock.lead(now, spanmq_clock::wall_ms());
+        clock.heard(now, self.consensus.me(), self.identity.incarnation());
+        clock.keep_members(|node| members.contains_key(&node));
     }
 
     /// Task that resets the leader's lease state whenever this node gains or loses leadership.
@@ -129,6 +185,7 @@ impl Leases {
             if self.leader_state.lock().is_some() && self.leadership.takes_changes() {
                 let sent = LeaseTime::now();
                 if self.leadership.read_index().await.is_ok() {
+                    self.lead_clock();
                     let mut leader_state = self.leader_state.lock();
                     if let Some(leader_state) = leader_state.as_mut() {
                         leader_state.grantor.confirm(sent);
@@ -182,11 +239,20 @@ impl Leases {
 
     async fn ask_for_lease(&self, leader: NodeId, applied: u64) {
         let Some(peer) = self.port.peer(leader) else { return };
-        let request = lease_request(applied);
-        let sent = LeaseTime::now();
-        let answer = peer.raft(kinds::LEASE, request, self.options.lag_max).await;
-        let granted = answer.ok().and_then(|bytes| codec::decode::<LeaseAnswer>(&bytes).ok());
-        if let Some(ms) = granted.and_then(|answer| answer.granted_ms) {
+        let (sent, limit) = (LeaseTime::now(), self.options.lag_max);
+        let answer = if self.consensus.level() >= DATES_LEVEL {
+            let request = codec::encode(&(LeaseRequest { applied }, self.identity.incarnation()));
+            let answer = peer.raft(kinds::DATED_LEASE, request.into(), limit).await;
+            let answer = answer.ok().and_then(|bytes| codec::decode(&bytes).ok());
+            answer.map(|DatedAnswer { lease, clock }| {
+                self.clock.lock().follow(sent, LeaseTime::now(), clock);
+                lease
+            })
+        } else {
+            let answer = peer.raft(kinds::LEASE, lease_request(applied), limit).await;
+            answer.ok().and_then(|bytes| codec::decode::<LeaseAnswer>(&bytes).ok())
+        };
+        if let Some(ms) = answer.and_then(|answer| answer.granted_ms) {
             self.held.granted(sent, Duration::from_millis(ms));
         }
     }
@@ -203,11 +269,13 @@ impl Leases {
     }
 
     /// The leader's answer to [`Self::ask_for_lease`].
-    pub(crate) fn answer_lease(&self, from: NodeId, body: &[u8]) -> Result<Bytes, RequestError> {
-        let request: LeaseRequest = codec::decode(body)
-            .map_err(|error| RequestError::failed(kinds::BAD_BODY, error.to_string()))?;
+    pub(crate) fn answer_lease(
+        &self,
+        from: NodeId,
+        request: &LeaseRequest,
+    ) -> Result<LeaseAnswer, RequestError> {
         let Some(index) = request.applied.checked_sub(1) else {
-            return Ok(codec::encode(&LeaseAnswer { granted_ms: None }).into());
+            return Ok(LeaseAnswer { granted_ms: None });
         };
         let granted = {
             let mut leader_state = self.leader_state.lock();
@@ -217,8 +285,21 @@ impl Leases {
             leader_state.grantor.renew(LeaseTime::now(), from, index)
         };
         self.leader_state_changed.notify_waiters();
-        let granted_ms = granted.map(|granted| granted.as_millis() as u64);
-        Ok(codec::encode(&LeaseAnswer { granted_ms }).into())
+        Ok(LeaseAnswer { granted_ms: granted.map(|granted| granted.as_millis() as u64) })
+    }
+
+    /// Like [`Self::answer_lease`], and notes that both nodes are alive.
+    pub(crate) fn answer_dated_lease(
+        &self,
+        from: NodeId,
+        (request, incarnation): &(LeaseRequest, Incarnation),
+    ) -> Result<DatedAnswer, RequestError> {
+        let lease = self.answer_lease(from, request)?;
+        let mut clock = self.clock.lock();
+        let now = LeaseTime::now();
+        clock.heard(now, self.consensus.me(), self.identity.incarnation());
+        clock.heard(now, from, *incarnation);
+        Ok(DatedAnswer { lease, clock: clock.report(now) })
     }
 
     /// On the leader, waits until every lease holder has applied the change at `index`. Does not

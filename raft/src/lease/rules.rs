@@ -44,6 +44,7 @@ const SILENT: Duration = Duration::from_millis(600);
 #[derive(Debug, Default)]
 pub struct HeldLease {
     until: AtomicU64,
+    renewed: AtomicU64,
     lapses: AtomicU64,
 }
 
@@ -52,6 +53,11 @@ impl HeldLease {
     /// routed before `now`.
     pub fn is_held(&self, now: LeaseTime) -> bool {
         now.0 < self.until.load(Ordering::Acquire)
+    }
+
+    /// When the latest grant was requested. `None` before the first.
+    pub fn renewed_at(&self) -> Option<LeaseTime> {
+        Some(self.renewed.load(Ordering::Acquire)).filter(|it| *it > 0).map(LeaseTime)
     }
 
     /// How often the lease was regained after a gap of a second or longer. The leader may have
@@ -63,6 +69,7 @@ impl HeldLease {
     /// Records a grant that was requested at `sent`. Grants may arrive late and out of order; the
     /// latest expiry wins.
     pub(super) fn granted(&self, sent: LeaseTime, duration: Duration) {
+        self.renewed.fetch_max(sent.0, Ordering::AcqRel);
         let before = self.until.fetch_max((sent + duration).0, Ordering::AcqRel);
         if before > 0 && sent.since(LeaseTime(before)) >= LAPSE {
             self.lapses.fetch_add(1, Ordering::AcqRel);

@@ -1,9 +1,10 @@
 //! This node's copy of the replicated state, and read access to it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{ops::Deref, sync::Arc};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use spanmq_state::{Batch, Changes, Digest, Event, Reply, State};
+use spanmq_state::{Batch, Changes, Digest, Event, Millis, Reply, State};
 use tokio::sync::watch;
 
 use super::events::{Events, Listeners};
@@ -15,6 +16,7 @@ pub(crate) struct Replica {
     applied: watch::Sender<u64>,
     routed: watch::Sender<u64>,
     listeners: Listeners,
+    newest_date_ms: AtomicU64,
 }
 
 pub(super) struct Inner {
@@ -33,6 +35,7 @@ impl Replica {
             applied: watch::Sender::new(position(applied)),
             routed: watch::Sender::new(position(applied)),
             listeners: Listeners::default(),
+            newest_date_ms: state.newest_date_ms().into(),
             inner: RwLock::new(Inner { state, applied, membership }),
         })
     }
@@ -52,6 +55,11 @@ impl Replica {
         self.applied.subscribe()
     }
 
+    /// The current value of [`Self::applied`].
+    pub(crate) fn next_index(&self) -> u64 {
+        *self.applied.borrow()
+    }
+
     /// Like [`Self::applied`], but advances only when the publishers' route view changes. A node
     /// that has applied up to this index has the same routes as this node.
     pub(crate) fn routed(&self) -> watch::Receiver<u64> {
@@ -60,6 +68,11 @@ impl Replica {
 
     pub(crate) fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
         self.listeners.add(wants)
+    }
+
+    /// The newest date of the cluster clock that the state has held, or 0.
+    pub(crate) fn newest_date_ms(&self) -> Millis {
+        self.newest_date_ms.load(Ordering::Acquire)
     }
 
     pub(crate) fn last_applied(&self) -> Option<LogId> {
@@ -79,7 +92,9 @@ impl Replica {
     pub(super) fn apply(&self, id: LogId, batch: &Batch, changes: &mut Changes) -> Vec<Reply> {
         let mut inner = self.inner.write();
         inner.applied = Some(id);
-        inner.state.apply(id.index, batch, changes)
+        let replies = inner.state.apply(id.index, batch, changes);
+        self.newest_date_ms.fetch_max(changes.newest_date_ms, Ordering::AcqRel);
+        replies
     }
 
     /// Applies a blank or membership entry, which changes only the applied index and the
@@ -94,6 +109,7 @@ impl Replica {
     }
 
     pub(super) fn replace(&self, fresh: Inner) {
+        self.newest_date_ms.fetch_max(fresh.state.newest_date_ms(), Ordering::AcqRel);
         // Drop the old state outside the lock, because freeing a large state is slow.
         let _old = std::mem::replace(&mut *self.inner.write(), fresh);
         self.listeners.notify_missed();

@@ -119,6 +119,11 @@ impl RaftNode {
         self.0.core.consensus.replica().events(wants)
     }
 
+    /// The index of the last entry that this node has applied, read without the state's lock.
+    pub fn last_applied_index(&self) -> u64 {
+        self.0.core.consensus.replica().next_index().saturating_sub(1)
+    }
+
     /// Whether the log has committed entries that this node has not applied yet.
     pub fn is_behind(&self) -> bool {
         self.0.core.consensus.is_behind()

@@ -134,6 +134,24 @@ impl RaftNode {
         self.0.core.leases.held().clone()
     }
 
+    /// The current date by the cluster clock, in Unix milliseconds. It does not jump when a wall
+    /// clock is set, and members agree on it from feature level 10.
+    pub fn date_ms(&self) -> u64 {
+        self.0.core.leases.date_ms()
+    }
+
+    /// The date of the last lease that `node` had before it failed; for this node, before it started.
+    /// It may be too early after a restart of the whole cluster, and is `None` if nothing was dated
+    /// before that.
+    pub fn last_lease_ms(&self, node: NodeId) -> Option<u64> {
+        self.0.core.leases.last_lease_ms(node)
+    }
+
+    /// Whether `date_ms` lies before the start of this node.
+    pub fn predates_start(&self, date_ms: u64) -> bool {
+        self.0.core.leases.predates_start(date_ms)
+    }
+
     /// Members that have had no lease for [`gone_after`](crate::RaftOptions::gone_after), so that
     /// other nodes may handle their wills and sessions. Empty except on the leader.
     pub fn members_without_lease(&self) -> Vec<NodeId> {

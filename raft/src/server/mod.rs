@@ -152,7 +152,14 @@ impl RequestHandler for RaftRequests {
                 server.voting.receive(from.node_id.0, body_of(&body)?);
                 Ok(codec::encode(&server.voting.report_for(from.node_id.0)).into())
             }
-            kinds::LEASE => server.leases.answer_lease(from.node_id.0, &body),
+            kinds::LEASE => {
+                let answer = server.leases.answer_lease(from.node_id.0, &body_of(&body)?)?;
+                Ok(codec::encode(&answer).into())
+            }
+            kinds::DATED_LEASE => {
+                let answer = server.leases.answer_dated_lease(from.node_id.0, &body_of(&body)?)?;
+                Ok(codec::encode(&answer).into())
+            }
             kind => Err(RequestError::UnknownKind { kind }),
         }
     }

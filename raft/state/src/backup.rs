@@ -55,6 +55,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.owner/*", OF_MEMBERS),
     ("links.leaving/*", OF_MEMBERS),
     ("links.volume/*", OF_MEMBERS),
+    ("links.backlog/*", OF_MEMBERS),
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
 ];

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::retained::MovablePayload;
+use crate::retained::{MovablePayload, Stamp};
 use crate::route_entry::RouteEntry;
-use crate::types::Holder;
+use crate::types::{Holder, Millis, Revision};
 
 /// The effects collected by [`State::apply`](crate::State::apply). The caller drains them after
 /// each apply.
@@ -18,6 +18,16 @@ pub struct Changes {
     pub events: Vec<Event>,
     /// New retained payloads that the node may move to disk.
     pub payloads: Vec<MovablePayload>,
+    /// The newest date of this cluster's clock that was stored, or 0.
+    pub newest_date_ms: Millis,
+}
+
+impl Changes {
+    pub(crate) fn note_date(&mut self, stamp: &Stamp) {
+        if stamp.came_over(None) {
+            self.newest_date_ms = self.newest_date_ms.max(stamp.at_ms);
+        }
+    }
 }
 
 /// A state change that a node may have to act on.
@@ -64,8 +74,22 @@ pub enum Event {
         /// The name of their access record.
         name: Arc<str>,
     },
+    /// A retained message was written or deleted, or such a write was superseded.
+    Retained(StoredWrite),
     /// Members, settings or homes may have changed.
     Cluster,
+}
+
+/// The effect of a retained write on its topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredWrite {
+    pub topic: Arc<str>,
+    /// The date of the topic's value after this write.
+    pub at_ms: Millis,
+    /// The Raft index of the write.
+    pub revision: Revision,
+    /// Whether two writes came out of order, so that a subscriber may have the wrong one.
+    pub is_contested: bool,
 }
 
 /// One update of the routing view, produced by `State::apply`.

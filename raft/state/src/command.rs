@@ -69,6 +69,9 @@ pub const RULE_SETS_LEVEL: u32 = 10;
 /// The feature level at which a hub lets a site publish on its state topic.
 pub const STATE_TOPIC_LEVEL: u32 = 10;
 
+/// The feature level that introduces the cluster clock, and orders retained writes and wills by it.
+pub const DATES_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +151,8 @@ impl Command {
             Self::Cluster(ClusterCommand::Refound { .. }) => 1,
             Self::Numbered(_) => NUMBERED_LEVEL,
             Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
+            Self::Retained(RetainedCommand::Put { .. })
+            | Self::Session(SessionCommand::DateWill { .. }) => DATES_LEVEL,
             Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {
                 HOMES_LEVEL
             }

@@ -45,7 +45,7 @@ pub mod view;
 pub use access::{Access, AccessRecord};
 pub use alarms::kind::AlarmKind;
 pub use alarms::{Alarm, Alarms};
-pub use changes::{Changes, Event};
+pub use changes::{Changes, Event, StoredWrite};
 pub use cluster::home::{Home, Replica};
 pub use cluster::{Cluster, Identity, Setting};
 pub use codec::{CodecError, ENCODED_MAX};
@@ -60,7 +60,10 @@ pub use member_count::MemberCount;
 pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
-pub use retained::{MovablePayload, Payload, Retained, RetainedMessage, Stamp, StoredPayload};
+pub use retained::{
+    AHEAD_MAX_MS, CONCURRENT_MS, MovablePayload, Payload, Retained, RetainedMessage, Stamp,
+    StoredPayload, Timing, Writer,
+};
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
 pub use routes::replace::NodeRun;

@@ -17,7 +17,7 @@ use crate::remote::{RemoteContext, Remotes};
 use crate::retained::Retained;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
-use crate::types::{Incarnation, NodeId};
+use crate::types::{Incarnation, Millis, NodeId};
 
 /// The complete state that Raft replicates.
 ///
@@ -243,6 +243,14 @@ impl State {
         &self.retained
     }
 
+    /// The newest date of this cluster's clock in the state, or 0. Scans all retained messages and
+    /// sessions.
+    #[must_use]
+    pub fn newest_date_ms(&self) -> Millis {
+        let ends = self.sessions.will_ends().map(|(.., ended_ms)| ended_ms);
+        ends.chain(self.retained.newest_date_ms()).max().unwrap_or(0)
+    }
+
     /// Users, API keys, ACL overrides.
     #[must_use]
     pub fn access(&self) -> &Access {
@@ -304,7 +312,7 @@ impl State {
             }
             Command::Retained(command) => {
                 let limits = *self.cluster.limits();
-                let reply = self.retained.apply(index, &limits, command);
+                let reply = self.retained.apply(index, &limits, command, changes);
                 changes.payloads.extend(self.retained.written_by(index, command));
                 Reply::Retained(reply)
             }

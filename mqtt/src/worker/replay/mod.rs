@@ -6,28 +6,36 @@
 
 mod order;
 mod pending;
+mod young;
 
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_session::{Message, Session};
+use spanmq_state::{Millis, Stamp, Timing};
+use spanmq_topic::TopicName;
 
 use self::order::RecentValues;
 use self::pending::Context;
-use crate::ports::RetainedSource;
+use self::young::{Young, YoungSubscriptions};
+use super::mail::SlotKey;
+use crate::ports::{RetainedSource, StoredWrite};
 
-pub(super) use pending::{Actions, DiskRead, Next, Replays};
+pub(super) use order::needs_correction;
+pub(super) use pending::{Actions, DiskRead, Next, Replays, deletion, read};
 
 /// The state that the replays of one worker share.
 pub(super) struct Replayer {
     source: Arc<dyn RetainedSource>,
     recent: RecentValues,
+    young: YoungSubscriptions,
     subscribes: u64,
 }
 
 impl Replayer {
     pub(super) fn new(source: Arc<dyn RetainedSource>) -> Self {
-        Self { source, recent: RecentValues::default(), subscribes: 0 }
+        let (recent, young) = Default::default();
+        Self { source, recent, young, subscribes: 0 }
     }
 
     /// Allocates the sequence number of a SUBSCRIBE, which identifies its replays.
@@ -36,22 +44,61 @@ impl Replayer {
         self.subscribes
     }
 
-    /// Remembers a newly published retained message, so that replays can stay in order with it.
-    /// Call this before delivering it to this worker's non-shared subscriptions.
-    #[inline]
-    pub(super) fn note_live(&mut self, now: Instant, message: &Message) {
-        if message.retain {
-            self.recent.note(now, message);
+    /// Starts the replays of the SUBSCRIBE with this sequence number, whose SUBACK is sent at `now`.
+    pub(super) fn release(
+        &mut self,
+        (now, granted_ms): (Instant, Millis),
+        (key, replays): (SlotKey, &mut Replays),
+        subscribe: u64,
+    ) {
+        let applied = self.source.watch_writes(granted_ms);
+        for (filter, since) in replays.release(subscribe) {
+            self.young.add(now, Young { key, filter, since, granted_ms, applied });
         }
     }
 
-    /// Forgets the recently published retained messages that are now too old to affect a replay.
+    /// Whether a live retained message is delivered to this worker's non-shared subscriptions.
+    pub(super) fn admit(
+        &mut self,
+        now: (Instant, Millis),
+        message: &Message,
+        stamp: (Stamp, Timing),
+    ) -> bool {
+        self.recent.admit(now, message, stamp, || self.source.stamp(&message.topic))
+    }
+
+    /// Remembers a retained message that is delivered without [`Self::admit`].
+    pub(super) fn note_live(&mut self, now: Instant, message: &Message, stamp: Stamp) {
+        self.recent.note(now, message, stamp);
+    }
+
+    /// Handles a write that this node has stored. Returns the subscriptions that may have missed it.
+    pub(super) fn on_stored(&mut self, now: Instant, write: &StoredWrite) -> Vec<Young> {
+        if write.is_contested {
+            self.recent.contested(now, &write.topic);
+        }
+        let mut missing = Vec::new();
+        self.young.missing(write, |it| {
+            let has_it = self.recent.has_delivered(&write.topic, write.at_ms, it.since);
+            missing.extend((!has_it).then(|| it.clone()));
+        });
+        missing
+    }
+
+    /// Takes the topics whose last delivery must now be compared with the store.
+    pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
+        self.recent.due_doubts(now)
+    }
+
+    /// Forgets the deliveries and subscriptions with which the store has caught up.
     pub(super) fn expire(&mut self, now: Instant) {
         self.recent.expire(now);
+        self.young.expire(now);
     }
 
     /// Bundles the time, session and retained-message state that a session's [`Replays`] read.
     pub(super) fn context<'a>(&'a self, now: Instant, session: &'a Session) -> Context<'a> {
-        Context { now, session, recent: &self.recent, source: &*self.source }
+        let (recent, source) = (&self.recent, &*self.source);
+        Context { now, date_ms: Default::default(), session, recent, source }
     }
 }

@@ -1,7 +1,7 @@
-//! Decides whether a stored retained value may be sent to a new subscriber yet. Does no I/O.
+//! Keeps the retained values that a worker delivers in the order of their dates. Does no I/O.
 //!
 //! A retained message takes two paths: it is routed live, and it is stored through Raft. Either may be the
-//! faster one, and a subscriber must not get an older value after a newer one (decision 30).
+//! faster one, and live messages from different nodes can overtake each other (decision 30).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +9,20 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, MessageId};
+use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing};
 use spanmq_topic::TopicName;
 
-/// The longest delay between the live delivery of a retained message and its storage through Raft,
-/// in either order, for which a subscriber is still protected from getting an older value last.
-pub(super) const LEAD_MAX: Duration = Duration::from_secs(1);
-/// How long the replay holds back a stored retained message that was published after the SUBSCRIBE,
-/// in the expectation that the subscriber gets it live instead.
-const LIVE_COPY_WAIT: Duration = Duration::from_millis(250);
+/// The longest time from the routing of a retained message to its storage on a node with a lease. A
+/// proposal that takes longer has timed out.
+pub(super) const STORING_MAX: Duration = Duration::from_secs(10);
+/// How long a topic waits for its newest value to arrive live, after an older one came out of order.
+const CORRECTION_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of topics in one generation of [`RecentValues`].
-const TOPICS_MAX: usize = 100_000;
+const TOPICS_MAX: usize = 50_000;
 
-/// The timestamp and ID of a retained message, compared to tell which of two is newer. The order is
-/// exact for one publisher, and approximate across publishers.
+/// The date and ID of a retained message, compared to tell which of two is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Version(u64, MessageId);
+struct Version(Millis, MessageId);
 
 impl Version {
     fn of(message: &Message) -> Self {
@@ -37,14 +36,14 @@ pub(super) struct Since {
     /// Number of live retained messages that the worker had delivered when the subscription was
     /// made.
     count: u64,
-    ms: u64,
+    ms: Millis,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Live {
     version: Version,
+    stamp: Stamp,
     count: u64,
-    at: Instant,
 }
 
 /// The decision on whether to send a stored retained value.
@@ -60,28 +59,77 @@ pub(super) enum Verdict {
     Wait,
 }
 
-/// The latest retained message per topic that this worker has delivered live. Entries are kept for
-/// one to two times [`LEAD_MAX`].
+/// The last retained message per topic that this worker has delivered live. The store takes over from
+/// this memory, so entries are kept for one to two times [`STORING_MAX`].
 #[derive(Default)]
 pub(super) struct RecentValues {
     generations: [HashMap<TopicName, Live>; 2],
     rotated_at: Option<Instant>,
     count: u64,
+    /// The topics whose last delivery may not be their newest value: its stamp, and when to compare
+    /// that with the store. Each of them is a stored topic or in `generations`, which limits them.
+    doubts: HashMap<TopicName, (Stamp, Instant)>,
 }
 
 impl RecentValues {
-    pub(super) fn note(&mut self, now: Instant, message: &Message) {
+    fn get(&self, topic: &str) -> Option<&Live> {
+        self.generations.iter().find_map(|values| values.get(topic))
+    }
+
+    /// Decides whether a live retained message is delivered, and remembers it if so. If its topic has
+    /// a newer value, a will or backdated write is left out. Any other message may have been
+    /// acknowledged, so it is delivered, and the newest value follows it again.
+    pub(super) fn admit(
+        &mut self,
+        (now, now_ms): (Instant, Millis),
+        message: &Message,
+        (stamp, timing): (Stamp, Timing),
+        stored: impl FnOnce() -> Option<Stamp>,
+    ) -> bool {
+        let is_newer = |other: &Stamp| stamp.is_superseded(timing, other);
+        let is_settled = |of: &Stamp| of.at_ms + CONCURRENT_MS < now_ms;
+        let delivered = self.get(&message.topic).map(|it| it.stamp).filter(is_newer);
+        // A value that supersedes a fresh message is fresh too, and so in this memory. A later one from
+        // the same connection is behind this one on the same path.
+        let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
+        let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
+        if message.id.yields() && (delivered.is_some() || stored.as_ref().is_some_and(is_settled)) {
+            return false;
+        }
+        self.note(now, message, stamp);
+        if delivered.or(stored).is_some() || self.doubts.contains_key(&message.topic) {
+            self.doubts.insert(message.topic.clone(), (stamp, now + CORRECTION_DELAY));
+        }
+        true
+    }
+
+    pub(super) fn note(&mut self, now: Instant, message: &Message, stamp: Stamp) {
         if self.generations[0].len() >= TOPICS_MAX {
             self.rotate(now);
         }
         self.count += 1;
-        let live = Live { version: Version::of(message), count: self.count, at: now };
+        let live = Live { version: Version::of(message), stamp, count: self.count };
         self.generations[0].insert(message.topic.clone(), live);
     }
 
+    /// Notes that the store has found two writes to `topic` out of order.
+    pub(super) fn contested(&mut self, now: Instant, topic: &str) {
+        let last = self.generations.iter().find_map(|values| values.get_key_value(topic));
+        if let Some((topic, live)) = last {
+            self.doubts.insert(topic.clone(), (live.stamp, now + CORRECTION_DELAY));
+        }
+    }
+
+    /// Takes the topics that are due for a comparison with the store, each with its last delivery.
+    pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
+        let due = self.doubts.extract_if(|_, (_, at)| *at <= now).map(|(it, (last, _))| (it, last));
+        due.collect()
+    }
+
     pub(super) fn expire(&mut self, now: Instant) {
-        if self.rotated_at.is_none_or(|at| now.saturating_duration_since(at) >= LEAD_MAX) {
+        if self.rotated_at.is_none_or(|at| now.saturating_duration_since(at) >= STORING_MAX) {
             self.rotate(now);
+            self.doubts.shrink_to_fit();
         }
     }
 
@@ -90,41 +138,42 @@ impl RecentValues {
         self.rotated_at = Some(now);
     }
 
-    pub(super) fn since(&self, now_ms: u64) -> Since {
+    pub(super) fn since(&self, now_ms: Millis) -> Since {
         Since { count: self.count, ms: now_ms }
+    }
+
+    /// Whether a value of `topic` with this date or a later one was delivered since a subscription.
+    pub(super) fn has_delivered(&self, topic: &str, at_ms: Millis, since: Since) -> bool {
+        self.get(topic).is_some_and(|it| it.count > since.count && it.stamp.at_ms >= at_ms)
     }
 
     /// Decides whether to send a stored retained message to a new subscriber. `gets_live` is true
     /// if the subscriber has received every live message on this topic since it subscribed.
     pub(super) fn judge(
         &self,
-        (now, now_ms): (Instant, u64),
+        now_ms: Millis,
         stored: &Message,
         since: Since,
         gets_live: bool,
     ) -> Verdict {
-        // Always send a deletion (empty payload). Deletions are replayed only to links that sync
-        // retained messages, and those links restore the order by timestamp.
-        if stored.payload.is_empty() {
-            return Verdict::Send;
-        }
-        let version = Version::of(stored);
-        let live = self.generations.iter().find_map(|values| values.get(&stored.topic));
-        if let Some(live) = live.filter(|live| live.version >= version) {
-            let is_storing = now.saturating_duration_since(live.at) < LEAD_MAX;
-            return match live.version > version && is_storing {
-                _ if gets_live && live.count > since.count => Verdict::Skip,
-                true => Verdict::Wait,
-                false => Verdict::Send,
-            };
-        }
-        // Use the absolute difference, because the clock of the publisher's node may be ahead.
-        match Duration::from_millis(now_ms.abs_diff(stored.timestamp_ms)) {
-            age if age < LIVE_COPY_WAIT && stored.timestamp_ms > since.ms => Verdict::Wait,
-            age if age < LEAD_MAX => Verdict::SendAhead,
-            _ => Verdict::Send,
+        let live = self.get(&stored.topic).filter(|live| live.version >= Version::of(stored));
+        // Use the absolute difference, because a date from another cluster may be ahead.
+        let age_ms = now_ms.abs_diff(stored.timestamp_ms);
+        match live {
+            Some(live) if gets_live && live.count > since.count => Verdict::Skip,
+            Some(_) => Verdict::Send,
+            // It was published after the SUBSCRIBE, so it is expected live.
+            None if age_ms < CONCURRENT_MS && stored.timestamp_ms > since.ms => Verdict::Wait,
+            None if Duration::from_millis(age_ms) < STORING_MAX => Verdict::SendAhead,
+            None => Verdict::Send,
         }
     }
+}
+
+/// Whether subscribers whose last message is `last` must get the `stored` value again.
+pub(crate) fn needs_correction(last: &Stamp, stored: &Stamp) -> bool {
+    let follows_live = stored.is_same_connection(last) && !stored.writer.is_will;
+    stored.at_ms > last.at_ms && stored.replaces(last) && !follows_live
 }
 
 /// A stored retained message that was sent to a new subscriber while older messages on its topic
@@ -146,11 +195,16 @@ impl Ahead {
         Self { publisher: sent.from.clone(), version: Version::of(sent), owed_from_ms }
     }
 
+    /// Whether the value that was sent is `stored` or a newer one.
+    pub(super) fn covers(&self, stored: &Message) -> bool {
+        self.version >= Version::of(stored)
+    }
+
     /// Whether the stored retained message that was already sent supersedes `live`, a retained
     /// message that arrives live on the same topic. If so, the subscriber does not get `live`.
     pub(super) fn replaces(&self, live: &Message, is_acknowledged: bool) -> bool {
         live.from == self.publisher
-            && Version::of(live) < self.version
+            && self.covers(live)
             && !(is_acknowledged && live.timestamp_ms >= self.owed_from_ms)
     }
 }
@@ -160,49 +214,97 @@ mod tests {
     use super::*;
     use crate::ids::MessageIds;
 
-    /// Builds retained messages on one topic with these timestamps.
+    const NOW: Instant = Instant::BOOT;
+
+    /// Builds retained messages on one topic with these dates.
     fn values<const N: usize>(times_ms: [u64; N]) -> [Message; N] {
         let mut ids = MessageIds::new();
         times_ms.map(|timestamp_ms| {
-            let topic = TopicName::new("t").unwrap();
-            Message {
-                timestamp_ms,
-                ..crate::worker::sys_topics::message(topic, "x".into(), &mut ids)
-            }
+            let (topic, payload) = (TopicName::new("t").unwrap(), timestamp_ms.to_string());
+            Message { timestamp_ms, ..crate::worker::sys_topics::message(topic, payload, &mut ids) }
         })
+    }
+
+    fn stamp(message: &Message, client: &str) -> Stamp {
+        Stamp::new(message.timestamp_ms, None, client, &message.payload)
+    }
+
+    /// Offers a live message of `client` at 9 s, while the store has `stored`.
+    fn admit(
+        recent: &mut RecentValues,
+        live: &Message,
+        client: &str,
+        stored: Option<Stamp>,
+    ) -> bool {
+        let timing = if live.id.is_backdated() { Timing::Backdated } else { Timing::Prompt };
+        recent.admit((NOW, 9_000), live, (stamp(live, client), timing), || stored)
+    }
+
+    fn corrections(recent: &mut RecentValues, stored: Stamp) -> usize {
+        let due = recent.due_doubts(NOW + CORRECTION_DELAY);
+        due.iter().filter(|(_, last)| needs_correction(last, &stored)).count()
+    }
+
+    #[test]
+    fn older_message_after_a_newer_one_is_delivered_and_corrected_once() {
+        let [first, second, new] = values([1_000, 2_000, 5_000]);
+        let (mut recent, stored) = (RecentValues::default(), stamp(&new, "new"));
+        assert!(admit(&mut recent, &new, "new", None));
+        assert!([first, second].iter().all(|it| admit(&mut recent, it, "old", Some(stored))));
+        assert_eq!(recent.due_doubts(NOW), []);
+        assert_eq!((corrections(&mut recent, stored), corrections(&mut recent, stored)), (1, 0));
+    }
+
+    #[test]
+    fn no_correction_is_sent_if_the_newest_value_follows_live() {
+        let [old, new] = values([1_000, 5_000]);
+        for writer in ["old", "new"] {
+            let (mut recent, stored) = (RecentValues::default(), stamp(&new, writer));
+            assert!(admit(&mut recent, &old, "old", Some(stored)));
+            assert!(admit(&mut recent, &new, writer, Some(stored)));
+            assert_eq!(corrections(&mut recent, stored), 0);
+        }
+    }
+
+    #[test]
+    fn superseded_will_or_backdated_write_is_left_out() {
+        let [old, new] = values([1_000, 5_000]);
+        for id in [old.id.for_will(), old.id.backdated()] {
+            let (old, mut recent) = (Message { id, ..old.clone() }, RecentValues::default());
+            assert!(!admit(&mut recent, &old, "old", Some(stamp(&new, "new"))));
+            assert!(admit(&mut recent, &old, "old", None));
+            assert!(admit(&mut recent, &new, "new", None));
+            assert!(!admit(&mut recent, &old, "old", None));
+        }
+    }
+
+    #[test]
+    fn write_that_the_store_overrules_later_is_corrected() {
+        let ([old, new], mut recent) = (values([1_000, 5_000]), RecentValues::default());
+        assert!(admit(&mut recent, &old, "old", None));
+        recent.contested(NOW, "t");
+        assert_eq!(corrections(&mut recent, stamp(&new, "new")), 1);
     }
 
     #[test]
     fn stored_retained_message_is_skipped_after_a_newer_live_delivery() {
-        let ([old, new], now) = (values([5_000, 5_000]), Instant::now());
-        let mut recent = RecentValues::default();
+        let ([old, new], mut recent) = (values([5_000, 5_000]), RecentValues::default());
         let since = recent.since(5_000);
-        recent.note(now, &new);
-        assert_eq!(recent.judge((now, 5_001), &old, since, true), Verdict::Skip);
-        assert_eq!(recent.judge((now, 5_001), &new, since, true), Verdict::Skip);
-        assert_eq!(recent.judge((now, 5_001), &new, since, false), Verdict::Send);
-    }
-
-    #[test]
-    fn retained_replay_waits_until_a_newer_live_message_is_stored() {
-        let ([old, new], now) = (values([1_000, 5_000]), Instant::now());
-        let mut recent = RecentValues::default();
-        recent.note(now, &new);
-        let since = recent.since(5_001);
-        assert_eq!(recent.judge((now, 5_001), &old, since, true), Verdict::Wait);
-        assert_eq!(recent.judge((now, 5_002), &new, since, true), Verdict::Send);
-        // The newer value was never stored, so the old one is sent after the timeout.
-        assert_eq!(recent.judge((now + LEAD_MAX, 6_001), &old, since, true), Verdict::Send);
+        recent.note(NOW, &new, stamp(&new, "c"));
+        assert_eq!(recent.judge(5_001, &old, since, true), Verdict::Skip);
+        assert_eq!(recent.judge(5_001, &new, since, true), Verdict::Skip);
+        assert_eq!(recent.judge(5_001, &new, since, false), Verdict::Send);
+        assert_eq!(recent.judge(5_001, &new, recent.since(5_001), true), Verdict::Send);
     }
 
     #[test]
     fn recent_retained_message_is_replayed_at_once_only_if_it_predates_the_subscribe() {
-        let ([before, stored, after], now) = (values([4_990, 4_995, 5_010]), Instant::now());
+        let [before, stored, after] = values([4_990, 4_995, 5_010]);
         let recent = RecentValues::default();
         let since = recent.since(5_000);
-        assert_eq!(recent.judge((now, 5_020), &after, since, true), Verdict::Wait);
-        assert_eq!(recent.judge((now, 5_020), &stored, since, true), Verdict::SendAhead);
-        assert_eq!(recent.judge((now, 9_000), &stored, since, true), Verdict::Send);
+        assert_eq!(recent.judge(5_020, &after, since, true), Verdict::Wait);
+        assert_eq!(recent.judge(5_020, &stored, since, true), Verdict::SendAhead);
+        assert_eq!(recent.judge(19_000, &stored, since, true), Verdict::Send);
         let ahead = Ahead::new(&stored, since, true);
         assert!(ahead.replaces(&before, true) && !ahead.replaces(&after, false));
         let beside_another = Ahead::new(&stored, since, false);

@@ -1,7 +1,9 @@
 //! One session's pending replays, and the choice of the next retained message to send to it.
 
+mod missed;
 mod resume;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use spanmq_session::{MatchedOptions, Message, Session, SubscriptionOptions};
 use spanmq_state::Payload;
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
-use super::order::{Ahead, LEAD_MAX, RecentValues, Since, Verdict};
+pub(crate) use self::missed::deletion;
+use super::order::{Ahead, RecentValues, STORING_MAX, Since, Verdict};
 use crate::clock::expiry_clock_ms_at;
 use crate::ports::{Retained, RetainedSource};
 
@@ -42,14 +45,20 @@ const READ_BYTES: usize = 64 << 10;
 /// Everything that a session's replays read but do not own.
 pub(crate) struct Context<'a> {
     pub(super) now: Instant,
+    /// The current date, once it was needed.
+    pub(super) date_ms: OnceCell<u64>,
     pub(super) session: &'a Session,
     pub(super) recent: &'a RecentValues,
     pub(super) source: &'a dyn RetainedSource,
 }
 
 impl Context<'_> {
+    fn date_ms(&self) -> u64 {
+        *self.date_ms.get_or_init(|| self.source.clock().now_ms)
+    }
+
     fn since(&self) -> Since {
-        self.recent.since(expiry_clock_ms_at(self.now))
+        self.recent.since(self.date_ms())
     }
 }
 
@@ -108,6 +117,8 @@ struct Terms {
     no_local: bool,
     /// Whether the subscription is new, rather than a replacement for the same filter.
     is_new: bool,
+    /// Whether the replay is for one topic, whose write the subscription may have missed.
+    is_missed: bool,
 }
 
 impl Replay {
@@ -193,7 +204,8 @@ impl Replays {
     ) {
         let Some(matched) = options.matched(false) else { return };
         let (since, no_local) = (context.since(), options.no_local);
-        let terms = Terms { options: matched.for_retained(), since, no_local, is_new };
+        let terms =
+            Terms { options: matched.for_retained(), since, no_local, is_new, is_missed: false };
         let mut replay = Replay::new(subscribe, filter.clone(), terms);
         replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
         self.remove_resumed(filter);
@@ -239,11 +251,16 @@ impl Replays {
         }
     }
 
-    /// Allows the replays of the SUBSCRIBE with sequence number `subscribe` to start.
-    pub(crate) fn release(&mut self, subscribe: u64) {
+    /// Allows the replays of the SUBSCRIBE with sequence number `subscribe` to start. Returns their
+    /// filters, each with the time of its subscription.
+    pub(super) fn release(&mut self, subscribe: u64) -> impl Iterator<Item = (TopicFilter, Since)> {
         let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
-        let own = self.queue.range_mut(first..).take_while(|replay| replay.subscribe == subscribe);
-        own.for_each(|replay| replay.is_due = true);
+        let own =
+            self.queue.range_mut(first..).take_while(move |replay| replay.subscribe == subscribe);
+        own.map(|replay| {
+            replay.is_due = true;
+            (replay.filter.clone(), replay.terms.since)
+        })
     }
 
     /// Removes duplicate and unsubscribed replays if there are too many. This bounds the queue of a
@@ -326,7 +343,10 @@ impl Replays {
             else {
                 return Next::Yield;
             };
-            replay.waiting.extend(page.into_iter().map(|it| (it.topic.clone(), it)));
+            let deletion = page.is_empty().then(|| replay.missed_deletion(context)).flatten();
+            replay
+                .waiting
+                .extend(page.into_iter().chain(deletion).map(|it| (it.topic.clone(), it)));
             replay.cursor = next;
         } else {
             self.end_first(context.since());
@@ -343,10 +363,16 @@ impl Replays {
         may_wait: bool,
     ) -> Actions {
         let Context { now, session, recent, .. } = *context;
-        let now_ms = expiry_clock_ms_at(now);
-        let Some(message) = read(retained, now, now_ms) else { return Actions::default() };
+        let Some(message) = read(retained, now) else { return Actions::default() };
         let gets_live = !(terms.no_local && message.from == *session.client_id());
-        let verdict = recent.judge((now, now_ms), &message, terms.since, gets_live);
+        let is_sent = || self.ahead.get(&message.topic).is_some_and(|(it, _)| it.covers(&message));
+        let verdict = match terms.is_missed {
+            true if !gets_live || is_sent() => Verdict::Skip,
+            // Other deletions are replayed only to links that sync retained messages, and those restore
+            // the order by date.
+            false if message.payload.is_empty() => Verdict::Send,
+            _ => recent.judge(context.date_ms(), &message, terms.since, gets_live),
+        };
         match verdict {
             Verdict::Send => {}
             Verdict::Skip => return Actions::default(),
@@ -360,7 +386,7 @@ impl Replays {
                     && session.subscription_count() <= COMPARED_MAX
                     && matching.count() == 1;
                 let ahead = Ahead::new(&message, terms.since, is_only);
-                self.ahead.insert(message.topic.clone(), (ahead, now + LEAD_MAX));
+                self.ahead.insert(message.topic.clone(), (ahead, now + STORING_MAX));
             }
         }
         Actions {
@@ -434,7 +460,8 @@ impl Replays {
 }
 
 /// Decodes a stored retained message. `None` if it has expired or cannot be decoded.
-fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
+pub(crate) fn read(retained: &Retained, now: Instant) -> Option<Message> {
+    let now_ms = expiry_clock_ms_at(now);
     if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
         return None;
     }
@@ -445,9 +472,12 @@ fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
             return None;
         }
     };
-    // Count the time since the message was published towards its expiry [MQTT-3.3.2-6]. Use the
-    // wall clock, because the timestamp may come from another node.
-    let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
+    // Count the time since the message was published towards its expiry [MQTT-3.3.2-6].
+    let expiry = retained.expiry_at_ms.zip(message.properties.message_expiry);
+    let published_ms =
+        expiry.map(|(at_ms, seconds)| at_ms.saturating_sub(u64::from(seconds) * 1_000));
+    let waited =
+        Duration::from_millis(now_ms.saturating_sub(published_ms.unwrap_or(message.timestamp_ms)));
     message.received = now.checked_sub(waited).unwrap_or(message.received);
     Some(message)
 }

@@ -95,7 +95,7 @@ impl OneNode {
         let state = &self.inner.lock().0;
         let wills = state.sessions().wills_of(client_id).filter(|(epoch, _)| *epoch < before);
         let left = |(epoch, will): (u64, &spanmq_state::PendingWill)| {
-            (will.node, OrphanedWill { epoch, message: will.will.message.clone() })
+            (will.node, OrphanedWill::new(epoch, &will.will))
         };
         wills.map(left).collect()
     }
@@ -156,7 +156,12 @@ impl OneNode {
             principal: "user:anonymous".into(),
             expiry_s: 0,
             persistent: false,
-            will: Some(Will { topic: topic.into(), delay_s: 0, message: Opaque::new(bytes) }),
+            will: Some(Will {
+                topic: topic.into(),
+                delay_s: 0,
+                message: Opaque::new(bytes),
+                ended_ms: None,
+            }),
             at_ms: 0,
         };
         self.apply(vec![Command::Session(claim)]).unwrap();
@@ -242,6 +247,10 @@ pub(super) struct RetainedHere(pub(super) Arc<OneNode>);
 impl RetainedSource for RetainedHere {
     fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
         self.0.disk.get().unwrap().send(job).unwrap();
+    }
+
+    fn stamp(&self, topic: &str) -> Option<spanmq_state::Stamp> {
+        self.0.inner.lock().0.retained().stamp(topic)
     }
 
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {

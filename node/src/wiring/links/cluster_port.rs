@@ -45,6 +45,14 @@ impl Cluster for ClusterPort {
         self.raft.applied()
     }
 
+    fn date_ms(&self) -> u64 {
+        self.raft.date_ms()
+    }
+
+    fn is_current(&self) -> bool {
+        self.raft.lease_held() && !self.raft.is_behind()
+    }
+
     fn runner(&self, link: &LinkConfig) -> Option<NodeId> {
         // Check the lease before the state: a node regains its lease only after it has applied the
         // moves that it missed.
@@ -81,6 +89,10 @@ impl Cluster for ClusterPort {
         let message =
             decode_message(&retained.message.read(), spanmq_clock::Instant::now(), Duration::ZERO)
                 .ok()?;
-        Some((super::records::to_record(&message), message.origin.link().cloned()))
+        let mut record = super::records::to_record(&message);
+        if let Some(expiry_at_ms) = retained.expiry_at_ms {
+            super::records::expire_at(&mut record, expiry_at_ms);
+        }
+        Some((record, message.origin.link().cloned()))
     }
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use spanmq_clock::{Instant, wall_ms};
+use spanmq_clock::Instant;
 use spanmq_link_protocol::crossing::Crossings;
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_linking::LinkEntry;
-use spanmq_mqtt::ports::{Retained, RetainedPage, RoutesReader, Targets};
+use spanmq_mqtt::ports::{Retained, RetainedPage, RoutesReader, Targets, UserProperty};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::{decode_message, encode_message};
 use spanmq_session::{Message, Properties};
-use spanmq_state::command::{CROSSING_LEVEL, RetainedCommand};
-use spanmq_state::{Command, NodeId, Stamp, State};
+use spanmq_state::{NodeId, Stamp, State};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::list::LinkList;
@@ -43,7 +42,7 @@ pub(crate) fn signature(raft: &RaftNode) -> Arc<str> {
         .into()
 }
 
-fn trail(message: &Message) -> Option<Trail> {
+pub(crate) fn trail(message: &Message) -> Option<Trail> {
     Trail::find(&message.properties.user, &message.topic, &message.payload)
 }
 
@@ -111,29 +110,15 @@ impl LinkPolicy {
     pub(crate) fn has_returned(&self, message: &Message) -> bool {
         trail(message).is_some_and(|trail| trail.has_passed(&self.signature))
     }
+}
 
-    pub(crate) fn stamped(&self, command: Command, of: &Message) -> Command {
-        let (topic, message, expiry_at_ms) = match command {
-            _ if self.level() < CROSSING_LEVEL => return command,
-            Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }) => {
-                (topic, Some(message), expiry_at_ms)
-            }
-            Command::Retained(RetainedCommand::Clear { topic }) => (topic, None, None),
-            other => return other,
-        };
-        let link = of.origin.link().map(|link| &**link);
-        // Another cluster's MQTT link connects as an ordinary client and reports each message's
-        // write time. Any client could do so, so clamp times that lie in the future.
-        let reported_ms = trail(of).and_then(|trail| trail.written_ms).filter(|_| link.is_none());
-        let stamp = Stamp::new(
-            reported_ms.map_or(of.timestamp_ms, |ms| ms.min(wall_ms())),
-            link,
-            &of.from,
-            &of.payload,
-        );
-        let yields = link.is_some() || reported_ms.is_some();
-        Command::Retained(RetainedCommand::Write { topic, message, expiry_at_ms, stamp, yields })
-    }
+/// The property with the date of a retained message that has no trail.
+pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
+    let has_trail = message.properties.user.iter().any(|(name, _)| **name == *crossing::VIA);
+    let trail = Trail { written_ms: Some(message.timestamp_ms), clusters: Vec::new() };
+    let mut properties = Vec::<(String, String)>::new();
+    trail.write(&mut properties, &message.topic, &message.payload);
+    properties.pop().filter(|_| !has_trail).map(|(_, value)| (crossing::VIA, value))
 }
 
 /// Returns a page of retained messages for another cluster's retained sync, each with its write

@@ -50,6 +50,25 @@ pub(crate) fn to_record(message: &Message) -> MessageRecord {
     }
 }
 
+/// Like [`to_record`], for a message that is being published. Its expiry counts from its receipt, even
+/// if it is retained and has an earlier date.
+pub(crate) fn to_live_record(message: &Message) -> MessageRecord {
+    let mut record = to_record(message);
+    if let Some(deadline) = message.retain.then(|| message.deadline()).flatten() {
+        let left_ms = (deadline - Instant::now()).as_millis() as u64;
+        expire_at(&mut record, spanmq_clock::wall_ms() + left_ms);
+    }
+    record
+}
+
+/// Extends a record's expiry interval, which counts from its timestamp, so that it ends at `at_ms`.
+pub(crate) fn expire_at(record: &mut MessageRecord, at_ms: u64) {
+    let missing_s = record.ends_ms().map_or(0, |ends_ms| at_ms.saturating_sub(ends_ms) / 1_000);
+    if let Some(seconds) = &mut record.properties.message_expiry_interval_s {
+        *seconds = seconds.saturating_add(u32::try_from(missing_s).unwrap_or(u32::MAX));
+    }
+}
+
 /// Converts a record received over `link` into a broker message. Returns `None` if its topic is
 /// invalid. Expiry counts from the publisher's timestamp, measured against our clock (W-43).
 /// `now_ms` and `now` are the time of receipt, in Unix milliseconds and as an instant.
@@ -135,6 +154,14 @@ pub(crate) fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn expiry_of_a_backdated_will_counts_from_its_publication() {
+        let mut will = answer("t/1", "c".into(), "p".into(), "n1@h").unwrap();
+        (will.retain, will.timestamp_ms) = (true, will.timestamp_ms - 130_500);
+        will.properties.message_expiry = Some(60);
+        assert_eq!(to_live_record(&will).properties.message_expiry_interval_s, Some(190));
+    }
 
     #[test]
     fn message_survives_the_round_trip_through_a_link_record() {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Stamp;
+use super::{Stamp, Timing, Writer};
+use crate::command::{CROSSING_LEVEL, DATES_LEVEL};
 use crate::types::{Millis, Opaque, Revision};
 
 /// Identifies one revision of a retained message, as the leader saw it.
@@ -34,8 +35,7 @@ pub enum RetainedCommand {
         /// The expired messages.
         messages: Vec<RetainedRef>,
     },
-    /// Like [`Self::Set`] or [`Self::Clear`], with a timestamp for conflict resolution. Requires
-    /// feature level 6.
+    /// The form of [`Self::Put`] at feature levels 6 to 9, where only remote writes can be superseded.
     Write {
         topic: Arc<str>,
         /// The encoded message; `None` deletes the retained message.
@@ -48,6 +48,34 @@ pub enum RetainedCommand {
         /// writes that come from another cluster.
         yields: bool,
     },
+    /// Stores or deletes a retained message, unless the topic has a newer one. Requires feature level
+    /// 10.
+    Put {
+        topic: Arc<str>,
+        /// The encoded message; `None` deletes the retained message.
+        message: Option<Opaque>,
+        /// When the message expires, by the proposer's clock.
+        expiry_at_ms: Option<Millis>,
+        stamp: Stamp,
+        writer: Writer,
+        timing: Timing,
+    },
+}
+
+impl RetainedCommand {
+    /// Converts a [`Self::Put`] to the form that a cluster at feature level `level` understands.
+    pub fn lower_to(&mut self, level: u32) {
+        let Self::Put { topic, message, expiry_at_ms, stamp, timing, .. } = self else { return };
+        let (expiry_at_ms, stamp, yields) = (*expiry_at_ms, *stamp, *timing == Timing::Remote);
+        *self = match (level, topic.clone(), message.clone()) {
+            (DATES_LEVEL.., ..) => return,
+            (CROSSING_LEVEL.., topic, message) => {
+                Self::Write { topic, message, expiry_at_ms, stamp, yields }
+            }
+            (_, topic, Some(message)) => Self::Set { topic, message, expiry_at_ms },
+            (_, topic, None) => Self::Clear { topic },
+        };
+    }
 }
 
 /// The result of a [`RetainedCommand`].
@@ -74,4 +102,6 @@ pub enum RetainedReply {
     },
     /// The topic is not a valid topic name.
     InvalidTopic,
+    /// The topic has a newer value or deletion, which stays.
+    Superseded,
 }

@@ -1,6 +1,7 @@
 //! Retained messages: one per topic, with limits on their count and total size (L8).
 
 pub(crate) mod command;
+mod order;
 mod payload;
 mod stamps;
 #[cfg(test)]
@@ -11,14 +12,16 @@ use std::sync::Arc;
 
 use spanmq_topic::{NameTable, TopicName, check_name};
 
+use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
+pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
 pub use payload::{MovablePayload, Payload, StoredPayload};
-pub use stamps::Stamp;
 use stamps::Tombstones;
+pub use stamps::{Stamp, Writer};
 
 /// The retained message of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +65,16 @@ pub(crate) struct RetainedShard {
     digest: u64,
 }
 
+/// A write or deletion with its date, at a Raft index.
+#[derive(Clone, Copy)]
+struct Write<'a> {
+    index: u64,
+    topic: &'a Arc<str>,
+    message: &'a Option<Opaque>,
+    expiry_at_ms: Option<Millis>,
+    stamp: Stamp,
+}
+
 /// All retained messages.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Retained {
@@ -76,6 +89,12 @@ impl Retained {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Whether there is neither a retained message nor a tombstone.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.count == 0 && self.tombstones.by_topic.is_empty()
     }
 
     /// Total size of the retained messages in bytes, including their topics.
@@ -225,6 +244,7 @@ impl Retained {
         index: u64,
         limits: &Limits,
         command: &RetainedCommand,
+        changes: &mut Changes,
     ) -> RetainedReply {
         match command {
             RetainedCommand::Set { topic, message, expiry_at_ms } => {
@@ -233,22 +253,24 @@ impl Retained {
             }
             RetainedCommand::Clear { topic } => self.clear(index, topic),
             RetainedCommand::Write { topic, stamp, yields: true, .. }
-                if self.stamp(topic).is_some_and(|old| !stamp.supersedes(&old)) =>
+                if self.stamp(topic).is_some_and(|it| stamp.is_superseded(Timing::Remote, &it)) =>
             {
                 RetainedReply::Done { revision: index, replaced: 0 }
             }
-            RetainedCommand::Write {
-                topic, message: Some(message), expiry_at_ms, stamp, ..
-            } => {
-                let message = RetainedMessage::new(topic, message.clone(), *expiry_at_ms, index);
-                self.set(limits, topic, RetainedMessage { stamp: *stamp, ..message })
+            &RetainedCommand::Write { ref topic, ref message, expiry_at_ms, stamp, .. } => {
+                changes.note_date(&stamp);
+                self.write(limits, Write { index, topic, message, expiry_at_ms, stamp })
             }
-            RetainedCommand::Write { topic, message: None, stamp, .. } => {
-                let reply = self.clear(index, topic);
-                if reply != RetainedReply::InvalidTopic {
-                    self.put_stamp(topic, *stamp);
-                }
-                reply
+            &RetainedCommand::Put {
+                ref topic,
+                ref message,
+                expiry_at_ms,
+                stamp,
+                writer,
+                timing,
+            } => {
+                let write = Write { index, topic, message, expiry_at_ms, stamp: stamp.by(writer) };
+                self.write_in_order(limits, write, timing, changes)
             }
             RetainedCommand::Expire { messages } => {
                 let mut replaced = 0;
@@ -264,6 +286,62 @@ impl Retained {
         }
     }
 
+    /// Applies a dated write, unless the topic has a newer one.
+    fn write_in_order(
+        &mut self,
+        limits: &Limits,
+        write: Write<'_>,
+        timing: Timing,
+        changes: &mut Changes,
+    ) -> RetainedReply {
+        let (topic, mut stamp) = (write.topic, write.stamp);
+        let current = self.stamp(topic).unwrap_or_default();
+        let is_superseded = stamp.is_superseded(timing, &current);
+        let (winner, loser) = if is_superseded { (current, stamp) } else { (stamp, current) };
+        let later_ms = winner.date_after(&loser).filter(|_| timing != Timing::Remote);
+        stamp = Stamp { at_ms: later_ms.unwrap_or(winner.at_ms), ..winner };
+        let reply = match is_superseded {
+            true => RetainedReply::Superseded,
+            false => self.write(limits, Write { stamp, ..write }),
+        };
+        if is_superseded && later_ms.is_some() {
+            self.put_stamp(topic, stamp);
+        }
+        changes.note_date(&stamp);
+        let is_contested = is_superseded || later_ms.is_some();
+        let has_changed = matches!(reply, RetainedReply::Done { replaced, .. } if replaced > 0 || write.message.is_some());
+        if is_contested || has_changed {
+            let (topic, at_ms, revision) = (topic.clone(), stamp.at_ms, write.index);
+            changes.events.push(Event::Retained(StoredWrite {
+                topic,
+                at_ms,
+                revision,
+                is_contested,
+            }));
+        }
+        reply
+    }
+
+    fn write(&mut self, limits: &Limits, write: Write<'_>) -> RetainedReply {
+        let Write { index, topic, message, expiry_at_ms, stamp } = write;
+        if let Some(message) = message {
+            let message = RetainedMessage::new(topic, message.clone(), expiry_at_ms, index);
+            return self.set(limits, topic, RetainedMessage { stamp, ..message });
+        }
+        let reply = self.clear(index, topic);
+        if reply != RetainedReply::InvalidTopic {
+            self.put_stamp(topic, stamp);
+        }
+        reply
+    }
+
+    /// The date of the newest write or deletion in this cluster. Scans all topics.
+    pub(crate) fn newest_date_ms(&self) -> Option<Millis> {
+        let written = self.shards.iter().flat_map(|it| it.names.iter()).map(|(_, it)| &it.stamp);
+        let stamps = written.chain(self.tombstones.by_topic.values());
+        stamps.filter(|it| it.came_over(None)).map(|it| it.at_ms).max()
+    }
+
     /// The payload that `command` has just stored at `index`, if it may be moved to disk.
     pub(crate) fn written_by(
         &self,
@@ -271,7 +349,8 @@ impl Retained {
         command: &RetainedCommand,
     ) -> Option<MovablePayload> {
         let (RetainedCommand::Set { topic, message, .. }
-        | RetainedCommand::Write { topic, message: Some(message), .. }) = command
+        | RetainedCommand::Write { topic, message: Some(message), .. }
+        | RetainedCommand::Put { topic, message: Some(message), .. }) = command
         else {
             return None;
         };

@@ -1,5 +1,4 @@
-//! Timestamps of retained writes and deletions, so that the later of two writes wins even if it
-//! arrives first.
+//! The date and origin of retained writes and deletions, which `order` compares.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::EntryHash;
-use crate::types::Millis;
+use crate::types::{Epoch, Millis};
 
 /// Memory budget for tombstones; beyond it the oldest are evicted. The value affects the replicated
 /// state, so it must be equal on all nodes.
@@ -18,14 +17,28 @@ const TOMBSTONE_BYTES: usize = 128;
 /// The time and origin of a retained write. All fields are zero if they are unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The time of the write, by the clock of the node that received the PUBLISH, in this or
-    /// another cluster.
+    /// The date of the write, by the clock of the cluster that received the PUBLISH.
     pub at_ms: Millis,
     /// CRC32 of the name of the link that delivered the write (0 if local). The next fields are the
     /// CRC32 of the client ID and of the payload.
-    link: u32,
-    client: u32,
-    payload: u32,
+    pub(super) link: u32,
+    pub(super) client: u32,
+    pub(super) payload: u32,
+    /// Released formats lack this field, so commands and snapshots carry it separately.
+    #[serde(skip)]
+    pub writer: Writer,
+}
+
+/// The connection that made a retained write. All fields are zero if they are unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Writer {
+    /// The epoch of the client's session.
+    pub epoch: Epoch,
+    /// The low half of the ID of the node that received the write, and so has it in its link buffers.
+    pub node: u32,
+    /// A checksum of the client's address.
+    pub connection: u16,
+    pub is_will: bool,
 }
 
 impl Stamp {
@@ -38,7 +51,14 @@ impl Stamp {
             link: hash(link.unwrap_or_default().as_bytes()),
             client: hash(client.as_bytes()),
             payload: hash(payload),
+            writer: Writer::default(),
         }
+    }
+
+    /// This stamp with another writer.
+    #[must_use]
+    pub fn by(self, writer: Writer) -> Self {
+        Self { writer, ..self }
     }
 
     /// Whether the write arrived over `link`; with `None`, whether it was a local write.
@@ -47,18 +67,10 @@ impl Stamp {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
     }
 
-    /// Whether this write has a payload other than `payload` and is not older than `at_ms`.
+    /// Whether this write has another payload than `other`, and is not older.
     #[must_use]
-    pub fn replaces(&self, at_ms: Millis, payload: &[u8]) -> bool {
-        self.at_ms >= at_ms && self.payload != crc32fast::hash(payload)
-    }
-
-    /// Whether this write wins over `old`. Writes of the same client arrive in order, so they win
-    /// regardless of the clock. Otherwise the later one wins, and the payload checksum breaks a tie
-    /// identically in every cluster.
-    pub(super) fn supersedes(&self, old: &Self) -> bool {
-        (self.link, self.client) == (old.link, old.client)
-            || (self.at_ms, self.payload) >= (old.at_ms, old.payload)
+    pub fn replaces(&self, other: &Self) -> bool {
+        self.at_ms >= other.at_ms && self.payload != other.payload
     }
 
     /// This stamp's contribution to the digest of the replicated state. It is 0 if time and origin

@@ -11,7 +11,7 @@ const LIMITS: Limits = Limits {
 };
 
 fn apply(retained: &mut Retained, index: u64, command: RetainedCommand) -> RetainedReply {
-    retained.apply(index, &LIMITS, &command)
+    retained.apply(index, &LIMITS, &command, &mut Changes::default())
 }
 
 fn set(topic: &str, bytes: usize, expiry_at_ms: Option<Millis>) -> RetainedCommand {
@@ -68,9 +68,9 @@ fn paging_by_filter_returns_every_match_once() {
     let limits = Limits::default();
     let mut r = Retained::default();
     for n in 0..300 {
-        r.apply(1, &limits, &set(&format!("a/{n}"), 1, None));
+        r.apply(1, &limits, &set(&format!("a/{n}"), 1, None), &mut Changes::default());
     }
-    r.apply(1, &limits, &set("$SYS/x", 1, None));
+    r.apply(1, &limits, &set("$SYS/x", 1, None), &mut Changes::default());
     let (mut cursor, mut topics) = (Some(0), BTreeSet::new());
     while let Some(at) = cursor {
         let (page, next) = r.page("#", at, 20);
@@ -118,4 +118,46 @@ fn oldest_tombstones_are_evicted_at_the_memory_limit() {
         apply(&mut r, n, write(&topic(n), "", "c", n));
     }
     assert!(r.stamp(&topic(1)).is_none() && r.stamp(&topic(100)).is_some());
+}
+
+fn put(payload: &str, epoch: u64, at_ms: Millis) -> RetainedCommand {
+    RetainedCommand::Put {
+        topic: "t".into(),
+        message: (!payload.is_empty()).then(|| Opaque::new(payload.as_bytes().to_vec())),
+        expiry_at_ms: None,
+        stamp: Stamp::new(at_ms, None, "valve", payload.as_bytes()),
+        writer: Writer { epoch, ..Writer::default() },
+        timing: Timing::Prompt,
+    }
+}
+
+#[test]
+fn write_of_a_lost_session_replaces_neither_a_value_nor_a_deletion() {
+    for newer in ["new", ""] {
+        let (mut r, mut changes) = (Retained::default(), Changes::default());
+        apply(&mut r, 1, put(newer, 2, 100));
+        let reply = r.apply(2, &LIMITS, &put("old", 1, 200), &mut changes);
+        assert_eq!(reply, RetainedReply::Superseded);
+        assert_eq!(r.get("t").map(|it| it.message.read()).unwrap_or_default(), newer);
+        let event = Event::Retained(StoredWrite {
+            topic: "t".into(),
+            at_ms: 201,
+            revision: 2,
+            is_contested: true,
+        });
+        assert_eq!((changes.events, r.newest_date_ms()), (vec![event], Some(201)));
+    }
+}
+
+#[test]
+fn dated_write_is_lowered_to_what_older_members_understand() {
+    let lowered = |level, payload| {
+        let mut command = put(payload, 1, 100);
+        command.lower_to(level);
+        command
+    };
+    assert_eq!(lowered(10, "x"), put("x", 1, 100));
+    assert!(matches!(lowered(9, "x"), RetainedCommand::Write { yields: false, .. }));
+    assert!(matches!(lowered(3, "x"), RetainedCommand::Set { .. }));
+    assert_eq!(lowered(3, ""), RetainedCommand::Clear { topic: "t".into() });
 }

@@ -15,6 +15,10 @@ pub struct Will {
     pub delay_s: u32,
     /// The encoded will message. The `mqtt` crate ensures that it is at most 64 KiB (L8).
     pub message: Opaque,
+    /// When the will's connection ended, by the cluster clock. Released formats lack this field, so
+    /// only [`SessionCommand::DateWill`] sets it.
+    #[serde(skip)]
+    pub ended_ms: Option<Millis>,
 }
 
 /// Whether the will is published or discarded when a connection ends.
@@ -154,6 +158,15 @@ pub enum SessionCommand {
         client_id: Arc<str>,
         /// The former owner's epoch.
         epoch: Epoch,
+    },
+    /// Records when the connection of a will ended, unless that is known already. Requires feature
+    /// level 10.
+    DateWill {
+        client_id: Arc<str>,
+        /// The epoch of the connection that set the will.
+        epoch: Epoch,
+        /// The date, by the cluster clock.
+        ended_ms: Millis,
     },
 }
 

@@ -8,6 +8,7 @@ use spanmq_topic::{Subscription, TopicFilter};
 
 use crate::routes::command::RouteChange;
 use crate::sessions::Sessions;
+use crate::sessions::command::Will;
 use crate::sessions::session::Session;
 use crate::sessions::shard::SessionShard;
 use crate::types::{Epoch, NodeId};
@@ -36,6 +37,14 @@ impl DirectoryPart<'_> {
             it.owner.node == home && it.detached_at_ms.is_none() && it.claim.is_none()
         });
         attached.map(|(id, it)| (id.clone(), it.owner.epoch, it.expiry_s)).collect()
+    }
+
+    /// The wills of a home's connected sessions, each with its client ID and epoch.
+    #[must_use]
+    pub fn wills_in(self, home: NodeId) -> Vec<(Arc<str>, Epoch, Will)> {
+        let here = self.0.sessions.iter().filter(|(_, it)| it.owner.node == home);
+        let wills = here.filter_map(|(id, it)| Some((id, it.owner.epoch, it.will.as_deref()?)));
+        wills.map(|(id, epoch, will)| (id.clone(), epoch, will.clone())).collect()
     }
 }
 

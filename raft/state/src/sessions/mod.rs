@@ -127,7 +127,41 @@ impl Sessions {
                 if done { SessionReply::Done } else { SessionReply::Unknown }
             }
             SessionCommand::OrphanDrained { client_id, epoch } => self.drained(client_id, *epoch),
+            SessionCommand::DateWill { client_id, epoch, ended_ms } => {
+                changes.newest_date_ms = changes.newest_date_ms.max(*ended_ms);
+                self.date_will(client_id, *epoch, *ended_ms)
+            }
         }
+    }
+
+    /// Dates the will of the connection `epoch`, whether or not the directory knows that it has ended.
+    pub(crate) fn date_will(
+        &mut self,
+        client_id: &Arc<str>,
+        epoch: Epoch,
+        ended_ms: Millis,
+    ) -> SessionReply {
+        let shard = self.shards.of_mut(client_id);
+        let session = shard.sessions.get_mut(client_id).filter(|it| it.owner.epoch == epoch);
+        let pending = shard.wills.get_mut(&(client_id.clone(), epoch)).map(|it| &mut it.will);
+        let Some(will) = pending.or(session.and_then(|it| it.will.as_deref_mut())) else {
+            return SessionReply::Unknown;
+        };
+        will.ended_ms.get_or_insert(ended_ms);
+        SessionReply::Done
+    }
+
+    /// All dated wills, as client ID, epoch and date. Scans the whole directory.
+    pub(crate) fn will_ends(&self) -> impl Iterator<Item = (&Arc<str>, Epoch, Millis)> {
+        self.shards.iter().flat_map(|shard| {
+            let sessions = shard.sessions.iter();
+            let of_sessions = sessions
+                .filter_map(|(id, it)| Some((id, it.owner.epoch, it.will.as_ref()?.ended_ms?)));
+            let pending = shard.wills.iter();
+            of_sessions.chain(
+                pending.filter_map(|((id, epoch), it)| Some((id, *epoch, it.will.ended_ms?))),
+            )
+        })
     }
 
     /// Returns the session if `epoch` is the owner's and no claim is pending.

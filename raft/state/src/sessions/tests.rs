@@ -8,7 +8,7 @@ fn subscription(filter: &str) -> Subscription {
 }
 
 fn will(delay_s: u32) -> Option<Will> {
-    Some(Will { topic: "w".into(), delay_s, message: crate::Opaque::new(vec![1]) })
+    Some(Will { topic: "w".into(), delay_s, message: crate::Opaque::new(vec![1]), ended_ms: None })
 }
 
 #[derive(Default)]

@@ -75,7 +75,7 @@ impl Iterator for Chunks<'_> {
 }
 
 fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
-    let iter = cluster(state).chain(routes(state)).chain(sessions(state));
+    let iter = cluster(state).chain(routes(state)).chain(sessions(state)).chain(will_ends(state));
     iter.chain(links(state)).chain(remotes(state)).chain(others(state))
 }
 
@@ -211,7 +211,18 @@ fn stamps(state: &State) -> impl Iterator<Item = Record> + '_ {
     let written = written.filter(|(_, message)| message.stamp != crate::Stamp::default());
     let written = written.map(|(topic, message)| (topic.clone().into(), message.stamp));
     let deleted = state.retained().deleted("").map(|(topic, stamp)| (topic.clone(), stamp));
-    written.chain(deleted).map(|(topic, stamp)| Record::Stamp { topic, stamp })
+    written.chain(deleted).map(|(topic, stamp)| match stamp.writer == crate::Writer::default() {
+        true => Record::Stamp { topic, stamp },
+        false => Record::WriterStamp { topic, stamp, writer: stamp.writer },
+    })
+}
+
+fn will_ends(state: &State) -> impl Iterator<Item = Record> + '_ {
+    state.sessions().will_ends().map(|(client_id, epoch, ended_ms)| Record::WillEnd {
+        client_id: client_id.clone(),
+        epoch,
+        ended_ms,
+    })
 }
 
 fn proposals(state: &State) -> impl Iterator<Item = Record> + '_ {

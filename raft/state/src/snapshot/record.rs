@@ -136,4 +136,16 @@ pub(crate) enum Record {
         topic: Arc<str>,
         stamp: crate::Stamp,
     },
+    /// A `Stamp` record with its writer, from feature level 10.
+    WriterStamp {
+        topic: Arc<str>,
+        stamp: crate::Stamp,
+        writer: crate::Writer,
+    },
+    /// The date of a will in an earlier `Session` or `Will` record, from feature level 10.
+    WillEnd {
+        client_id: Arc<str>,
+        epoch: Epoch,
+        ended_ms: Millis,
+    },
 }

@@ -10,7 +10,6 @@ use spanmq_topic::{Subscription, TopicFilter, TopicName};
 use super::{
     COMPARED_MAX, Context, DiskReads, PORTION, REMEMBERED_MAX, Replay, Replays, Terms, read,
 };
-use crate::clock::expiry_clock_ms_at;
 use crate::session_store::handover::SavedReplay;
 
 impl Replay {
@@ -29,7 +28,7 @@ impl Replay {
 
     pub(super) fn is_next_qos0(&self, now: Instant) -> bool {
         let next = self.waiting.values().next();
-        let message = next.and_then(|next| read(next, now, expiry_clock_ms_at(now)));
+        let message = next.and_then(|next| read(next, now));
         message.is_some_and(|it| !it.qos.is_acknowledged())
     }
 
@@ -97,7 +96,8 @@ impl Replays {
         let SavedReplay { qos, ids, no_local, cursor, restarts_left, .. } = saved;
         let Ok(filter) = TopicFilter::new(saved.filter.as_str()) else { return };
         let options = MatchedOptions { qos, ids, ..MatchedOptions::default() }.for_retained();
-        let terms = Terms { options, since: context.since(), no_local, is_new: false };
+        let terms =
+            Terms { options, since: context.since(), no_local, is_new: false, is_missed: false };
         self.has_lost |= saved.has_lost;
         self.queue.push_back(Replay {
             stale: saved.unsent.into_iter().collect(),

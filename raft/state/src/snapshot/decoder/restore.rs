@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::alarms::Alarm;
+use crate::command::SessionReply;
 use crate::proposals::{Answered, Proposer};
 use crate::remote::peer::{Actor, RemoteCluster};
 use crate::retained::{MovablePayload, RetainedMessage};
@@ -100,6 +101,11 @@ impl Restore {
                 Ok(())
             }
             Record::Stamp { topic, stamp } => self.stamp(&topic, stamp),
+            Record::WriterStamp { topic, stamp, writer } => self.stamp(&topic, stamp.by(writer)),
+            Record::WillEnd { client_id, epoch, ended_ms } => {
+                let reply = self.state.sessions.date_will(&client_id, epoch, ended_ms);
+                (reply == SessionReply::Done).then_some(()).ok_or("a date without its will")
+            }
             Record::Alarm(alarm) => self.alarm(alarm),
             Record::Proposer { .. } | Record::Answered { .. } | Record::Reply(_) => {
                 self.proposals(record)

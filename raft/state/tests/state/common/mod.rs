@@ -7,6 +7,7 @@
 use proptest::prelude::*;
 use spanmq_state::command::*;
 use spanmq_state::{AccessKind, Home, Opaque, Replica, SecretText};
+use spanmq_state::{Timing, Writer};
 
 pub(crate) fn member(id: u64) -> Member {
     Member {
@@ -39,7 +40,7 @@ pub(crate) fn link(name: &str, server: &str, enable: bool) -> LinkSpec {
 }
 
 pub(crate) fn will(delay_s: u32) -> Will {
-    Will { topic: "w".into(), delay_s, message: Opaque::new(vec![1, 2]) }
+    Will { topic: "w".into(), delay_s, message: Opaque::new(vec![1, 2]), ended_ms: None }
 }
 
 pub(crate) fn claim(
@@ -244,6 +245,22 @@ fn stamped_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Va
     )
 }
 
+fn dated_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Value = Command> {
+    let timing = prop::sample::select(vec![Timing::Prompt, Timing::Backdated, Timing::Remote]);
+    (topic, name(), 0u64..4, 0u64..3, timing, any::<[bool; 2]>()).prop_map(
+        |(topic, client, at_ms, epoch, timing, [sets, is_will])| {
+            Command::Retained(RetainedCommand::Put {
+                topic: topic.into(),
+                message: sets.then(|| Opaque::new(vec![9])),
+                expiry_at_ms: None,
+                stamp: spanmq_state::Stamp::new(at_ms * 400, None, client, &[]),
+                writer: Writer { epoch, is_will, ..Writer::default() },
+                timing,
+            })
+        },
+    )
+}
+
 fn others() -> impl Strategy<Value = Command> {
     let topic = || prop::sample::select(vec!["a", "a/b", "$x/b", "a/+"]);
     prop_oneof![
@@ -267,6 +284,14 @@ fn others() -> impl Strategy<Value = Command> {
             Command::Retained(RetainedCommand::Set { topic: topic.into(), message, expiry_at_ms })
         }),
         stamped_write(topic()),
+        dated_write(topic()),
+        (name(), 1u64..4, 0u64..9).prop_map(|(client_id, epoch, ended_ms)| {
+            Command::Session(SessionCommand::DateWill {
+                client_id: client_id.into(),
+                epoch,
+                ended_ms,
+            })
+        }),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
         (topic(), 1u64..20).prop_map(|(topic, revision)| {
             let messages = vec![RetainedRef { topic: topic.into(), revision }];

@@ -1,0 +1,189 @@
+//! Device state across a link, when devices change their connection, node or region during an outage.
+
+use cluster_tests::harness::links::routes_learnt;
+use cluster_tests::harness::receiver::Receiver;
+use cluster_tests::harness::{Fault, Node, on_node};
+
+use crate::brokers::Foreign;
+use crate::retained::wait_for_retained;
+use crate::*;
+
+fn online(node: &Node, client_id: &str, topic: &str) -> Result<Client> {
+    let connect = Connect::new(client_id).will(topic, b"offline", 1, true);
+    let (mut client, _) = eventually(SETTLE, || Client::connect(node.mqtt_port(), &connect))?;
+    ensure!(client.publish_retained(topic, b"online", 1)? < 0x80);
+    Ok(client)
+}
+
+/// Reads until `is_done` holds for all messages so far, each as `topic=payload`.
+fn read_until(watcher: &mut Client, is_done: impl Fn(&[String]) -> bool) -> Result<Vec<String>> {
+    let mut all = Vec::new();
+    while !is_done(&all) {
+        let message = next(watcher).map_err(|error| error.context(format!("after {all:?}")))?;
+        all.push(format!("{}={}", message.topic, String::from_utf8_lossy(&message.payload)));
+    }
+    Ok(all)
+}
+
+/// During an outage, a device writes many values through one node and then its last through another.
+/// `remote` must get all of them, and end with the last.
+fn change_node(site: &Cluster, line: &FaultProxy, remote: u16, is_stored: bool) -> Result<()> {
+    const OLDER: usize = 2_000;
+    let mut watcher = listener(remote, "up/#")?;
+    publish(port(site), "up/hello", "")?;
+    expect_messages(&mut watcher, &["up/hello="])?;
+    line.set(Fault::reset());
+    is_down(site, HUB)?;
+    let mut device = Client::simple(site.nodes[0].mqtt_port(), "device")?;
+    for _ in 0..OLDER / 20 {
+        let ids = (0..20).map(|_| device.send_publish("up/state", b"older", 1, true, &[]));
+        for id in ids.collect::<Result<Vec<_>>>()? {
+            ensure!(device.finish_publish(id, 1)? < 0x80);
+        }
+    }
+    let mut device = Client::simple(site.nodes[1].mqtt_port(), "device")?;
+    ensure!(device.publish_retained("up/state", b"newest", 1)? < 0x80);
+    line.heal();
+    read_until(&mut watcher, |all| {
+        all.last().is_some_and(|it| it == "up/state=newest")
+            && all.iter().filter(|it| *it == "up/state=older").count() >= OLDER
+    })?;
+    wait_for_retained(remote, if is_stored { &["up/state=newest"] } else { &[] })
+}
+
+#[test]
+fn mosquitto_ends_with_the_newest_value_of_a_publisher_that_changed_its_node() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("max_queued_messages 0", &[])? else { return Ok(()) };
+    let (site, line) = (Setup::default().start("site", 2)?, proxy(broker.port)?);
+    link(&site, line.address().port(), json!({}))?;
+    change_node(&site, &line, broker.port, true)
+}
+
+#[test]
+fn linked_cluster_ends_with_the_newest_value_of_a_publisher_that_changed_its_node() -> Result<()> {
+    for retained in ["off", "sync"] {
+        let (site, hub) = (Setup::default().start("site", 2)?, single(HUB)?);
+        let line = proxy(port(&hub))?;
+        transit::half(&site, &hub, json!({ "server": line.address() }))?;
+        transit::half(&hub, &site, json!({ "topics": ["up/#"], "retained": retained }))?;
+        running(&site, HUB)?;
+        change_node(&site, &line, port(&hub), retained == "sync")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
+    let hub = single(HUB)?;
+    let line = proxy(port(&hub))?;
+    let site = site(line.address().port(), json!({}))?;
+    let (mut near, mut far) = (listener(port(&site), "up/#")?, listener(port(&hub), "up/#")?);
+    let gateways = ["returns", "gone"].map(|it| online(&site.nodes[0], it, &format!("up/{it}")));
+    read_until(&mut far, |all| all.len() == 2)?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    drop(gateways);
+    read_until(&mut near, |all| all.len() == 4)?;
+    let _returned = online(&site.nodes[0], "new-id", "up/returns")?;
+    line.heal();
+    let all = read_until(&mut far, |all| all.iter().any(|it| it == "up/gone=offline"))?;
+    assert!(!all.contains(&"up/returns=offline".to_owned()), "{all:?}");
+    wait_for_retained(port(&hub), &["up/gone=offline", "up/returns=online"])
+}
+
+/// Region `dies` is killed, and one of its two devices connects to region `stays`.
+fn region_restarts(dies: &mut Cluster, stays: &Cluster) -> Result<()> {
+    let _old = ["s/moves", "s/gone"].map(|topic| online(&dies.nodes[0], topic, topic));
+    wait_for_retained(port(stays), &["s/gone=online", "s/moves=online"])?;
+    dies.nodes[0].kill();
+    let _moved = online(&stays.nodes[0], "s/moves", "s/moves")?;
+    dies.nodes[0].start()?;
+    let expected = ["s/gone=offline", "s/moves=online"];
+    [stays, dies, stays].into_iter().try_for_each(|side| wait_for_retained(port(side), &expected))
+}
+
+#[test]
+fn wills_of_a_restarted_region_yield_to_devices_that_moved_over_a_cluster_link() -> Result<()> {
+    let (mut a, b) = (single("a")?, single("b")?);
+    for (local, remote) in [(&a, &b), (&b, &a)] {
+        transit::half(local, remote, json!({ "retained": "sync", "topics": ["s/#"] }))?;
+    }
+    region_restarts(&mut a, &b)
+}
+
+#[test]
+fn wills_of_a_restarted_site_or_hub_yield_to_devices_that_moved_over_an_mqtt_link() -> Result<()> {
+    for is_hub_lost in [false, true] {
+        let mut hub = single(HUB)?;
+        let mut site =
+            site(port(&hub), json!({ "retained": "sync", "topics": ["s/#"], "send": ["s/#"] }))?;
+        match is_hub_lost {
+            true => region_restarts(&mut hub, &site)?,
+            false => region_restarts(&mut site, &hub)?,
+        }
+    }
+    Ok(())
+}
+
+const MOVED: usize = 400;
+
+/// A persistent device publishes the numbers below `MOVED`. Its home is drained before the last one.
+fn publish_across_a_move(site: &Cluster) -> Result<Vec<String>> {
+    let connect = Connect::new("device").persistent();
+    let (mut device, _) = Client::connect(site.nodes[0].mqtt_port(), &connect)?;
+    for number in 0..MOVED {
+        if number == MOVED - 1 {
+            on_node(&site.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
+            (device, _) =
+                eventually(SETTLE, || Client::connect(site.nodes[1].mqtt_port(), &connect))?;
+        }
+        let id =
+            device.send_publish("up/n", number.to_string().as_bytes(), 1, number % 2 == 1, &[])?;
+        ensure!(device.finish_publish(id, 1)? < 0x80);
+    }
+    Ok((0..MOVED).map(|number| format!("up/n={number}")).collect())
+}
+
+#[test]
+fn planned_move_keeps_a_publishers_order_over_every_kind_of_link() -> Result<()> {
+    let (site, hub, peer) = (Setup::default().start("site", 3)?, single(HUB)?, single("peer")?);
+    let receiver = Receiver::start()?;
+    let lines = [proxy(port(&hub))?, proxy(port(&peer))?, proxy(receiver.address.port())?];
+    let mut watchers = [listener(port(&hub), "up/#")?, listener(port(&peer), "up/#")?];
+    link(&site, lines[0].address().port(), json!({}))?;
+    transit::half(&site, &peer, json!({ "server": lines[1].address() }))?;
+    transit::half(&peer, &site, json!({ "topics": ["up/#"] }))?;
+    let server = format!("http://{}/in", lines[2].address());
+    create_link(
+        &site,
+        &json!({ "name": "hook", "protocol": "http", "server": server, "send": ["up/#"] }),
+    )?;
+    site.nodes.iter().try_for_each(|node| routes_learnt(node, "peer", 1))?;
+    lines.iter().for_each(|line| line.set(Fault::reset()));
+    let expected = publish_across_a_move(&site)?;
+    lines.iter().for_each(FaultProxy::heal);
+    for watcher in &mut watchers {
+        assert_eq!(read_until(watcher, |all| all.len() == MOVED)?, expected);
+    }
+    let posted = receiver.accepted(MOVED)?.into_iter().map(|it| it.json());
+    let posted = posted.map(|it| format!("up/n={}", it["payload"].as_str().unwrap_or_default()));
+    assert_eq!(Vec::from_iter(posted), expected);
+    watchers.iter_mut().try_for_each(Client::expect_silence)
+}
+
+#[test]
+fn messages_wait_only_until_lost_after_for_a_node_that_stopped_with_a_backlog() -> Result<()> {
+    let mut site = Setup::default().config("cluster.lost_after = 2s").start("site", 3)?;
+    let hub = single(HUB)?;
+    let (line, mut watcher) = (proxy(port(&hub))?, listener(port(&hub), "up/#")?);
+    link(&site, line.address().port(), json!({}))?;
+    line.set(Fault::reset());
+    let expected = publish_across_a_move(&site)?;
+    site.nodes[0].kill();
+    line.heal();
+    let all = read_until(&mut watcher, |all| {
+        all.last() == expected.last() && expected.iter().all(|it| all.contains(it))
+    })?;
+    assert!(all.len() <= 2 * MOVED);
+    wait_for_retained(port(&hub), &[&expected[MOVED - 1]])
+}

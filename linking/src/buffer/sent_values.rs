@@ -1,0 +1,153 @@
+//! Remembers which message the remote has acknowledged last on each topic with a retained value, until
+//! it has been compared with the store (`order::values`). Does no I/O.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use spanmq_state::Stamp;
+
+/// When a message is compared with the store, counted from its acknowledgement. A newer value is
+/// normally stored by the first time. By the second, its proposal has timed out if it is not.
+const CHECKS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(6)];
+/// Above this number of topics, only messages that are known to be outdated are remembered. Those are
+/// limited by the number of retained messages.
+const TOPICS_MAX: usize = 100_000;
+
+/// A message on its way to the remote.
+#[derive(Debug, Clone)]
+pub(crate) struct SentValue {
+    /// The local topic.
+    pub(crate) topic: Arc<str>,
+    pub(crate) stamp: Stamp,
+    /// Whether a newer value may already have overtaken it.
+    pub(crate) is_outdated: bool,
+}
+
+/// The message that the remote may have received last on a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Landed {
+    pub(crate) stamp: Stamp,
+    /// When it was acknowledged.
+    pub(crate) at: Instant,
+    connection: usize,
+    checks: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SentValues {
+    /// By sequence number: the message, its connection, and when it was taken from the buffer.
+    in_flight: HashMap<u64, (SentValue, usize, Instant)>,
+    landed: HashMap<Arc<str>, Landed>,
+}
+
+impl SentValues {
+    pub(crate) fn sent(
+        &mut self,
+        now: Instant,
+        sequence: u64,
+        connection: usize,
+        value: SentValue,
+    ) {
+        self.in_flight.insert(sequence, (value, connection, now));
+    }
+
+    /// Forgets a message that was not delivered. It is reported again if it is sent again.
+    pub(super) fn unsent(&mut self, sequence: u64) {
+        if !self.in_flight.is_empty() {
+            self.in_flight.remove(&sequence);
+        }
+    }
+
+    pub(super) fn all_unsent(&mut self) {
+        self.in_flight.clear();
+    }
+
+    pub(super) fn acknowledged(&mut self, sequence: u64, now: impl FnOnce() -> Instant) {
+        let sent = (!self.in_flight.is_empty()).then(|| self.in_flight.remove(&sequence));
+        let Some((value, connection, sent_at)) = sent.flatten() else { return };
+        let mut landed = Landed { stamp: value.stamp, at: now(), connection, checks: 0 };
+        match self.landed.get(&value.topic) {
+            // Two connections deliver in either order, so assume that the older message came last.
+            Some(other) if other.connection != connection && other.at >= sent_at => {
+                landed.stamp = std::cmp::min_by_key(landed.stamp, other.stamp, |it| it.at_ms);
+            }
+            None if self.landed.len() >= TOPICS_MAX && !value.is_outdated => return,
+            _ => {}
+        }
+        self.landed.insert(value.topic, landed);
+    }
+
+    /// The topics to compare with the store now. Each stays due until [`Self::checked`] or
+    /// [`Self::forget`].
+    pub(crate) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
+        let due = self.landed.iter().filter(|(_, it)| now >= it.at + CHECKS[it.checks]);
+        due.map(|(topic, landed)| (topic.clone(), *landed)).collect()
+    }
+
+    /// Notes that the store has nothing newer than `landed`.
+    pub(crate) fn checked(&mut self, topic: &str, landed: &Landed) {
+        if landed.checks + 1 == CHECKS.len() {
+            self.forget(topic, landed);
+        } else if let Some(known) = self.landed.get_mut(topic).filter(|it| *it == landed) {
+            known.checks += 1;
+        }
+    }
+
+    /// Forgets a topic. Returns false, and keeps it, if another message has landed since.
+    pub(crate) fn forget(&mut self, topic: &str, landed: &Landed) -> bool {
+        let is_forgotten =
+            self.landed.get(topic) == Some(landed) && self.landed.remove(topic).is_some();
+        if self.landed.is_empty() {
+            self.landed.shrink_to(64);
+        }
+        is_forgotten
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn value(at_ms: u64) -> SentValue {
+        SentValue {
+            topic: "t".into(),
+            stamp: Stamp::new(at_ms, None, "c", &[]),
+            is_outdated: false,
+        }
+    }
+
+    /// Sends an old and a new value, and acknowledges them in that order. Returns the date of the one
+    /// that counts as the last.
+    fn last(connections: [usize; 2], overlap: bool) -> u64 {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, connections[0], value(100));
+        values.sent(start + MS * if overlap { 1 } else { 3 }, 2, connections[1], value(200));
+        values.acknowledged(1, || start + MS * 2);
+        values.acknowledged(2, || start + MS * 4);
+        values.due(start + CHECKS[1])[0].1.stamp.at_ms
+    }
+
+    #[test]
+    fn older_value_counts_as_last_if_two_connections_overlap() {
+        assert_eq!([last([0, 0], true), last([0, 1], false), last([0, 1], true)], [200, 200, 100]);
+    }
+
+    #[test]
+    fn topic_is_checked_twice_and_again_after_a_new_message() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, value(100));
+        values.acknowledged(1, || start);
+        assert!(values.due(start).is_empty());
+        let (_, first) = values.due(start + CHECKS[0]).remove(0);
+        values.checked("t", &first);
+        assert!(values.due(start + CHECKS[0]).is_empty());
+        let (_, second) = values.due(start + CHECKS[1]).remove(0);
+        values.sent(start, 2, 0, value(200));
+        values.acknowledged(2, || start);
+        assert!(!values.forget("t", &second));
+        assert_eq!(values.due(start + CHECKS[0]).len(), 1);
+    }
+}

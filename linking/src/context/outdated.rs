@@ -1,0 +1,59 @@
+//! Keeps a message from replacing a newer retained value that may have overtaken it on the way to the
+//! remote. Such a message loses its retain flag, and a will is dropped.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy};
+use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::message::{MessageRecord, is_compact};
+use spanmq_link_protocol::term::DecodeLimits;
+use spanmq_queue::IdFlag;
+use spanmq_state::Stamp;
+
+use super::LinkContext;
+use crate::buffer::SentValue;
+
+/// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
+/// what must be checked once the remote has acknowledged it.
+pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> Option<SentValue> {
+    let LinkContext { common, link, .. } = context;
+    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+    let record = MessageRecord::decode(item.payload.clone(), limits).ok()?.message;
+    let topic: Arc<str> = link.prefixes.inward(&record.topic, None)?.into();
+    let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
+    let stored = common.ports.cluster.get(|state| state.retained().stamp(&topic));
+    let newer = stored.filter(|it| it.at_ms > at_ms);
+    if newer.is_none() && !record.retain {
+        return None;
+    }
+    let stamp = Stamp::new(at_ms, None, record.from.as_str(), &record.payload);
+    let newer = newer.filter(|it| it.replaces(&stamp));
+    let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
+    // After a planned move, other nodes hold back what they received later.
+    let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
+    if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
+        && newer.is_none_or(|it| it.at_ms > moved_ms && !is_from_here(&it))
+    {
+        return None;
+    }
+    let keeps_order = link.resource_opts.dispatch_strategy == DispatchStrategy::PerClientId;
+    let is_behind = |it: &Stamp| keeps_order && it.is_same_client(&stamp) && is_from_here(it);
+    let may_overtake = |it: &Stamp| item.may_be_overtaken || it.came_over(None) && !is_behind(it);
+    let is_outdated = newer.as_ref().is_some_and(may_overtake);
+    if is_outdated && record.retain {
+        if IdFlag::Will.is_set(&record.id) {
+            item.expires_at = Some(now);
+            return None;
+        }
+        let (plain, mut out) = (MessageRecord { retain: false, ..record }, Vec::new());
+        item.payload = match is_compact(&item.payload) {
+            true => {
+                plain.encode_compact_into(link.share_client_address, &mut out);
+                out.into()
+            }
+            false => plain.encode_compressed(link.share_client_address),
+        };
+    }
+    Some(SentValue { topic, stamp, is_outdated })
+}

@@ -1,0 +1,62 @@
+//! Keeps order at the remote where a link's own order ends: between its connections, its classes, and
+//! the buffers of different nodes (decision 48).
+//!
+//! `values` makes the newest value the last one on each topic. `moves` keeps each publisher's order
+//! through a planned move.
+
+pub(crate) mod moves;
+pub(crate) mod values;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use spanmq_state::{Millis, NodeId};
+use spanmq_supervisor::Supervisor;
+
+use crate::context::Common;
+use crate::nodes::{self, Kind};
+use crate::registry::LinkState;
+
+const PERIOD: Duration = Duration::from_millis(250);
+const ASK_LIMIT: Duration = Duration::from_secs(1);
+
+/// Starts the tasks of both parts. Call it before any link starts.
+pub(crate) fn start(common: &Common, lost_after: Duration, supervisor: &Supervisor) {
+    moves::read(common);
+    let [first, second, third] = [common; 3].map(Common::clone);
+    supervisor.spawn("last values of links", move || values::correct(first.clone()));
+    supervisor.spawn("own link backlogs", move || moves::remove_own(second.clone()));
+    supervisor
+        .spawn("other link backlogs", move || moves::remove_stalled(third.clone(), lost_after));
+}
+
+/// How far a node has sent one class of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Front {
+    /// The date of the oldest message that the remote has not acknowledged, by the cluster clock.
+    oldest_ms: Option<Millis>,
+    /// Changes whenever this class's backlog moves, or one that is sent before it.
+    progress: u64,
+}
+
+impl Front {
+    pub(crate) fn here(common: &Common, state: &LinkState, class: &str) -> Option<Self> {
+        let buffer = state.buffer.read().clone()?;
+        let (oldest_ms, progress) = buffer.lock().front(class);
+        let offset_ms = common.clock_offset_ms();
+        Some(Self { oldest_ms: oldest_ms.map(|it| it.saturating_add_signed(offset_ms)), progress })
+    }
+
+    /// `None` if the node does not answer, or has not opened the link's buffer.
+    async fn of(common: &Common, node: NodeId, link: &str, class: &str) -> Option<Self> {
+        if node == common.node_id {
+            return Self::here(common, &*common.registry.get(link)?, class);
+        }
+        let request = nodes::request(Kind::Front, link, [class.as_bytes()]);
+        nodes::parse(&common.ports.cluster.ask(node, request, ASK_LIMIT).await?)?
+    }
+
+    fn has_passed(self, date_ms: Millis) -> bool {
+        self.oldest_ms.is_none_or(|oldest| oldest > date_ms)
+    }
+}

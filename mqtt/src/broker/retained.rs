@@ -1,0 +1,38 @@
+//! Passes the workers what other parts of the node know about retained values and wills.
+
+use std::sync::Arc;
+
+use spanmq_session::Message;
+use spanmq_state::{Epoch, Millis};
+
+use super::BrokerHandle;
+use crate::ports::{Done, Outcomes, StoredWrite};
+use crate::worker::lane_of;
+use crate::worker::mail::Mail;
+
+impl BrokerHandle {
+    /// Publishes the will of the connection `epoch`, whose node will not. `ended_ms` is when that
+    /// connection ended, if it is known.
+    pub fn publish_will(
+        &self,
+        will: Message,
+        (epoch, ended_ms): (Epoch, Option<Millis>),
+        done: Done<Outcomes>,
+    ) {
+        let workers = &self.shared().workers;
+        let mailbox = &workers[(lane_of(&will.from) % workers.len() as u64) as usize];
+        mailbox.send(Mail::Task(Box::new(move |worker| {
+            worker.publish_lost_will((will, epoch, ended_ms), done);
+        })));
+    }
+
+    /// Reports retained writes that this node has stored, and that a subscriber may lack. Returns when
+    /// all workers have handled them.
+    pub async fn retained_stored(&self, writes: Arc<[StoredWrite]>) {
+        self.ask_all(move |worker| {
+            worker.on_stored_writes(&writes);
+            Vec::<()>::new()
+        })
+        .await;
+    }
+}

@@ -1,0 +1,202 @@
+//! Applies the order of retained values (decision 48): dates what clients publish, holds back
+//! superseded wills, and makes sure that each subscriber's last value is the newest.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_clock::Instant;
+use spanmq_session::Message;
+use spanmq_state::{CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
+use spanmq_topic::{Subscription, TopicFilter, TopicName};
+
+use super::Worker;
+use super::dating::Date;
+use super::mail::SlotKey;
+use super::replay::{deletion, needs_correction, read};
+use super::shared::Shared;
+use super::timers::Due;
+use crate::clock::expiry_clock_ms_at;
+use crate::codec::Encoder;
+use crate::ports::{StoredWrite, UserProperty};
+
+/// A checksum that tells the connections of one client apart.
+fn connection_of(peer: Option<SocketAddr>) -> u16 {
+    let Some(peer) = peer else { return 0 };
+    let address = match peer.ip() {
+        std::net::IpAddr::V4(it) => it.to_bits(),
+        std::net::IpAddr::V6(it) => it.to_bits() as u32,
+    };
+    (address ^ address >> 16) as u16 ^ peer.port()
+}
+
+/// Gives a retained message its date.
+pub(super) fn set_date(message: &mut Message, date: Date) {
+    message.timestamp_ms = date.ms;
+    if date.is_backdated {
+        message.id = message.id.backdated();
+    }
+}
+
+/// The property that dates a retained message for another cluster's MQTT link. Only a message that has
+/// waited or is backdated needs it, because the link dates the others on arrival.
+#[cold]
+pub(super) fn late_date(
+    shared: &Shared,
+    now: Instant,
+    encoder: Encoder,
+    message: &Message,
+) -> Option<UserProperty> {
+    let has_waited = now - message.received > Duration::from_millis(CONCURRENT_MS);
+    // A message's weight exceeds the size of its packet by more than this property.
+    let fits = encoder.packet_max.is_none_or(|max| message.weight() <= max as usize);
+    (fits && (has_waited || message.id.is_backdated()))
+        .then(|| shared.ports.link_out.date_property(message))?
+}
+
+impl Worker {
+    /// Brings `self.dating` up to `self.now`, and returns the current date.
+    pub(super) fn read_clock(&mut self) -> Millis {
+        self.dating.update(self.now, || self.shared.ports.retained.clock());
+        self.dating.now_ms()
+    }
+
+    /// The date of a CONNECT that was just read.
+    pub(crate) fn date_of_connect(&mut self) -> Date {
+        self.begin();
+        self.read_clock();
+        self.dating.of_input(self.now)
+    }
+
+    /// Dates a retained message that was just read from a session's connection. Returns the session's
+    /// epoch.
+    pub(super) fn date_write(&mut self, key: SlotKey, message: &mut Message) -> Epoch {
+        self.read_clock();
+        let Some(slot) = self.slots.get_mut(key) else { return 0 };
+        if let Some(conn) = &mut slot.conn {
+            set_date(message, self.dating.of_write(self.now, &mut conn.dates));
+        }
+        slot.session.meta().epoch
+    }
+
+    /// Dates a retained message from the REST API. One from a link keeps its date, but if it may have
+    /// waited through a lapse, it loses the benefit of the link's order: its sender may have
+    /// continued through another node.
+    pub(super) fn date_relayed(&mut self, message: &Message) -> Option<Arc<Message>> {
+        let ms = self.read_clock();
+        let (timestamp_ms, id) = match message.origin.link() {
+            None => (ms, message.id),
+            Some(link) => {
+                let has_waited = self.dating.of_input(self.now).is_backdated;
+                let is_stored = || self.shared.ports.link_out.syncs_retained(link);
+                (has_waited && is_stored())
+                    .then_some((message.timestamp_ms, message.id.backdated()))?
+            }
+        };
+        Some(Arc::new(Message { timestamp_ms, id, ..message.clone() }))
+    }
+
+    /// The stamp of a retained message whose publisher's session has `epoch`, or 0 if that is unknown.
+    pub(super) fn stamp_of(&mut self, message: &Message, epoch: Epoch) -> (Stamp, Timing) {
+        let (link, id) = (message.origin.link().map(|link| &**link), message.id);
+        // Another cluster's MQTT link connects as an ordinary client and reports each message's date.
+        // Any client could do so, so clamp dates that lie in the future.
+        let is_reported = link.is_none() && !message.properties.user.is_empty();
+        let reported_ms = is_reported.then(|| self.shared.ports.link_out.reported_date(message));
+        let reported_ms = reported_ms.flatten().map(|ms| ms.min(self.read_clock()));
+        let timing = match (link, reported_ms) {
+            (Some(_), _) if id.is_backdated() && !id.is_will() => Timing::Backdated,
+            (Some(_), _) | (_, Some(_)) => Timing::Remote,
+            _ if id.is_backdated() => Timing::Backdated,
+            _ => Timing::Prompt,
+        };
+        let at_ms = reported_ms.unwrap_or(message.timestamp_ms);
+        let connection = connection_of(message.publisher.peer);
+        let writer = Writer { epoch, node: 0, connection, is_will: id.is_will() };
+        (Stamp::new(at_ms, link, &message.from, &message.payload).by(writer), timing)
+    }
+
+    /// Dates a will whose connection `ended` then. Returns `None` if it is retained and its topic has
+    /// a newer value, so that it must not be published.
+    pub(super) fn dated_will(
+        &mut self,
+        mut will: Message,
+        epoch: Epoch,
+        ended: Option<Date>,
+    ) -> Option<Message> {
+        will.timestamp_ms = expiry_clock_ms_at(self.now);
+        let ms = self.read_clock();
+        if !will.retain || !self.dating.is_enabled() {
+            return Some(will);
+        }
+        will.id = will.id.for_will();
+        set_date(&mut will, ended.unwrap_or(Date { ms, is_backdated: false }));
+        let (stamp, timing) = self.stamp_of(&will, epoch);
+        if let Some(stored) = self.shared.ports.retained.stamp(&will.topic) {
+            if stamp.is_superseded(timing, &stored) {
+                self.shared.metrics.wills_superseded.inc();
+                return None;
+            }
+            will.timestamp_ms = stamp.date_after(&stored).unwrap_or(will.timestamp_ms);
+        }
+        Some(will)
+    }
+
+    /// Whether a live message is delivered to this worker's non-shared subscriptions. Call it only if
+    /// there are any.
+    #[inline]
+    pub(super) fn admit_live(&mut self, message: &Message) -> bool {
+        !message.retain || self.admit_retained(message)
+    }
+
+    #[inline(never)]
+    fn admit_retained(&mut self, message: &Message) -> bool {
+        let (stamp, now_ms) = (self.stamp_of(message, 0), self.read_clock());
+        self.replayer.admit((self.now, now_ms), message, stamp)
+    }
+
+    /// Handles retained writes that this node has stored, and that a subscriber may lack.
+    pub(crate) fn on_stored_writes(&mut self, writes: &[StoredWrite]) {
+        for write in writes {
+            for young in self.replayer.on_stored(self.now, write) {
+                let Some(slot) = self.slots.get_mut(young.key) else { continue };
+                let subscription = Subscription::Plain(young.filter.clone());
+                let Some(&options) = slot.session.subscription(&subscription) else { continue };
+                let replays = slot.replays.get_or_insert_default();
+                if replays.add_missed(&write.topic, options, &young) {
+                    self.timers.add(self.now, young.key, Due::Replay);
+                }
+            }
+        }
+    }
+
+    /// Sends the stored value again for each topic whose subscribers have got an older one last.
+    pub(super) fn correct_last_values(&mut self) {
+        for (topic, last) in self.replayer.due_doubts(self.now) {
+            let stored = self.shared.ports.retained.stamp(&topic);
+            let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };
+            let Some(message) = self.stored_value(topic, stamp.at_ms) else { continue };
+            self.replayer.note_live(self.now, &message, stamp);
+            let (matches, message) = (self.plain_matches(&message), Arc::new(message));
+            for (slot, options) in &matches {
+                self.deliver_one(*slot, &message, options, None);
+            }
+            self.shared.metrics.retained_corrections.add(matches.len() as u64);
+            self.scratch.matches = matches;
+        }
+    }
+
+    /// A copy of a topic's stored value with a new ID, or a deletion if it has none.
+    fn stored_value(&mut self, topic: TopicName, at_ms: Millis) -> Option<Message> {
+        let filter = TopicFilter::new(topic.as_str()).ok()?;
+        let mut page = loop {
+            match self.shared.ports.retained.page(&filter, 0, 1) {
+                Some((page, _)) => break page,
+                // Waits until the state is no longer being modified.
+                None => drop(self.shared.ports.retained.stamp(&topic)),
+            }
+        };
+        let Some(stored) = page.pop() else { return Some(deletion(topic, at_ms, &mut self.ids)) };
+        Some(Message { id: self.ids.next(), ..read(&stored, self.now)? })
+    }
+}

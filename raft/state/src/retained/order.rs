@@ -1,0 +1,182 @@
+//! The one order of retained writes, deletions and wills (decision 48).
+//!
+//! The store applies it to each write, and workers apply it to what they deliver. Dates come from the
+//! cluster clock: a write has the date of its receipt, and a will that of its connection's end.
+
+use serde::{Deserialize, Serialize};
+
+use super::Stamp;
+use crate::types::Millis;
+
+/// Prompt writes whose dates differ by at most this are concurrent, and take effect in the order of
+/// their arrival. It covers the error of the cluster clock, which is at most half a round trip to
+/// the leader.
+pub const CONCURRENT_MS: Millis = 500;
+/// A date that is this far ahead of a clock comes from a wrong clock, and is ignored.
+pub const AHEAD_MAX_MS: Millis = 86_400_000;
+
+/// How a write got its date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Timing {
+    /// A healthy node dated it on receipt.
+    Prompt,
+    /// It has an earlier date than that of its publication: its node hung, was cut off or died, or
+    /// it is a delayed will.
+    Backdated,
+    /// It has the date that another cluster gave it.
+    Remote,
+}
+
+impl Stamp {
+    /// Whether this write is older than `current`, and therefore must not replace it.
+    #[must_use]
+    pub fn is_superseded(&self, timing: Timing, current: &Self) -> bool {
+        let behind_ms = current.at_ms.saturating_sub(self.at_ms);
+        if let Some(is_older) = self.has_older_epoch(current) {
+            return is_older;
+        }
+        match timing {
+            // A link keeps each publisher's order, whatever the remote's clock does. The payload
+            // checksum breaks a tie in the same way in every cluster.
+            Timing::Remote => {
+                !self.is_same_client(current)
+                    && (self.at_ms, self.payload) < (current.at_ms, current.payload)
+            }
+            // A connection's will follows its writes, unless the connection has proved to be alive.
+            _ if self.is_same_connection(current) && self.came_over(None) => {
+                let is_alive = timing == Timing::Prompt
+                    && self.at_ms > current.at_ms.saturating_add(CONCURRENT_MS);
+                current.writer.is_will && !self.writer.is_will && !is_alive
+            }
+            Timing::Prompt => {
+                current.came_over(None) && behind_ms > CONCURRENT_MS && behind_ms <= AHEAD_MAX_MS
+            }
+            Timing::Backdated => behind_ms > 0,
+        }
+    }
+
+    /// Whether both writes come from one connection to this cluster.
+    #[must_use]
+    pub fn is_same_connection(&self, other: &Self) -> bool {
+        self.is_same_client(other) && self.writer.connection == other.writer.connection
+    }
+
+    /// Whether both writes have the same client ID, and entered this cluster in the same way.
+    #[must_use]
+    pub fn is_same_client(&self, other: &Self) -> bool {
+        (self.link, self.client) == (other.link, other.client)
+    }
+
+    /// For writes of different sessions of one client: whether this one's session is the older.
+    fn has_older_epoch(&self, other: &Self) -> Option<bool> {
+        let (own, others) = (self.writer.epoch, other.writer.epoch);
+        (self.is_same_client(other) && own != others && own.min(others) > 0).then_some(own < others)
+    }
+
+    /// The date that this write needs after it has won against `loser`, so that those who see only
+    /// dates find the same order. `None` if its own date will do.
+    #[must_use]
+    pub fn date_after(&self, loser: &Self) -> Option<Millis> {
+        let is_by_session = self.has_older_epoch(loser).is_some()
+            || self.is_same_connection(loser) && self.writer.is_will != loser.writer.is_will;
+        let ahead_ms = loser.at_ms.checked_sub(self.at_ms);
+        (is_by_session && ahead_ms.is_some_and(|it| it <= AHEAD_MAX_MS))
+            .then(|| loser.at_ms.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Writer;
+    use super::Timing::{Backdated, Prompt, Remote};
+    use super::*;
+
+    fn write(at_ms: Millis, client: &str, epoch: u64) -> Stamp {
+        let writer = Writer { epoch, connection: epoch as u16, node: 1, is_will: false };
+        Stamp::new(at_ms, None, client, &at_ms.to_be_bytes()).by(writer)
+    }
+
+    fn will(at_ms: Millis, client: &str, epoch: u64) -> Stamp {
+        let stamp = write(at_ms, client, epoch);
+        stamp.by(Writer { is_will: true, ..stamp.writer })
+    }
+
+    fn over_link(at_ms: Millis, client: &str) -> Stamp {
+        Stamp::new(at_ms, Some("eu"), client, &at_ms.to_be_bytes())
+    }
+
+    #[test]
+    fn concurrent_prompt_writes_take_effect_in_the_order_of_arrival() {
+        let current = write(10_000, "a", 1);
+        assert!(!write(10_000 - CONCURRENT_MS, "b", 1).is_superseded(Prompt, &current));
+        assert!(write(9_999 - CONCURRENT_MS, "b", 1).is_superseded(Prompt, &current));
+    }
+
+    #[test]
+    fn backdated_will_yields_to_any_later_write_of_another_client() {
+        let old_id = will(10_000, "gateway-1", 1);
+        assert!(old_id.is_superseded(Backdated, &write(10_001, "gateway-2", 1)));
+        assert!(old_id.is_superseded(Backdated, &over_link(10_001, "gateway-1")));
+        assert!(!old_id.is_superseded(Backdated, &write(10_000, "controller", 1)));
+    }
+
+    #[test]
+    fn lost_session_is_fenced_whatever_the_dates_say() {
+        let (old, new) = (write(20_000, "a", 1), write(10_000, "a", 2));
+        assert!(old.is_superseded(Prompt, &new) && !new.is_superseded(Backdated, &old));
+        assert_eq!(new.date_after(&old), Some(20_001));
+        assert_eq!(write(20_001, "a", 2).date_after(&old), None);
+    }
+
+    #[test]
+    fn will_follows_the_writes_of_its_connection() {
+        let (last_write, will) = (write(10_200, "a", 1), will(10_000, "a", 1));
+        assert!(!will.is_superseded(Backdated, &last_write));
+        assert_eq!(will.date_after(&last_write), Some(10_201));
+        assert!(last_write.is_superseded(Prompt, &will));
+        assert!(write(90_000, "a", 1).is_superseded(Backdated, &will));
+    }
+
+    #[test]
+    fn connection_that_outlives_a_false_will_replaces_it() {
+        assert!(!write(90_000, "a", 1).is_superseded(Prompt, &will(10_000, "a", 1)));
+    }
+
+    #[test]
+    fn wrong_clocks_do_not_block_prompt_writes() {
+        let write_now = write(10_000, "a", 1);
+        assert!(!write_now.is_superseded(Prompt, &over_link(70_000, "b")));
+        assert!(!write_now.is_superseded(Prompt, &write(10_001 + AHEAD_MAX_MS, "b", 1)));
+    }
+
+    #[test]
+    fn remote_writes_are_ordered_by_date_except_within_one_client() {
+        assert!(over_link(5, "a").is_superseded(Remote, &over_link(6, "b")));
+        assert!(over_link(5, "a").is_superseded(Remote, &write(6, "a", 1)));
+        assert!(!over_link(5, "a").is_superseded(Remote, &over_link(6, "a")));
+        assert!(over_link(5, "a").is_superseded(Backdated, &over_link(6, "a")));
+    }
+
+    /// A device writes, its node hangs with a second write unread, and the device returns under a new
+    /// ID. Every order of arrival must end with the new connection's value.
+    #[test]
+    fn every_order_of_arrival_ends_with_the_newest_value() {
+        let all = [
+            (write(1_000, "old", 1), Prompt),
+            (write(1_100, "old", 1), Backdated),
+            (will(1_100, "old", 1), Backdated),
+            (over_link(1_050, "other"), Remote),
+            (write(3_000, "new", 1), Prompt),
+        ];
+        for mut choice in 0..120 {
+            let (mut left, mut stored) = (all.to_vec(), Stamp::default());
+            while !left.is_empty() {
+                let count = left.len();
+                let (next, timing) = left.remove(choice % count);
+                choice /= count;
+                stored = if next.is_superseded(timing, &stored) { stored } else { next };
+            }
+            assert_eq!(stored, all[4].0);
+        }
+    }
+}
