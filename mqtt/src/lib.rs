@@ -43,6 +43,8 @@ pub use net::tls::TlsError;
 pub use ports::UNCLAIMED;
 pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
 pub use session_store::{BufferId, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError};
+pub use worker::event_order::EVENT_WAIT_MAX;
+pub use worker::events::DISCONNECTED as DISCONNECTED_EVENT;
 pub use worker::full_queues::FullQueues;
 pub use worker::presence::Countdown;
 pub use worker::sys_topics::SysValues;

@@ -37,6 +37,9 @@ pub(crate) enum QueryKind {
     MoveHome = APPLICATION_KINDS + 21,
     /// A request to `linking` on another node, such as the owner of an MQTT link.
     Linking = APPLICATION_KINDS + 24,
+    /// Asks a node to close a client's older connections, and to answer when their `disconnected`
+    /// events are delivered. The request is the client ID and its new epoch, as JSON.
+    FormerEvents = APPLICATION_KINDS + 26,
 }
 
 impl From<QueryKind> for u16 {
@@ -64,6 +67,7 @@ mod tests {
             (QueryKind::BalanceStatus, 276),
             (QueryKind::MoveHome, 277),
             (QueryKind::Linking, 280),
+            (QueryKind::FormerEvents, 282),
         ];
         for (kind, number) in pinned {
             assert_eq!(u16::from(kind), number, "{kind:?}");

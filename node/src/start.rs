@@ -26,6 +26,7 @@ use crate::log::Log;
 use crate::query_kind::QueryKind;
 use crate::reload::{Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, rule_sets, seed};
+use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
 use crate::sessions::{countdown, old_queues};
 use crate::settings::{self, https};
@@ -319,6 +320,7 @@ fn launcher(
         upgrading: crate::sessions::legacy::Marker::new(&config.node.data_dir),
         peers: PeerPort::new(parts, &config.node.data_dir)?,
         placer: Arc::new(Placer::new(raft.clone(), router.clone(), config)),
+        events: EventOrder::start(raft.clone(), router.clone(), links.clone()),
         raft: raft.clone(),
         name,
         router,

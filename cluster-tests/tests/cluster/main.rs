@@ -4,6 +4,7 @@
 mod balancer;
 mod basics;
 mod between_nodes;
+mod client_events;
 mod device_state;
 mod full_queues;
 mod group_leftovers;

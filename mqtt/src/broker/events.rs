@@ -1,15 +1,19 @@
-//! Publishes `disconnected` events for the clients of a failed node.
+//! Publishes `disconnected` events for the clients of a failed node, and waits for those of clients
+//! that have connected to another home.
 
 use std::sync::Arc;
 
 use serde_json::json;
 use spanmq_session::{ProtocolVersion, Publisher};
+use spanmq_state::Epoch;
 
 use super::BrokerHandle;
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::Done;
+use crate::worker::event_order::EVENT_WAIT_MAX;
 use crate::worker::events::{DISCONNECTED, for_links, message, topic};
+use crate::worker::{Worker, ask};
 
 /// A connection that was lost when its node failed, as recorded in the session directory.
 #[derive(Debug, Clone)]
@@ -23,6 +27,28 @@ pub struct LostClient {
 }
 
 impl BrokerHandle {
+    /// Closes the client's connection if it is older than `epoch`, and waits until its
+    /// `disconnected` event is delivered, for [`EVENT_WAIT_MAX`] at most.
+    pub async fn finish_connection(&self, client_id: &Arc<str>, epoch: Epoch) {
+        let shared = self.shared();
+        let finished = async {
+            // Wait for a CONNECT in progress, which may be the connection to close.
+            let claim = shared.clients.claim(client_id.clone()).await;
+            if let Some(place) = shared.clients.place(client_id) {
+                let close = move |worker: &mut Worker| {
+                    if worker.has_connection(place.key) {
+                        worker.forget_older(place.key, epoch);
+                    }
+                };
+                ask(&shared.workers[usize::from(place.worker)], close).await;
+            }
+            drop(claim);
+            shared.events.delivered(client_id).await;
+        };
+        // Ignore a timeout: the new connection has stopped waiting by then, and logs that.
+        let _ = tokio::time::timeout(EVENT_WAIT_MAX, finished).await;
+    }
+
     /// Publishes `disconnected` events on behalf of the failed node that served these clients.
     pub fn announce_lost(&self, clients: &[LostClient]) {
         let shared = self.shared();

@@ -141,7 +141,8 @@ impl Instance {
 
     /// Waits at most `limit` until the directory has recorded all wills as published, and the
     /// journal has recorded all redeliveries to other shared-group members. Otherwise the home's
-    /// next primary would send both again.
+    /// next primary would send both again. Then waits for the `disconnected` events, which the
+    /// next primary's `connected` events must not overtake.
     pub(crate) async fn settle(&self, limit: Duration) {
         let pause = || tokio::time::sleep(Duration::from_millis(2));
         let settled = async {
@@ -152,6 +153,9 @@ impl Instance {
                 while ask(mailbox, Worker::finish_redeliveries).await == Some(false) {
                     pause().await;
                 }
+            }
+            while !self.shared.events.is_empty() {
+                pause().await;
             }
         };
         let _ = tokio::time::timeout(limit, settled).await;

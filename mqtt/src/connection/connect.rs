@@ -12,7 +12,8 @@ use spanmq_state::command::Subscription;
 use tokio::time::timeout;
 
 use super::abandoned::is_abandoned;
-use super::fetch::{Fetched, former_events, obtain};
+use super::fetch::{Fetched, obtain};
+use super::former_events::former_events;
 use super::login::identify;
 use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
@@ -67,6 +68,8 @@ struct AttachParts {
     encoder: Encoder,
     is_bridge: bool,
     clean_start: bool,
+    /// Whether a subscriber or a link wants the `connected` event.
+    is_event_wanted: bool,
     keep_alive_s: u16,
     silence_max: Duration,
 }
@@ -121,7 +124,7 @@ impl Admitted {
             connack: parts.connack,
             moved,
         });
-        worker.after_attach(key, parts.clean_start);
+        worker.after_attach(key, parts.clean_start, parts.is_event_wanted);
         if let Some(slot) = worker.slots.get_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
@@ -290,10 +293,9 @@ async fn enter(
     let obtaining = async {
         let obtained = obtain(worker, shared, client, claimed, claim).await?;
         former_wills(worker, shared, client, obtained.1.epoch).await;
-        former_events(worker, shared).await;
-        Ok::<_, Refusal>(obtained)
+        Ok::<_, Refusal>((obtained, former_events(worker, shared, client, epoch).await))
     };
-    let (fetched, claimed, claim) = tokio::select! {
+    let ((fetched, claimed, claim), is_event_wanted) = tokio::select! {
         biased;
         () = shared.stopped() => {
             withdraw(shared, client_id, epoch, terms.expiry).await;
@@ -316,6 +318,7 @@ async fn enter(
         encoder: Encoder::of(connect),
         is_bridge: connect.is_bridge,
         clean_start: connect.clean_start,
+        is_event_wanted,
         keep_alive_s,
         silence_max: silence_max(
             keep_alive_s,

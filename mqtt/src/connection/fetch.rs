@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::MessageId;
@@ -137,16 +136,6 @@ async fn move_here(
     arrival.export = Some(left.export);
     arrival.seen = left.seen;
     Some(arrival)
-}
-
-/// Waits until the other workers have passed on their `disconnected` events, because one may be
-/// about this client's previous connection. Returns at once if nobody has ever wanted such an event.
-pub(crate) async fn former_events(worker: &WorkerCell, shared: &Shared) {
-    if shared.workers.len() > 1 && shared.has_disconnect_events.load(Ordering::Acquire) {
-        let here = worker.borrow().id;
-        // An error means that a worker has stopped, and will send nothing more.
-        let _ = Barrier::raise(&shared.workers, here).await;
-    }
 }
 
 /// Runs [`fetch`] if an earlier session exists, and holds `claim` until it has finished.

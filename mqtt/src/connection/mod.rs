@@ -4,6 +4,7 @@ mod abandoned;
 pub(crate) mod accept;
 pub(crate) mod connect;
 mod fetch;
+mod former_events;
 mod login;
 mod placement;
 mod refusal;

@@ -282,6 +282,12 @@ pub trait Peers: Send + Sync + 'static {
     /// wills that the nodes of those connections cannot publish, oldest first. The caller must
     /// publish them before any message of the new connection.
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>>;
+
+    /// Waits until the client's connections before `epoch` in other homes are closed, and their
+    /// `disconnected` events delivered. The caller limits the time.
+    fn former_events(&self, _client_id: Arc<str>, _epoch: Epoch) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
 }
 
 /// A message to send over links.

@@ -87,12 +87,14 @@ impl Worker {
     /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
     /// because a new token or HTTP response may grant less than the previous one, and the rules may
     /// have changed while no worker had the session.
-    pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool) {
+    pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool, is_event_wanted: bool) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
         }
         self.recheck_session(key);
-        self.announce_connected(key, clean_start);
+        if is_event_wanted {
+            self.announce_connected(key, clean_start);
+        }
     }
 
     /// Inserts a session and adds its subscriptions to the table. Returns its slot.

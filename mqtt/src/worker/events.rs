@@ -6,7 +6,6 @@
 //! Links to HTTP and Kafka get the same events directly, at QoS 1, with the fields of EMQX's webhooks.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 use spanmq_reason_code::ReasonCode;
@@ -22,9 +21,16 @@ use crate::ports::{Client, LinkForward, LinkOut, Ports, UNCLAIMED};
 /// The pseudo-topics that a link's configuration lists in order to forward client connect and
 /// disconnect events.
 const CONNECTED: &str = "$events/client_connected";
-pub(crate) const DISCONNECTED: &str = "$events/client_disconnected";
+pub const DISCONNECTED: &str = "$events/client_disconnected";
 
 impl Worker {
+    /// Whether a subscriber or a link wants the `connected` event of this client.
+    pub(crate) fn is_connected_wanted(&mut self, client: &Client) -> bool {
+        !self.shared.ports.link_out.of_event(CONNECTED).is_empty()
+            || self.shared.config.client_events.connected
+                && self.subscribed_topic(client, "connected").is_some()
+    }
+
     pub(super) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {
         let Some(slot) = self.slots.get(key) else { return };
         let Some(conn) = &slot.conn else { return };
@@ -39,10 +45,14 @@ impl Worker {
             fields["expiry_interval"] = expiry.into();
             fields
         };
-        self.send_to_links(CONNECTED, &client, || fields(expiry_s));
-        if self.shared.config.client_events.connected {
-            // The event has the session expiry interval in milliseconds, as in EMQX 5.
-            self.publish_event("connected", &client, || fields(expiry_s * 1_000));
+        if let Some(forward) = self.link_event(CONNECTED, &client, || fields(expiry_s)) {
+            self.outbox.link(forward, None);
+        }
+        // The event has the session expiry interval in milliseconds, as in EMQX 5.
+        if self.shared.config.client_events.connected
+            && let Some(event) = self.sys_event("connected", &client, || fields(expiry_s * 1_000))
+        {
+            self.publish(&event, UNCLAIMED, lane_of(&client.client_id), None);
         }
     }
 
@@ -52,27 +62,36 @@ impl Worker {
         connected_at_ms: u64,
         close: Close,
     ) {
-        let shared = self.shared.clone();
         let fields = || {
-            shared.has_disconnect_events.store(true, Ordering::Release);
             let mut fields = describe(client, connected_at_ms);
             fields["reason"] = reason(close, client).into();
             fields["disconnected_at"] = fields["ts"].clone();
             fields
         };
-        self.send_to_links(DISCONNECTED, client, fields);
-        if self.shared.config.client_events.disconnected {
-            self.publish_event("disconnected", client, fields);
-        }
+        let for_links = self.link_event(DISCONNECTED, client, fields);
+        let is_enabled = self.shared.config.client_events.disconnected;
+        let event = is_enabled.then(|| self.sys_event("disconnected", client, fields)).flatten();
+        self.send_tracked(&client.client_id, event, for_links);
     }
 
-    fn publish_event(&mut self, event: &str, client: &Client, fields: impl FnOnce() -> Value) {
-        let Some(topic) = self.subscribed_topic(client, event) else { return };
-        let message = message(topic, &fields(), &mut self.ids);
-        self.publish(&message, UNCLAIMED, lane_of(&client.client_id), None);
+    /// Builds an event for its `$SYS` topic, if that has a subscriber.
+    fn sys_event(
+        &mut self,
+        event: &str,
+        client: &Client,
+        fields: impl FnOnce() -> Value,
+    ) -> Option<Arc<Message>> {
+        let topic = self.subscribed_topic(client, event)?;
+        Some(message(topic, &fields(), &mut self.ids))
     }
 
-    fn send_to_links(&mut self, topic: &str, client: &Client, fields: impl FnOnce() -> Value) {
+    /// Builds an event for the links that forward it, if there are any.
+    fn link_event(
+        &mut self,
+        topic: &str,
+        client: &Client,
+        fields: impl FnOnce() -> Value,
+    ) -> Option<LinkForward> {
         let Ports { link_out, identity, .. } = &self.shared.ports;
         let publisher = || Publisher {
             username: client.username.clone(),
@@ -80,9 +99,7 @@ impl Worker {
             version: client.version,
         };
         let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
-        if let Some(forward) = for_links(&**link_out, topic, event, &mut self.ids) {
-            self.outbox.link(forward, None);
-        }
+        for_links(&**link_out, topic, event, &mut self.ids)
     }
 
     /// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so

@@ -31,6 +31,7 @@ impl Worker {
                 Err(error) => self.refuse_unread(batch, arrival.index..index, &error),
             }
         }
+        self.flush_for_markers(&forwards);
         self.tickets.close_batch(batch);
     }
 

@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
 use super::close_reason::Close;
+use super::event_order::PendingEvents;
 use super::full_queues::FullQueuesByWorker;
 use super::mail::Mail;
 use super::sys_topics::SysTopics;
@@ -99,8 +100,7 @@ pub(crate) struct Shared {
     pub(crate) large_wills: Arc<Semaphore>,
     /// Number of retained messages that were routed but are not yet in the replicated state.
     pub(crate) retained_in_flight: Arc<AtomicU64>,
-    /// Whether a subscriber or a link has ever wanted a `disconnected` event of this home.
-    pub(crate) has_disconnect_events: AtomicBool,
+    pub(crate) events: Arc<PendingEvents>,
     connections: Arc<AtomicU64>,
     /// How clients are disconnected, once the broker has begun to stop.
     stopping: watch::Sender<Option<Close>>,
@@ -146,7 +146,7 @@ impl Shared {
             reconnects,
             large_wills: node.large_wills,
             retained_in_flight: node.retained_in_flight,
-            has_disconnect_events: false.into(),
+            events: Arc::default(),
             connections,
             stopping: watch::Sender::new(None),
         }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::blocking;
 use crate::sessions::directory::{DirectoryFollower, Origin};
+use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
 use crate::sessions::presence::FormerPrimary;
 use crate::settings;
@@ -34,6 +35,7 @@ pub(crate) struct Launcher {
     pub(crate) router: Arc<HomeRouter>,
     pub(crate) peers: Arc<PeerPort>,
     pub(crate) placer: Arc<Placer>,
+    pub(crate) events: Arc<EventOrder>,
     pub(crate) links: Arc<LinkPort>,
     pub(crate) access: Arc<AccessPort>,
     pub(crate) lost_after: Duration,
@@ -149,6 +151,7 @@ impl Launcher {
             runtime: self.runtime.clone(),
             port: self.peers.clone(),
             placer: self.placer.clone(),
+            events: self.events.clone(),
             home,
             inherited,
         };

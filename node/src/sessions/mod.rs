@@ -2,6 +2,7 @@
 
 pub(crate) mod countdown;
 pub(crate) mod directory;
+pub(crate) mod event_order;
 pub(crate) mod legacy;
 pub(crate) mod lost_clients;
 pub(crate) mod old_queues;

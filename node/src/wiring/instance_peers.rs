@@ -11,6 +11,7 @@ use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
 use spanmq_transport::{HomeRouter, PeerPort};
 
+use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
 use crate::sessions::wills;
 
@@ -26,6 +27,7 @@ pub(crate) struct InstancePeers {
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) port: Arc<PeerPort>,
     pub(crate) placer: Arc<Placer>,
+    pub(crate) events: Arc<EventOrder>,
     pub(crate) home: NodeId,
     pub(crate) inherited: Inherited,
 }
@@ -45,6 +47,10 @@ impl Peers for InstancePeers {
 
     fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         self.port.relay(to, handshake)
+    }
+
+    fn former_events(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<()> {
+        Box::pin(self.events.clone().former(self.home, client_id, epoch))
     }
 
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {

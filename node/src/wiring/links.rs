@@ -47,6 +47,8 @@ use cluster_port::ClusterPort;
 use durable::DurableHub;
 use policy::LinkPolicy;
 
+use crate::sessions::event_order::LinkBuffers;
+
 /// Maximum number of messages held at startup until the links are ready. Further messages are
 /// refused.
 const EARLY_MESSAGES_MAX: usize = 10_000;
@@ -229,6 +231,13 @@ impl LinkOut for LinkPort {
 
     fn reported_date(&self, message: &Message) -> Option<u64> {
         policy::trail(message)?.written_ms
+    }
+}
+
+impl LinkBuffers for LinkPort {
+    fn oldest_buffered_ms(&self, link: &str) -> Option<u64> {
+        let (_, _, buffer) = self.linking.get()?.status(link)?;
+        buffer.oldest_at_ms
     }
 }
 

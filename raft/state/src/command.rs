@@ -72,6 +72,9 @@ pub const STATE_TOPIC_LEVEL: u32 = 10;
 /// The feature level that introduces the cluster clock, and orders retained writes and wills by it.
 pub const DATES_LEVEL: u32 = 10;
 
+/// The feature level from which a node can be asked to wait for a client's `disconnected` event.
+pub const EVENT_ORDER_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

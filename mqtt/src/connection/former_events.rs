@@ -1,0 +1,36 @@
+//! Holds a new connection back until the `disconnected` event of its predecessor is delivered.
+
+use spanmq_state::Epoch;
+use tokio::time::timeout;
+
+use crate::ports::Client;
+use crate::worker::event_order::EVENT_WAIT_MAX;
+use crate::worker::shared::Shared;
+use crate::worker::{WorkerCell, ask};
+
+/// Returns whether a subscriber or a link wants the client's `connected` event. If so, first waits
+/// until that event cannot overtake an earlier `disconnected`, for [`EVENT_WAIT_MAX`] at most.
+pub(super) async fn former_events(
+    worker: &WorkerCell,
+    shared: &Shared,
+    client: &Client,
+    epoch: Epoch,
+) -> bool {
+    if !worker.borrow_mut().is_connected_wanted(client) {
+        return false;
+    }
+    let (client_id, here) = (&client.client_id, worker.borrow().id);
+    let delivered = async {
+        shared.ports.peers.former_events(client_id.clone(), epoch).await;
+        shared.events.delivered(client_id).await;
+        // An event for a subscriber on this worker may still be in its mailbox.
+        ask(&shared.workers[usize::from(here)], |_| ()).await;
+    };
+    // Box the wait, so that it does not enlarge the task of every connection.
+    if Box::pin(timeout(EVENT_WAIT_MAX, delivered)).await.is_err()
+        && let Some(suppressed) = shared.log_limit.allow()
+    {
+        tracing::warn!(?client_id, suppressed, "a client's events may arrive out of order");
+    }
+    true
+}
