@@ -1,5 +1,6 @@
 //! A hub and the sites that it invites, with real nodes and TLS.
 
+mod applications;
 mod demand;
 mod environment;
 mod lifecycle;
