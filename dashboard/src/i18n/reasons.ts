@@ -295,6 +295,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.", "Add each retained topic to the link's `topics` by its full name, without wildcards."],
     zh: ["远程不为含通配符的过滤器发送保留消息，因此只同步本集群已知的主题。", "请在接收主题中逐个列出保留消息的主题名。"],
   },
+  retained_not_synced: {
+    en: ["Retained messages in this cluster match the link's topics, but the link does not sync retained messages.", "Live messages cross as usual. If both sides should have the same retained messages, set retained = sync; otherwise no action is needed."],
+    zh: ["本集群有与该连接的主题匹配的保留消息，但该连接不同步保留消息。", "实时消息照常传输。若希望两端的保留消息一致，请设置 retained = sync；否则无需处理。"],
+  },
   retained_sync_limited: {
     en: ["The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.", "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often."],
     zh: ["远程不给实时消息加保留标志，保留消息只在每次比对时更新。", "请使用支持 MQTT 5 的远程，或调低 links.resync_interval。"],

@@ -21,6 +21,10 @@ use crate::inbound::DropCause;
 use crate::message::MessageRecord;
 use crate::topics::may_cross;
 
+/// The user property that marks a retained message which a site had before its link. The hub
+/// removes it.
+pub const INITIAL_PROPERTY: &str = "spanmq-initial";
+
 /// Prepares a message for sending over `link`. `came_over` is the name of the transit link on which
 /// it arrived, if any, and `own` is this cluster's [`signature`].
 ///
@@ -56,7 +60,8 @@ pub fn leave<'r>(
         return Err(DropCause::Looped);
     }
     trail.clusters.extend(signs.then(|| own.to_owned()));
-    let is_dated = record.retain && sends_synced(link, &record.topic);
+    let is_initial = || record.properties.user_properties.iter().any(|it| it.0 == INITIAL_PROPERTY);
+    let is_dated = record.retain && (sends_synced(link, &record.topic) || is_initial());
     trail.written_ms = u64::try_from(record.timestamp_ms).ok().filter(|_| is_dated);
 
     let mut record = MessageRecord { topic: topic.into(), ..record.clone() };

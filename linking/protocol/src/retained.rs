@@ -4,9 +4,13 @@
 //! Live messages keep both sides equal most of the time. A comparison repairs the rest: values that
 //! predate the link, messages lost in an outage, and concurrent writes on both sides.
 
+mod conflict;
+pub mod digest;
+pub mod initial;
 mod reading;
 mod silence;
 
+pub use conflict::{Provenance, Repair};
 pub use reading::{ReadPlan, Refusal};
 pub use silence::{Silences, Unanswered};
 
@@ -15,7 +19,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::config::LinkConfig;
-use crate::crossing::{receives, sends_synced};
 
 /// Client ID suffix of the connection that reads the remote's retained messages. A SpanMQ remote
 /// also sends such a client each message's write time, and the deletions.
@@ -98,27 +101,6 @@ pub struct Value<'a> {
     pub written_ms: Option<u64>,
 }
 
-/// Where this cluster's retained message for a topic came from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Provenance {
-    ThisLink,
-    /// The retained message was published by a local client, or arrived over another link whose
-    /// `transit` setting allows forwarding it.
-    Here,
-    /// The retained message arrived over another link, whose messages may not be forwarded to
-    /// further links.
-    OtherLink,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repair {
-    /// Store the remote's retained message in this cluster, or delete the local one if the remote
-    /// has none.
-    Take,
-    /// Send this cluster's retained message to the remote.
-    Give,
-}
-
 /// Decides how to reconcile our retained value of `topic` with the remote's. Nothing is sent to a
 /// remote that cannot retain it, because every comparison would find it missing and send it again.
 pub fn repair(
@@ -133,24 +115,9 @@ pub fn repair(
     {
         return None;
     }
-    let is_sent = remote_retains && sends_synced(link, topic);
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
-    if !receives(link, topic) {
-        let (ours, _) = ours.filter(|(_, from)| is_sent && *from == Provenance::Here)?;
-        return theirs.is_none_or(|theirs| rank(theirs) < rank(ours)).then_some(Repair::Give);
-    }
-    let Some((ours, provenance)) = ours.filter(|(_, from)| *from != Provenance::ThisLink) else {
-        return Some(Repair::Take);
-    };
-    let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
-    // If the remote has no retained message, keep the local one, because the remote may have lost
-    // its data.
-    match theirs {
-        Some(theirs) if is_mirror || theirs.written_ms.is_none() || rank(theirs) > rank(ours) => {
-            Some(Repair::Take)
-        }
-        _ => (is_sent && provenance == Provenance::Here).then_some(Repair::Give),
-    }
+    let ours = ours.map(|(ours, provenance)| (rank(ours), provenance));
+    conflict::resolve(link, remote_retains, topic, ours, theirs.map(rank))
 }
 
 /// The topics whose retained messages are compared with the remote's in the next comparison.

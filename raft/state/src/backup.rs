@@ -58,6 +58,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.backlog/*", OF_MEMBERS),
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
+    ("links.initial/*", Coverage::Omitted("a restored site is not new")),
 ];
 
 impl Coverage {

@@ -100,6 +100,7 @@ words! {
     RetainedSyncIncomplete = "retained_sync_incomplete", "The remote has left out some of its retained messages, so values may be missing here.";
     RetainedWildcardsIgnored = "retained_wildcards_ignored", "The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.";
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.";
+    RetainedNotSynced = "retained_not_synced", "Retained messages in this cluster match the link's topics, but the link does not sync retained messages.";
     NotHttp = "not_http", "The remote port does not speak HTTP/1.1, or does not match the URL's scheme (http or https).";
     RequestTimeout = "request_timeout", "The receiver did not answer a request in time. Messages stay queued.";
     HttpUnavailable = "http_unavailable", "The receiver is temporarily unavailable. Messages stay queued.";

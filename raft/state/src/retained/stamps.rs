@@ -42,6 +42,12 @@ pub struct Writer {
 }
 
 impl Stamp {
+    /// The CRC32 of the payload.
+    #[must_use]
+    pub fn payload_crc(&self) -> u32 {
+        self.payload
+    }
+
     /// Records the time of a retained write, with checksums of its link, client ID and payload.
     #[must_use]
     pub fn new(at_ms: Millis, link: Option<&str>, client: &str, payload: &[u8]) -> Self {
