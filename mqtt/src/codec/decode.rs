@@ -99,7 +99,8 @@ fn decode_v3(frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
                 let options = SubscriptionOptions { qos: qos(level), ..Default::default() };
                 (filter.as_str().to_owned(), options)
             });
-            Ok(Packet::Subscribe(Subscribe { id: packet_id, filters: filters.collect() }))
+            let filters = filters.collect();
+            Ok(Packet::Subscribe(Subscribe { id: packet_id, filters, digest_query: None }))
         }
         Some(v3::Decoded::Packet(v3::Packet::Unsubscribe { packet_id, topic_filters }, _)) => {
             Ok(unsubscribe(packet_id, topic_filters))
@@ -161,6 +162,8 @@ fn unsubscribe(id: NonZeroU16, filters: Vec<ntex_bytes::ByteString>) -> Packet {
     Packet::Unsubscribe { id, filters }
 }
 
+const DIGEST_QUERY_PROPERTY: &str = "spanmq-digest-query";
+
 fn subscribe_v5(packet: v5::Subscribe) -> Subscribe {
     let id = packet.id.map(std::num::NonZeroU32::get);
     let filters = packet.topic_filters.into_iter().map(|(filter, wanted)| {
@@ -177,7 +180,9 @@ fn subscribe_v5(packet: v5::Subscribe) -> Subscribe {
         };
         (filter.as_str().to_owned(), options)
     });
-    Subscribe { id: packet.packet_id, filters: filters.collect() }
+    let query = packet.user_properties.iter().find(|(name, _)| &**name == DIGEST_QUERY_PROPERTY);
+    let digest_query = query.map(|(_, text)| text.to_string());
+    Subscribe { id: packet.packet_id, filters: filters.collect(), digest_query }
 }
 
 /// Decodes a 3.1 or 3.1.1 CONNECT by hand, because ntex-mqtt does not support 3.1.

@@ -4,6 +4,7 @@
 //! [`Done`] from any thread. Nothing here depends on Raft, peer connections or link actors.
 
 mod access;
+mod digest;
 mod directory;
 mod done;
 mod identity;
@@ -31,6 +32,7 @@ pub use spanmq_state::view::Targets;
 pub use self::access::{
     Action, Authenticate, Authenticated, Authorize, Client, Credentials, Refused, Ruling,
 };
+pub use self::digest::{DigestQuery, VisibleName};
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
@@ -450,6 +452,16 @@ pub trait LinkIn: Send + Sync + 'static {
     /// The protocol extensions to offer in CONNACK, if the client is a link.
     fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
         None
+    }
+
+    /// Computes the answer to a digest query on another thread. `None` refuses the query.
+    fn digest(&self, _query: DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Whether this cluster lacks a retained message that a new site had before its link.
+    fn wants_initial(&self, _message: &Message) -> bool {
+        false
     }
 }
 

@@ -48,6 +48,7 @@ mod reload;
 mod replay;
 mod retained;
 mod retained_order;
+mod retained_sync;
 mod route_waits;
 pub(crate) mod shared;
 pub(crate) mod siblings;

@@ -28,6 +28,9 @@ impl Worker {
         lane: u64,
         owner: Option<Owner>,
     ) {
+        if super::retained_sync::is_initial(message) {
+            return self.publish_initial(message, epoch, lane, owner);
+        }
         let ticket = owner.map(|owner| self.tickets.open(owner));
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {

@@ -69,6 +69,10 @@ pub(super) struct PendingSuback {
 impl Worker {
     pub(super) fn on_subscribe(&mut self, key: SlotKey, packet: &Subscribe) -> Result<(), Close> {
         let Some(connection) = self.connection_number(key) else { return Ok(()) };
+        if packet.digest_query.is_some() {
+            self.on_digest_query(key, connection, packet);
+            return Ok(());
+        }
         self.subscribe(key, connection, Requester::Client(packet.id), &packet.filters)
     }
 
@@ -204,7 +208,7 @@ impl Worker {
         Ok(options.qos.as_u8().into())
     }
 
-    fn check_filter(
+    pub(super) fn check_filter(
         &mut self,
         key: SlotKey,
         text: &str,
