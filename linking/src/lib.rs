@@ -61,6 +61,7 @@ pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
+pub use retained::digest_entries;
 pub use status::{LatencyView, Status, StatusView};
 pub use store::{Batch, Outbound};
 pub use timed_state::TimedState;

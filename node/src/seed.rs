@@ -73,7 +73,9 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     let mut commands: Vec<Command> = Vec::new();
     let first = raft.state().links().revision() == 0;
     if config.cluster.links_source == LinksSource::File {
-        let invited = invitation::acceptance(raft)?.map(|accepted| accepted.link);
+        let accepted = invitation::acceptance(raft)?;
+        commands.extend(accepted.as_ref().and_then(spanmq_sites::Acceptance::initial_values));
+        let invited = accepted.map(|accepted| accepted.link);
         let links = config.cluster.links.configs().chain(&invited);
         let links = links.map(spanmq_api::link_spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));

@@ -4,7 +4,9 @@ use serde_json::json;
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
 };
-use spanmq_state::{Revision, State};
+use spanmq_link_protocol::retained::initial;
+use spanmq_state::command::ClusterCommand;
+use spanmq_state::{Command, Revision, State};
 
 use crate::{Identity, Invitation, Password, login_name};
 
@@ -18,6 +20,16 @@ pub struct Acceptance {
     pub is_change: bool,
     /// The stored link was created from a newer invitation than this one.
     pub is_superseded: bool,
+}
+
+impl Acceptance {
+    /// The command that makes the site send the retained messages that it already has. Propose it
+    /// ahead of the link. `None` for a known invitation, or if retained sync sends them.
+    pub fn initial_values(&self) -> Option<Command> {
+        let (key, value) = (initial::key(&self.link).into(), Some(initial::PENDING.into()));
+        let is_due = self.is_change && !self.link.syncs_retained;
+        is_due.then_some(Command::Cluster(ClusterCommand::PutSetting { key, value }))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -287,6 +287,11 @@ impl Connection {
         self.send(encode::subscribe(self.variant, id, filters, purpose));
     }
 
+    /// Asks a SpanMQ remote for a digest of the retained messages that match `filter`.
+    pub(crate) fn ask_digest(&self, id: NonZeroU16, filter: &str, query: &str) {
+        self.send(encode::digest_query(id, filter, query));
+    }
+
     pub(crate) fn unsubscribe(&self, id: NonZeroU16, filters: &[String]) {
         self.send(encode::unsubscribe(self.variant, id, filters));
     }

@@ -18,6 +18,8 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::mqtt::{NODE_PROPERTY, Remote, Variant};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
+use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
+use spanmq_link_protocol::retained::initial;
 use spanmq_reason_code::ReasonCode;
 
 use super::failure;
@@ -40,6 +42,8 @@ pub(crate) struct Offers {
     /// Whether the remote is this cluster's hub, and accepts reports of how many messages wait in
     /// the link's buffer.
     pub(crate) reads_reports: bool,
+    pub(crate) answers_digests: bool,
+    pub(crate) takes_initial_values: bool,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
     /// The ID of the remote node, and the number of nodes in its cluster.
@@ -57,6 +61,8 @@ impl Offers {
             reads_compact: all().any(|it| it == COMPACT_OFFER),
             reads_bundles: all().any(|it| it == BUNDLE_OFFER),
             reads_reports: all().any(|it| it == HUB_OFFER),
+            answers_digests: all().any(|it| it == DIGEST_OFFER),
+            takes_initial_values: all().any(|it| it == initial::OFFER),
             compresses: all().any(|it| it == spanmq_compress::OFFER),
             topic_alias_max: ack.topic_alias_max,
             node,

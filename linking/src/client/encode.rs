@@ -10,6 +10,7 @@ use ntex_mqtt::v5::codec::{self as v5, QoS};
 use smallvec::SmallVec;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, STATE_DOWN, Variant};
+use spanmq_link_protocol::retained::digest::QUERY_PROPERTY;
 
 use super::login::Login;
 
@@ -140,6 +141,21 @@ pub(super) fn subscribe(
         id: None,
         user_properties: Vec::new(),
         topic_filters,
+    }))
+}
+
+pub(super) fn digest_query(packet_id: NonZeroU16, filter: &str, query: &str) -> Encoded {
+    let options = v5::SubscriptionOptions {
+        qos: QoS::AtMostOnce,
+        no_local: false,
+        retain_as_published: false,
+        retain_handling: v5::RetainHandling::NoAtSubscribe,
+    };
+    of_v5(v5::Packet::Subscribe(v5::Subscribe {
+        packet_id,
+        id: None,
+        user_properties: vec![(text(QUERY_PROPERTY), text(query))],
+        topic_filters: vec![(text(filter), options)],
     }))
 }
 

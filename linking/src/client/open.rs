@@ -184,6 +184,7 @@ impl Attempt<'_> {
         let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
         steps.finish();
         server.nodes.lock().met(offers.node);
+        server.takes_initial_values.store(offers.takes_initial_values, Ordering::Relaxed);
         let (address, round_trip) = (self.position, began.elapsed());
         let connection =
             Connection::new(self.login, stream, packets, (&remote, &offers), round_trip);

@@ -18,6 +18,8 @@ pub(crate) struct Server {
     pub(super) round_trip: Mutex<Duration>,
     /// Whether a proxy on the path seems to acknowledge bytes long before the remote receives them.
     pub(super) is_behind_buffer: AtomicBool,
+    /// Whether the last connection led to a hub that understands a site's initial values.
+    pub(crate) takes_initial_values: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
     pub(crate) meter: Arc<Meter>,
 }

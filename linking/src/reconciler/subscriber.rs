@@ -16,8 +16,7 @@ use crate::replicator::{self, Replicator};
 pub(super) struct Subscriber {
     context: Arc<LinkContext>,
     actor: LinkActor,
-    /// The task that synchronizes retained messages with the remote, if the link has `retained =
-    /// sync`.
+    /// The task that syncs retained messages, or reports that they are not synced. A sink has none.
     comparing: Option<JoinHandle<()>>,
     /// The task that releases SUBACKs once the remote knows their subscriptions.
     confirming: JoinHandle<()>,
@@ -52,8 +51,10 @@ impl Subscriber {
             LinkActor::Mqtt(actor) => Some(actor.clone().recipient()),
             LinkActor::Link(_) | LinkActor::Sink => None,
         };
-        let comparing =
-            link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone(), mqtt)));
+        let comparing = link.sink.is_none().then(|| match link.syncs_retained {
+            true => actix::spawn(crate::retained::run(context.clone(), mqtt)),
+            false => actix::spawn(crate::retained::unsynced::run(context.clone())),
+        });
         let confirming = actix::spawn(confirm(context.clone(), actor.clone()));
         Self { context, actor, comparing, confirming }
     }

@@ -1,9 +1,11 @@
 //! One comparison of this cluster's retained messages with the remote's.
 //!
-//! It subscribes to the link's filters, and repairs each value as it arrives. It then subscribes by
-//! exact name to the local topics that were not received, because some brokers truncate long
-//! results and some send no retained messages for wildcards. A value counts as missing at the
-//! remote when a known one that was requested after it has arrived, or else as `Silences` decides.
+//! With a SpanMQ remote, it first compares digests, and then reads only the topics that differ.
+//! Otherwise it subscribes to the link's filters, and repairs each value as it arrives. It then
+//! subscribes by exact name to the local topics that were not received, because some brokers
+//! truncate long results and some send no retained messages for wildcards. A value counts as
+//! missing at the remote when a known one that was requested after it has arrived, or else as
+//! `Silences` decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use spanmq_link_protocol::retained::{
 };
 use spanmq_topic::{is_subset, union};
 
+use super::digests::{Digests, Memory};
 use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
 use super::repair::Repairs;
 use crate::context::LinkContext;
@@ -30,6 +33,7 @@ pub(super) struct Comparison {
     context: Arc<LinkContext>,
     scope: Scope,
     plan: ReadPlan,
+    digests: Digests,
     repairs: Repairs,
     is_by_name: bool,
     /// Whether the remote may have lost its retained messages. If so, local values are also sent
@@ -68,8 +72,9 @@ impl Comparison {
         scope: Scope,
         at_once: usize,
         is_remote_new: bool,
+        memory: Memory,
     ) -> Self {
-        let (link, mut plan) = (&context.link, ReadPlan::new(at_once));
+        let (link, mut plan, mut filters) = (&context.link, ReadPlan::new(at_once), Vec::new());
         if scope == Scope::All {
             let sent = link
                 .mqtt
@@ -79,11 +84,13 @@ impl Comparison {
             let received = link.prefixes.there(&link.topics);
             let sent: Vec<_> =
                 sent.filter(|it| !received.iter().any(|wide| is_subset(it, wide))).collect();
-            plan.add(received.iter().chain(&union(&sent).effective).map(ToString::to_string));
+            filters.extend(received.iter().chain(&union(&sent).effective).map(ToString::to_string));
+            plan.add(filters.iter().cloned());
         }
         let bytes_left =
             context.common.ports.cluster.get(|it| it.cluster().limits().retained_bytes_max);
         Self {
+            digests: Digests::new(context.clone(), memory, filters),
             repairs: Repairs::new(context.clone()),
             context,
             scope,
@@ -141,8 +148,8 @@ impl Comparison {
 
     fn report(&self, state: SyncState) {
         if self.is_full() {
-            let (received, repaired) =
-                (self.plan.seen.len() as u64, self.repairs.done.len() as u64);
+            let received = (self.plan.seen.len() + self.digests.unread) as u64;
+            let repaired = self.repairs.done.len() as u64;
             self.context.state.warnings.lock().retained_sync =
                 Some(SyncReport { state, received, repaired });
         }
@@ -150,11 +157,19 @@ impl Comparison {
 
     async fn read(&mut self, reader: &mut Reader<'_>) -> Result<(), Reason> {
         (self.repairs.remote_retains, self.is_prompt) = (reader.retains, reader.is_prompt);
-        if !self.is_by_name {
-            while self.read_filters(reader).await? {}
-            self.list_names().await?;
+        self.digests.run(reader, &mut self.plan, &mut self.repairs).await?;
+        loop {
+            if !self.is_by_name {
+                while self.read_filters(reader).await? {}
+                self.list_names().await?;
+            }
+            while self.read_names(reader).await? {}
+            if !self.digests.download_if_denied(&mut self.plan) {
+                break;
+            }
+            self.is_by_name = false;
         }
-        while self.read_names(reader).await? {}
+        self.digests.finish(&self.plan, &self.repairs);
         let is_silent = self.plan.seen.is_empty() || self.is_sentinel_overdue;
         let may_be_slow = !reader.is_prompt && reader.retains;
         if is_silent && may_be_slow && !self.context.link.topics.is_empty() {
@@ -235,12 +250,13 @@ impl Comparison {
     async fn list_names(&mut self) -> Result<(), Reason> {
         let topics = match &self.scope {
             Scope::Topics(topics) => topics.clone(),
-            Scope::All => self.repairs.listed().await,
+            Scope::All => self.repairs.listed(self.digests.searched.clone()).await,
         };
         let prefixes = &self.context.link.prefixes;
         let names =
             topics.iter().filter_map(|topic| Some(prefixes.outward(topic, None)?.into_owned()));
         let (unreadable, names): (Vec<_>, Vec<_>) = names
+            .chain(self.digests.to_read.iter().cloned())
             .filter(|name| !self.plan.seen.contains(name))
             .partition(|it| self.plan.is_denied(it));
         self.send_unreadable(unreadable).await?;

@@ -1,10 +1,16 @@
 //! Retained sync (`retained = sync`). The runner (the owner of an MQTT link, or else the Raft
 //! leader) compares retained messages with the remote when the link comes up, after both sides
-//! write to a topic, and every `links.resync_interval`.
+//! write to a topic, and every `links.resync_interval`. Other links run `unsynced` instead.
 
 mod compare;
+mod digests;
+mod entries;
+mod initial;
 mod reader;
 mod repair;
+pub(crate) mod unsynced;
+
+pub use entries::digest_entries;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -14,6 +20,7 @@ use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
+use spanmq_link_protocol::retained::digest::Remembered;
 use spanmq_link_protocol::retained::{Direction, Reading, Scope, Silences, Trials};
 use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
@@ -50,6 +57,7 @@ struct Sync {
     /// What the remote left unanswered in the last full comparison, and when to ask again.
     silences: Silences,
     retry_at: Option<Instant>,
+    memory: digests::Memory,
 }
 
 /// Runs retained sync for one link, until the task is aborted.
@@ -64,6 +72,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         shortcoming: None,
         silences: Silences::default(),
         retry_at: None,
+        memory: Arc::default(),
     };
     let mut trials = Trials::default();
     context.state.doubts.lock().suspect_remote();
@@ -90,7 +99,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             context.state.doubts.lock().suspect_all();
         }
         // Postpone the comparison during a backlog, and while the link's volume cap is reached,
-        // because it downloads every retained message.
+        // because it may download every retained message.
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
@@ -120,6 +129,7 @@ impl Sync {
     /// Schedules a full comparison, unless an interrupted one can resume. What that one has read is
     /// obsolete if the remote has lost its data meanwhile.
     fn reconnected(&mut self) {
+        self.memory.lock().values_mut().for_each(Remembered::forget_conflicts);
         let mut doubts = self.context.state.doubts.lock();
         // A clean session is new at every connection. Its comparison finishes first, or it might
         // never finish on a bad line.
@@ -135,6 +145,7 @@ impl Sync {
     fn resign(&mut self) {
         (self.comparison, self.shortcoming) = (None, None);
         (self.silences, self.retry_at) = Default::default();
+        self.memory.lock().clear();
         let mut warnings = self.context.state.warnings.lock();
         (warnings.retained_sync, warnings.of_retained_sync) = (None, None);
     }
@@ -143,8 +154,13 @@ impl Sync {
         if self.comparison.is_none()
             && let Some((scope, is_remote_new)) = self.context.state.doubts.lock().take()
         {
-            let mut comparison =
-                Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new);
+            let mut comparison = Comparison::new(
+                self.context.clone(),
+                scope,
+                self.at_once,
+                is_remote_new,
+                self.memory.clone(),
+            );
             if comparison.is_full() {
                 comparison.silences = std::mem::take(&mut self.silences).next_comparison();
                 self.retry_at = None;
@@ -196,6 +212,7 @@ impl Sync {
                 Scope::of(repaired),
                 self.at_once,
                 false,
+                self.memory.clone(),
             ));
         }
         Ok(())

@@ -6,12 +6,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU16;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::FILTERS_PER_PACKET;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::READER_SUFFIX;
+use spanmq_link_protocol::retained::digest::ANSWER_TOPIC;
 use spanmq_reason_code::ReasonCode;
 
 use crate::client::{self, Connection, Login, Opened, Packet, Purpose};
@@ -27,6 +30,10 @@ pub(super) const PACED_QUIET: Duration = Duration::from_secs(12);
 const BARRIER_PAUSE: Duration = Duration::from_secs(2);
 /// Timeout for a SUBACK or UNSUBACK while the connection makes no progress.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// The size limit of a connection's first digest answer, which suits a slow line. It doubles after
+/// each large answer that arrives within [`FAST_ANSWER`].
+const FIRST_ANSWER_BYTES: usize = 8 << 10;
+const FAST_ANSWER: Duration = Duration::from_secs(4);
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// An unused filter. Unsubscribing from it has no effect other than the UNSUBACK.
 const BARRIER: &str = "spanmq/barrier";
@@ -56,6 +63,10 @@ pub(super) struct Reader<'c> {
     pub(super) retains: bool,
     /// Whether the remote is SpanMQ, which sends retained messages without pauses.
     pub(super) is_prompt: bool,
+    pub(super) offers_digests: bool,
+    /// The size of the largest packet that the remote accepts.
+    packet_bytes_max: usize,
+    answer_bytes_max: usize,
     /// The filters that the remote has granted.
     pub(super) held: Vec<String>,
     /// The filters of each unacknowledged SUBSCRIBE, by packet ID.
@@ -84,6 +95,9 @@ impl<'c> Reader<'c> {
             connection,
             retains: remote.retain_available,
             is_prompt: offers.node.is_some(),
+            offers_digests: offers.answers_digests,
+            packet_bytes_max: remote.maximum_packet_size.map_or(usize::MAX, |max| max as usize),
+            answer_bytes_max: FIRST_ANSWER_BYTES,
             held: Vec::new(),
             subscribing: HashMap::new(),
             refused: Vec::new(),
@@ -127,6 +141,43 @@ impl<'c> Reader<'c> {
             self.subscribing.insert(id, filters.to_vec());
         }
         self.barrier(sink).await
+    }
+
+    /// The bytes that the ranges of a digest query and of its answer may take. The other half of a
+    /// packet is left for the rest.
+    pub(super) fn digest_limits(&self, filter: &str) -> (usize, usize) {
+        let ours = self.context.common.packet_bytes_max.load(Ordering::Relaxed);
+        let theirs = self.packet_bytes_max.saturating_sub(filter.len());
+        // Ask about no more ranges than the answer is likely to describe.
+        ((theirs / 2).min(self.answer_bytes_max / 4), (ours / 2).min(self.answer_bytes_max))
+    }
+
+    /// Sends a digest query and returns its answer, or `None` if the remote refuses it. Call it
+    /// before the first subscription, because it discards all other packets.
+    pub(super) async fn ask_digest(
+        &mut self,
+        filter: &str,
+        query: &str,
+    ) -> Result<Option<Bytes>, Reason> {
+        let (asked, mut answer) = (self.next_id(), None);
+        self.connection.ask_digest(asked, filter, query);
+        while self.asked_at.max(self.moved_at).elapsed() < ANSWER_LIMIT {
+            for packet in self.packets().await? {
+                match packet {
+                    Packet::Publish(Ok(record), _) if &*record.topic == ANSWER_TOPIC => {
+                        let is_full = record.payload.len() > self.answer_bytes_max / 4;
+                        if is_full && self.asked_at.elapsed() < FAST_ANSWER {
+                            self.answer_bytes_max *= 2;
+                        }
+                        answer = Some(record.payload);
+                    }
+                    Packet::SubAck { id, .. } if id == asked => return Ok(answer),
+                    _ => {}
+                }
+            }
+            self.check_progress()?;
+        }
+        Err(Reason::with_detail(ReasonWord::BatchTimeout, "no answer to a digest query"))
     }
 
     pub(super) async fn unsubscribe_all(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
@@ -176,11 +227,23 @@ impl<'c> Reader<'c> {
         Ok(())
     }
 
-    /// Waits up to `CHECK_PERIOD` for packets, and handles them.
-    async fn receive(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
+    /// Waits up to `CHECK_PERIOD` for packets.
+    async fn packets(&self) -> Result<Vec<Packet>, Reason> {
         let packets = tokio::time::timeout(CHECK_PERIOD, self.connection.receive(usize::MAX)).await;
+        packets.unwrap_or(Ok(Vec::new()))
+    }
+
+    fn check_progress(&mut self) -> Result<(), Reason> {
+        if self.connection.check()?.is_some_and(|progress| progress.delays(self.asked_at)) {
+            self.moved_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Handles the next packets, if any arrive in time.
+    async fn receive(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
         let mut values = Vec::new();
-        for packet in packets.unwrap_or(Ok(Vec::new()))? {
+        for packet in self.packets().await? {
             match packet {
                 Packet::SubAck { id, codes } => self.answered(id, &codes),
                 Packet::Publish(message, acknowledgement) => {
@@ -193,9 +256,7 @@ impl<'c> Reader<'c> {
                 _ => {}
             }
         }
-        if self.connection.check()?.is_some_and(|progress| progress.delays(self.asked_at)) {
-            self.moved_at = Instant::now();
-        }
+        self.check_progress()?;
         if !values.is_empty() {
             values.iter().for_each(|value| _ = self.expected.remove(&*value.topic));
             sink.take(values).await?;

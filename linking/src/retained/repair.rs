@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::{
     Direction, Provenance, Repair, Silences, Unanswered, Value, repair,
 };
+use spanmq_queue::Outcome;
 use spanmq_state::{Retained, Stamp};
+use spanmq_topic::matches;
 
 use crate::client::Login;
 use crate::context::LinkContext;
@@ -21,10 +24,10 @@ use crate::store::Outbound;
 const PORTION: usize = 128;
 
 /// A topic's retained message in this cluster, or its deletion, with the time of the write.
-struct Ours {
-    record: MessageRecord,
+pub(super) struct Ours {
+    pub(super) record: MessageRecord,
     came_over: Option<Arc<str>>,
-    provenance: Provenance,
+    pub(super) provenance: Provenance,
 }
 
 /// A local topic name, with the remote's retained message for it (if any) and the time at which
@@ -35,7 +38,7 @@ type Theirs = (Arc<str>, Option<(MessageRecord, Option<u64>)>);
 pub(super) struct Repairs {
     context: Arc<LinkContext>,
     /// A snapshot of the local retained messages, taken before reading the remote's.
-    before: Retained,
+    pub(super) before: Retained,
     pub(super) remote_retains: bool,
     /// The local topics whose retained message differed from the remote's and was reconciled.
     pub(super) done: BTreeSet<Arc<str>>,
@@ -53,10 +56,11 @@ impl Repairs {
     }
 
     /// The local topics that must be reconciled if the remote has no retained message for them.
-    pub(super) async fn listed(&self) -> BTreeSet<Arc<str>> {
+    /// Leaves out those that match one of the remote's filters in `except`.
+    pub(super) async fn listed(&self, except: Vec<String>) -> BTreeSet<Arc<str>> {
         let (context, before, retains) =
             (self.context.clone(), self.before.clone(), self.remote_retains);
-        tokio::task::spawn_blocking(move || listed(&context, &before, retains))
+        tokio::task::spawn_blocking(move || listed(&context, &before, retains, &except))
             .await
             .unwrap_or_default()
     }
@@ -149,6 +153,7 @@ impl Repairs {
             let count = (taken.len() + given.len()) as u64;
             context.state.status.inbound.retained_synced.fetch_add(count, Ordering::Relaxed);
             taken.iter().for_each(|record| super::crossed(context, &record.topic, Direction::In));
+            // The next comparison finds the values that the buffer refuses, and sends them again.
             give(context, given).await;
             context.deliver(taken).await?;
             tokio::task::yield_now().await;
@@ -157,7 +162,12 @@ impl Repairs {
     }
 }
 
-fn listed(context: &LinkContext, retained: &Retained, remote_retains: bool) -> BTreeSet<Arc<str>> {
+fn listed(
+    context: &LinkContext,
+    retained: &Retained,
+    remote_retains: bool,
+    except: &[String],
+) -> BTreeSet<Arc<str>> {
     let link = &context.link;
     let filters = [Some(&link.topics), link.send()].into_iter().flatten();
     let topics = filters
@@ -168,7 +178,11 @@ fn listed(context: &LinkContext, retained: &Retained, remote_retains: bool) -> B
         let ours = ours(context, retained, topic);
         repair(link, remote_retains, topic, ours.as_ref().map(Ours::value), None).is_some()
     };
-    topics.filter(matters).collect()
+    let is_excepted = |topic: &Arc<str>| {
+        let name = link.prefixes.outward(topic, None);
+        name.is_some_and(|name| except.iter().any(|filter| matches(&name, filter)))
+    };
+    topics.filter(|topic| !is_excepted(topic) && matters(topic)).collect()
 }
 
 impl Ours {
@@ -183,7 +197,7 @@ impl Ours {
     }
 }
 
-fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
+pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
     let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
     let (mut record, came_over) = match retained.get(topic) {
         Some(stored) if stored.expiry_at_ms.is_some_and(|at| at <= spanmq_clock::wall_ms()) => {
@@ -205,6 +219,23 @@ fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<
         _ => Provenance::OtherLink,
     };
     Some(Ours { record, came_over, provenance })
+}
+
+/// The names of the links whose messages may be forwarded over other links.
+pub(super) fn transit_links(context: &LinkContext) -> Vec<String> {
+    let links = context.common.registry.all().into_iter().map(|it| it.entry.read().config.clone());
+    links.filter(|link| link.transit).map(|link| link.name.clone()).collect()
+}
+
+/// The provenance that [`ours`] gives, from the stamp alone, so that no payload is read.
+pub(super) fn provenance(link: &LinkConfig, transit_links: &[String], stamp: Stamp) -> Provenance {
+    if stamp.came_over(Some(&link.name)) {
+        Provenance::ThisLink
+    } else if stamp.came_over(None) || transit_links.iter().any(|it| stamp.came_over(Some(it))) {
+        Provenance::Here
+    } else {
+        Provenance::OtherLink
+    }
 }
 
 fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
@@ -256,9 +287,10 @@ pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) {
     give(context, values).await;
 }
 
-async fn give(context: &LinkContext, values: Vec<Ours>) {
+/// Appends the values to the link's buffer, and returns the outcome of each.
+pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Outcome> {
     if values.is_empty() {
-        return;
+        return Vec::new();
     }
     let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
     let outbound = move |Ours { record, came_over, .. }| Outbound {
@@ -273,7 +305,5 @@ async fn give(context: &LinkContext, values: Vec<Ours>) {
         Box::new(|all| all.extend(values.into_iter().map(outbound))),
         Box::new(|kept| drop(sender.send(kept))),
     );
-    // Ignore whether the link's buffer accepted the retained messages: the next comparison with the
-    // remote finds any that were refused, and sends them again.
-    let _ = receiver.await;
+    receiver.await.unwrap_or_default()
 }

@@ -34,13 +34,17 @@ pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> 
 }
 
 pub(super) async fn store(raft: &RaftNode) -> anyhow::Result<()> {
-    while let Some(Acceptance { link, replaces, is_change: true, .. }) = acceptance(raft)? {
+    while let Some(accepted) = acceptance(raft)?.filter(|accepted| accepted.is_change) {
+        let initial_values = accepted.initial_values();
+        let Acceptance { link, replaces, .. } = accepted;
         let command = match replaces {
             None => LinkCommand::Create(link_spec(&link)),
             expected => LinkCommand::Update { spec: link_spec(&link), expected },
         };
-        let replies = raft.propose(vec![Command::Link(command)]).await;
-        match replies.context("the link of the invitation cannot be stored")?.first() {
+        let replies = raft
+            .propose(initial_values.into_iter().chain([Command::Link(command)]).collect())
+            .await;
+        match replies.context("the link of the invitation cannot be stored")?.last() {
             // Another node of the site changed the link first, so check again.
             Some(Reply::Link(LinkReply::AlreadyExists { .. } | LinkReply::Conflict { .. })) => {
                 continue;

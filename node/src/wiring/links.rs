@@ -6,6 +6,7 @@ pub(crate) mod list;
 pub(crate) mod owners;
 pub(crate) mod policy;
 pub(crate) mod records;
+mod retained_sync;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,6 +24,8 @@ use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
 use spanmq_link_protocol::mqtt::NODE_PROPERTY;
+use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
+use spanmq_link_protocol::retained::{READER_SUFFIX, initial};
 use spanmq_link_protocol::topics::site_of;
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::DurableSubscription;
@@ -39,7 +42,7 @@ use spanmq_mqtt::ports::{
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::command::BANS_LEVEL;
+use spanmq_state::command::{BANS_LEVEL, INITIAL_VALUES_LEVEL};
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
@@ -65,6 +68,7 @@ pub(crate) struct LinkPort {
     early: Mutex<Option<Early>>,
     is_open: AtomicBool,
     pub(crate) policy: LinkPolicy,
+    retained_sync: retained_sync::RetainedSync,
 }
 
 #[derive(Default)]
@@ -97,7 +101,14 @@ struct Received {
 impl LinkPort {
     pub(crate) fn new(linking: LinkingSlot, raft: &RaftNode) -> Self {
         let early = Mutex::new(Some(Early::default()));
-        Self { linking, early, is_open: AtomicBool::new(false), policy: LinkPolicy::new(raft) }
+        let retained_sync = retained_sync::RetainedSync::new(raft);
+        Self {
+            linking,
+            early,
+            is_open: AtomicBool::new(false),
+            policy: LinkPolicy::new(raft),
+            retained_sync,
+        }
     }
 
     /// Call this once the links are loaded and their buffers are open. Processes the held traffic
@@ -268,10 +279,21 @@ impl LinkIn for LinkPort {
             false => is_bridge.then_some(&[spanmq_compress::OFFER][..])?,
         };
         let is_site = site_of(client_id).is_some() && self.policy.level() >= BANS_LEVEL;
+        let takes_initial = is_site && self.policy.level() >= INITIAL_VALUES_LEVEL;
         let forms = forms.iter().chain(is_site.then_some(&HUB_OFFER));
+        let forms = forms.chain(takes_initial.then_some(&initial::OFFER));
+        let forms = forms.chain(client_id.ends_with(READER_SUFFIX).then_some(&DIGEST_OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
+    }
+
+    fn digest(&self, query: mqtt::DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
+        self.retained_sync.digest(query)
+    }
+
+    fn wants_initial(&self, message: &Message) -> bool {
+        self.retained_sync.wants_initial(message)
     }
 
     fn closed(&self, connection: u64) {

@@ -29,9 +29,11 @@ pub(super) async fn accept(
     if shared.config.links_from_file {
         return Err(conflict("`cluster.links_source` is `file`; set SPANMQ_LINK_TOKEN instead"));
     }
-    let Acceptance { link, replaces, is_change, is_superseded } = invitation
+    let acceptance = invitation
         .accept(&shared.node.get(State::clone), body.0.name.as_deref())
         .map_err(|error| conflict(&error.to_string()))?;
+    let initial_values = acceptance.initial_values();
+    let Acceptance { link, replaces, is_change, is_superseded } = acceptance;
     if is_superseded {
         return Err(conflict(&format!("link {} has a later invitation", link.name)));
     }
@@ -40,6 +42,9 @@ pub(super) async fn accept(
     let probe = test::probe(&shared, link.clone()).await?;
     if let Some((reason, message)) = probe.reason.zip(probe.message) {
         return Err(ApiError::new(409, "NOT_ACCEPTED", format!("{reason}: {message}")));
+    }
+    if let Some(command) = initial_values {
+        shared.node.propose(vec![command]).await?;
     }
     if is_change {
         let spec = write::spec(&link);

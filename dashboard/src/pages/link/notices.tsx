@@ -59,7 +59,9 @@ function Warning({ warning, link, local, onChanged }: Props & { warning: Reason 
   const [busy, setBusy] = useState(false);
   const rule = warning.code === "peer_not_bound" ? advisedRule(warning.advice) : undefined;
   const label = `bind.${rule?.field}`;
-  if (!rule || !isKey(label)) return <ReasonNotice reason={warning} tone="warn" link={link} local={local} />;
+  // Leaving retained messages unsynced is the default, and often intended.
+  const tone = warning.code === "retained_not_synced" ? "off" : "warn";
+  if (!rule || !isKey(label)) return <ReasonNotice reason={warning} tone={tone} link={link} local={local} />;
   const bind = async () => {
     setBusy(true);
     if (await bindLink(link.name, rule.field, rule.value)) onChanged();

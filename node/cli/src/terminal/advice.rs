@@ -24,6 +24,7 @@ pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<Strin
         "login_refused" => edit(&["--username", "NAME", "--password-file", "FILE"]),
         "client_id_refused" | "clientid_conflict" => edit(&["--clientid", "PREFIX-"]),
         "single_address" => edit(&["--server", "ADDR,ADDR,ADDR"]),
+        "retained_not_synced" => edit(&["--retained", "sync"]),
         "peer_not_bound" => {
             let wanted: Value = serde_json::from_str(advice.get(advice.find('{')?..)?).ok()?;
             let (key, value) = wanted.get("inbound")?.as_object()?.iter().next()?;

@@ -1,0 +1,66 @@
+//! Lists the retained messages of a filter without reading payloads from disk.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use spanmq_link_protocol::retained::digest::{Content, Entry, Version};
+use spanmq_state::{Retained, RetainedMessage};
+use spanmq_topic::{TopicName, matches};
+
+/// The unexpired messages that match `filter`. It copies only one page at a time.
+pub(super) fn matching<'a>(
+    retained: &'a Retained,
+    filter: &'a str,
+    now_ms: u64,
+) -> impl Iterator<Item = (TopicName, RetainedMessage)> + 'a {
+    let mut cursor = Some(0);
+    let pages = std::iter::from_fn(move || {
+        let (page, next) = retained.page(filter, cursor?, 1);
+        cursor = next;
+        Some(page)
+    });
+    pages.flatten().filter(move |(_, stored)| stored.expiry_at_ms.is_none_or(|at| at > now_ms))
+}
+
+/// The values and deletions that match `filter`, as digests cover them. The time that this takes
+/// grows with their number, so call it with a snapshot, on a thread that may block.
+///
+/// `name` gives a topic's name in the digest, or `None` to leave it out. `decode` gives the payload
+/// and write time of a message that is in memory.
+pub fn digest_entries(
+    retained: &Retained,
+    filter: &str,
+    now_ms: u64,
+    name: impl Fn(&str) -> Option<Arc<str>>,
+    decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
+) -> Vec<Entry> {
+    let values = matching(retained, filter, now_ms)
+        .filter_map(|(topic, stored)| Some((name(&topic)?, version(&stored, &decode))));
+    let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
+    let deleted = retained.deleted(prefix).filter(|(topic, _)| matches(topic, filter));
+    let deleted = deleted.filter_map(|(topic, stamp)| {
+        Some((name(topic)?, Version { content: Content::Deleted, written_ms: stamp.at_ms }))
+    });
+    values.chain(deleted).collect()
+}
+
+fn version(
+    stored: &RetainedMessage,
+    decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
+) -> Version {
+    // A write from below feature level 6 has an empty stamp.
+    let stamped_ms = Some(stored.stamp.at_ms).filter(|at_ms| *at_ms > 0);
+    if let Some((written_ms, content)) = stamped_ms.zip(Content::of_crc(stored.stamp.payload_crc()))
+    {
+        return Version { content, written_ms };
+    }
+    match Some(stored).filter(|it| !it.message.is_on_disk()).and_then(decode) {
+        Some((payload, written_ms)) => Version {
+            content: Content::of_payload(&payload),
+            written_ms: stamped_ms.unwrap_or(written_ms),
+        },
+        None => {
+            Version { content: Content::Unread(stored.revision), written_ms: stored.stamp.at_ms }
+        }
+    }
+}
