@@ -5,6 +5,7 @@ mod brokers;
 mod budget;
 mod compression;
 mod device_state;
+mod digests;
 mod limits;
 mod one_id;
 mod operating;

@@ -85,7 +85,7 @@ fn retained_sync_fetches_more_values_than_the_remote_queue_holds() -> Result<()>
 
 /// Waits until the cluster remembers deletions of retained messages, which retained sync needs. A
 /// new cluster enables this feature about a second after it forms.
-fn wait_for_deletion_tracking(cluster: &Cluster) -> Result<()> {
+pub(crate) fn wait_for_deletion_tracking(cluster: &Cluster) -> Result<()> {
     eventually(SETTLE, || {
         retain(port(cluster), &["probe="])?;
         let mut reader = Client::simple(port(cluster), "test:retained")?;
@@ -225,4 +225,20 @@ fn retained_sync_denied_by_acl_warns_but_newly_retained_messages_still_arrive() 
     );
     retain(port(&hub), &["down/a=1"])?;
     wait_for_retained_count(&site, 1)
+}
+
+#[test]
+fn link_without_sync_warns_of_retained_values_that_it_has_not_sent() -> Result<()> {
+    let (hub, site) = (single(HUB)?, single("site")?);
+    retain(port(&site), &["up/earlier=1", "other=1"])?;
+    link(&site, port(&hub), json!({}))?;
+    retain(port(&site), &["up/later=1"])?;
+    let link = warns(&site, "retained_not_synced")?;
+    let warnings = link["warnings"].to_string();
+    assert!(warnings.contains("up/#") && warnings.contains("retained = sync"), "{warnings}");
+    assert_eq!(link["status"], "running");
+    wait_for_retained(port(&hub), &["up/later=1"])?;
+    retain(port(&site), &["up/earlier="])?;
+    let is_clear = |link: &Value| !link["warnings"].to_string().contains("retained");
+    eventually(10 * SETTLE, || link_becomes(&site, HUB, is_clear)).map(drop)
 }

@@ -3,6 +3,7 @@
 mod applications;
 mod demand;
 mod environment;
+mod initial;
 mod lifecycle;
 mod refusals;
 
