@@ -35,7 +35,13 @@ pub(super) fn is_initial(message: &Message) -> bool {
 impl Worker {
     /// Publishes a site's initial value if this cluster lacks it, and otherwise only acknowledges it.
     #[cold]
-    pub(super) fn publish_initial(&mut self, message: &Message, epoch: Epoch, lane: u64, owner: Option<Owner>) {
+    pub(super) fn publish_initial(
+        &mut self,
+        message: &Message,
+        epoch: Epoch,
+        lane: u64,
+        owner: Option<Owner>,
+    ) {
         if message.retain && self.shared.ports.link_in.wants_initial(message) {
             let mut message = message.clone();
             message.properties.user.retain(|(name, _)| &**name != INITIAL_PROPERTY);
