@@ -132,7 +132,9 @@ fn render(statements: &[Statement], claims: &Claims) -> String {
          stand beside tests; do not edit. A statement without a test says why, or says **open**.\n\n\
          Of the Paho interoperability suite all tests pass but one, which demands an option of the \
          specification: `test_subscribe_failure` of 5.0 takes 0x80 as the only refusal of a filter, \
-         we send 0x87 (see [paho-interoperability.md](paho-interoperability.md)).\n",
+         we send 0x87 (see [paho-interoperability.md](paho-interoperability.md)).\n\n\
+         SpanMQ departs from MQTT-3.1.2-8 in one case: it does not publish a retained will if the \
+         topic has a [newer value](../device-state.md#the-rule).\n",
     );
     for version in ["5.0", "3.1.1"] {
         let rows: Vec<_> = statements.iter().filter(|s| s.version == version).collect();

@@ -240,3 +240,33 @@ fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Resu
     watcher.expect_silence()?;
     counts(&cluster.nodes, "retained_corrections", 1)
 }
+
+#[test]
+fn write_just_before_a_close_is_stored_and_precedes_the_will() -> Result<()> {
+    let cluster = start("close", 3, "")?;
+    for round in 0..12 {
+        let (value, status) = (format!("value/{round}"), format!("status/{round}"));
+        let [here, there] = [round, round + 1].map(|it| &cluster.nodes[it % 3]);
+        let mut watcher = watch(there, &status)?;
+        let (mut device, _) = Client::connect(here.mqtt_port(), &device(&status, &status))?;
+        device.send_publish(&value, b"last", 0, true, &[])?;
+        device.send_publish(&status, b"online", 0, true, &[])?;
+        drop(device);
+        is_retained(there, &value, "last")?;
+        while watcher.payload()? != b"offline" {}
+        eventually(WAIT_TIMEOUT, || is_retained(there, &status, "offline"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn device_that_returns_before_its_keep_alive_timeout_stays_online() -> Result<()> {
+    let cluster = start("silent", 3, "")?;
+    let silent = Connect { keep_alive_s: 1, ..device("gateway", "status") };
+    let mut old = online(&cluster.nodes[0], &silent)?;
+    let mut watcher = watch(&cluster.nodes[2], "status")?;
+    let _new = online(&cluster.nodes[1], &device("gateway", "status"))?;
+    old.expect_close(WAIT_TIMEOUT)?;
+    assert_eq!(texts(&mut watcher)?.last().map(String::as_str), Some("online"));
+    is_retained(&cluster.nodes[2], "status", "online")
+}

@@ -5,7 +5,7 @@ use cluster_tests::harness::receiver::Receiver;
 use cluster_tests::harness::{Fault, Node, on_node};
 
 use crate::brokers::Foreign;
-use crate::retained::wait_for_retained;
+use crate::retained::{retain, wait_for_retained};
 use crate::*;
 
 fn online(node: &Node, client_id: &str, topic: &str) -> Result<Client> {
@@ -186,4 +186,49 @@ fn messages_wait_only_until_lost_after_for_a_node_that_stopped_with_a_backlog() 
     })?;
     assert!(all.len() <= 2 * MOVED);
     wait_for_retained(port(&hub), &[&expected[MOVED - 1]])
+}
+
+#[test]
+fn deletion_during_an_outage_arrives_and_unchanged_values_are_not_repeated() -> Result<()> {
+    for retained in ["off", "sync"] {
+        let hub = single(HUB)?;
+        let (line, mut far) = (proxy(port(&hub))?, listener(port(&hub), "up/#")?);
+        let site = site(line.address().port(), json!({ "retained": retained }))?;
+        retain(port(&site), &["up/kept=1", "up/removed=1"])?;
+        expect_messages(&mut far, &["up/kept=1", "up/removed=1"])?;
+        link_becomes(&site, HUB, |link| link["buffer"]["messages"] == 0)?;
+        line.set(Fault::reset());
+        is_down(&site, HUB)?;
+        retain(port(&site), &["up/removed="])?;
+        line.heal();
+        expect_messages(&mut far, &["up/removed="])?;
+        wait_for_retained(port(&hub), &["up/kept=1"])?;
+        far.expect_silence()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn live_retained_message_is_stored_over_mqtt_311_although_its_flag_is_cleared() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = site(broker.port, json!({ "retained": "sync", "mqtt": { "version": "3.1.1" } }))?;
+    subscribed(&site, 1)?;
+    retain(broker.port, &["down/a=1", "down/a=2"])?;
+    wait_for_retained(port(&site), &["down/a=2"])
+}
+
+#[test]
+fn application_that_subscribes_and_announces_itself_at_once_gets_the_answer() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site(port(&hub), json!({}))?;
+    let mut far = listener(port(&hub), "up/#")?;
+    for round in 0..10 {
+        let (topic, mut application) = (format!("down/{round}"), client(port(&site))?);
+        application.subscribe(&topic, 1)?;
+        application.publish("up/birth", b"online", 0)?;
+        expect_messages(&mut far, &["up/birth=online"])?;
+        publish(port(&hub), &topic, "answer")?;
+        expect_messages(&mut application, &[&format!("{topic}=answer")])?;
+    }
+    Ok(())
 }

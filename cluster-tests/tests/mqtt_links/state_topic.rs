@@ -62,3 +62,29 @@ fn own_will_is_not_sent_back_if_the_state_topic_is_synced_both_ways() -> Result<
     expect_messages(&mut there, &["state=0", "state=1", "data=backlog"])?;
     [&site, &hub].into_iter().try_for_each(|side| wait_for_retained(port(side), &["state=1"]))
 }
+
+#[test]
+fn state_ends_as_connected_after_a_flapping_line_and_a_quick_restart() -> Result<()> {
+    let (hub, broker) = (single(HUB)?, Foreign::mosquitto("", &[])?);
+    for remote in broker.iter().map(Remote::port).chain([port(&hub)]) {
+        let line = proxy(remote)?;
+        let mut site = site(line.address().port(), json!({ "mqtt": { "state_topic": "state" } }))?;
+        let mut there = listener(remote, "state")?;
+        for _ in 0..3 {
+            while next(&mut there)?.payload != b"1" {}
+            line.set(Fault::reset());
+            while next(&mut there)?.payload != b"0" {}
+            line.heal();
+        }
+        running(&site, HUB)?;
+        // The remote still has the old connection when the new one arrives.
+        line.set(Fault::partition());
+        site.nodes[0].kill();
+        site.nodes[0].start()?;
+        line.heal();
+        running(&site, HUB)?;
+        wait_for_retained(remote, &["state=1"])?;
+        assert_eq!(there.payloads_until_silence()?.pop().as_deref(), Some(&b"1"[..]));
+    }
+    Ok(())
+}
