@@ -85,7 +85,7 @@ mod tests {
             parses(&command(&words)).unwrap();
             found += 1;
         }
-        assert_eq!(found, 10);
+        assert_eq!(found, 11);
     }
 
     fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
