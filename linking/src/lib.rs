@@ -42,6 +42,7 @@ mod requests;
 mod retained;
 mod sink;
 mod status;
+mod status_warnings;
 mod store;
 mod subacks;
 mod threads;
@@ -63,20 +64,21 @@ pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use retained::digest_entries;
 pub use status::{LatencyView, Status, StatusView};
+pub use status_warnings::Warning;
 pub use store::{Batch, Outbound};
 pub use timed_state::TimedState;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use actix::{Actor, Addr};
 use spanmq_link_protocol::cap::Volume;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_link_protocol::retained::SyncReport;
 use spanmq_link_protocol::status::{ClassMetrics, VolumeMetrics};
@@ -141,15 +143,6 @@ pub struct Linking {
     hub: Arc<Hub>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
-}
-
-/// A warning in a link's status.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Warning {
-    /// The problem that the warning reports.
-    pub reason: Reason,
-    /// The client that acts for the remote on this node, if the warning concerns it.
-    pub speaker: Option<Speaker>,
 }
 
 impl Linking {
@@ -366,46 +359,6 @@ impl Linking {
         };
         // Ignore a timeout, because the link still stops as soon as its actors get to run.
         let _ = tokio::time::timeout(limit, wait).await;
-    }
-
-    /// Returns a link's warnings, for example: no `inbound` rule restricts the remote's identity
-    /// the buffer overflows, the clocks differ (O-6), or this node refuses the remote.
-    #[must_use]
-    pub fn warnings(&self, link: &str) -> Vec<Warning> {
-        let Some(state) = self.registry.get(link) else { return Vec::new() };
-        let (enabled, bound) = {
-            let entry = state.entry.read();
-            (entry.config.enable, !entry.config.inbound.is_empty())
-        };
-        let mut found = Vec::new();
-        if !enabled {
-            return found;
-        }
-        let holder = state.speakers.lock().holder().cloned();
-        if let Some(speaker) = holder.filter(|_| !bound) {
-            let who = speaker.principal.to_string();
-            let reason = Reason::with_detail(ReasonWord::PeerNotBound, &who);
-            found.push(Warning { reason, speaker: Some(speaker) });
-        }
-        if state.status.overflows() {
-            found.push(Warning { reason: ReasonWord::BufferFull.into(), speaker: None });
-        }
-        if let Some(skew) = state.skew.lock().skew_ms(Instant::now()) {
-            let side = if skew > 0 { "behind" } else { "ahead of" };
-            let seconds = skew.unsigned_abs() as f64 / 1e3;
-            let detail = format!("the remote's clock is about {seconds:.1} s {side} ours");
-            let reason = Reason::with_detail(ReasonWord::ClockSkew, &detail);
-            found.push(Warning { reason, speaker: None });
-        }
-        found.extend(state.warnings.lock().all().map(|reason| Warning { reason, speaker: None }));
-        let used_up = state.used_up_volume().map(|volume| cap::used_up(&volume));
-        found.extend(
-            used_up
-                .into_iter()
-                .chain(state.refused())
-                .map(|reason| Warning { reason, speaker: None }),
-        );
-        found
     }
 
     /// How long a remote's actor may be silent before it expires, if its other actors are active.

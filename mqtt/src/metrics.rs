@@ -212,6 +212,8 @@ metrics! {
     retained_superseded: Counter,
     /// Retained values sent to a subscriber again, because an older one had reached it later.
     retained_corrections: Counter,
+    /// Connections that stopped waiting for their client's previous `disconnected` event.
+    client_event_timeouts: Counter,
     /// Retained messages refused by a limit.
     retained_refused: Counter,
     /// Bytes of retained payloads that this node keeps on disk instead of in memory.

@@ -177,8 +177,7 @@ impl Node {
     ) -> anyhow::Result<Self> {
         let supervisor = Supervisor::new(runtime.clone());
         let raft = disk::start_raft(&config).await?;
-        let broker_slot = BrokerSlot::default();
-        let linking_slot = LinkingSlot::default();
+        let (broker_slot, linking_slot) = (BrokerSlot::default(), LinkingSlot::default());
         old_queues::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
@@ -398,6 +397,7 @@ fn start_linking(
     homes.copy_link_buffers(&linking);
     crate::wiring::links::cluster_port::serve(raft, linking.clone());
     follow_remotes(raft, &linking, supervisor);
+    retained_writes::follow_backdated(raft, &linking, supervisor);
     report_heartbeats(raft, &linking, config.links.actor_ttl, supervisor);
     Ok(linking)
 }

@@ -228,11 +228,13 @@ fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Resu
     let cluster = start("late", 3, "")?;
     let [reads, slow, fast] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
     let (mut watcher, mut old, mut new) = (watch(reads, "t")?, client(slow)?, client(fast)?);
+    // Writes and subscriptions that are closer than half a second count as concurrent.
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(600));
+    pause();
     fail_point(slow, "peers::queue", "1*pause")?;
     old.send_publish("t", b"old", 1, true, &[])?;
     eventually(WAIT_TIMEOUT, || slow.rest().get("/retainer/message/t")?.expect(200).map(drop))?;
-    // Writes that are closer than half a second count as concurrent.
-    std::thread::sleep(std::time::Duration::from_millis(600));
+    pause();
     retain(&mut new, "t", "new")?;
     assert_eq!(watcher.payload()?, b"new");
     fail_point(slow, "peers::queue", "off")?;

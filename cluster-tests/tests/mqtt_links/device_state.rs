@@ -1,6 +1,6 @@
 //! Device state across a link, when devices change their connection, node or region during an outage.
 
-use cluster_tests::harness::links::routes_learnt;
+use cluster_tests::harness::links::{change_link, metrics_become, routes_learnt};
 use cluster_tests::harness::receiver::Receiver;
 use cluster_tests::harness::{Fault, Node, on_node};
 
@@ -91,12 +91,20 @@ fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
     wait_for_retained(port(&hub), &["up/gone=offline", "up/returns=online"])
 }
 
-/// Region `dies` is killed, and one of its two devices connects to region `stays`.
-fn region_restarts(dies: &mut Cluster, stays: &Cluster) -> Result<()> {
+/// Region `dies` is killed, and one of its two devices connects to region `stays`. Meanwhile the
+/// link `paused` of that region is disabled, so that it misses the device's new "online".
+fn region_restarts(dies: &mut Cluster, stays: &Cluster, paused: Option<&str>) -> Result<()> {
+    let enable = |is_on: bool| -> Result<()> {
+        let Some(link) = paused else { return Ok(()) };
+        change_link(stays, link, &json!({ "enable": is_on }))?;
+        link_becomes(stays, link, |it| (it["status"] == "stopped") != is_on).map(drop)
+    };
     let _old = ["s/moves", "s/gone"].map(|topic| online(&dies.nodes[0], topic, topic));
     wait_for_retained(port(stays), &["s/gone=online", "s/moves=online"])?;
     dies.nodes[0].kill();
+    enable(false)?;
     let _moved = online(&stays.nodes[0], "s/moves", "s/moves")?;
+    enable(true)?;
     dies.nodes[0].start()?;
     let expected = ["s/gone=offline", "s/moves=online"];
     [stays, dies, stays].into_iter().try_for_each(|side| wait_for_retained(port(side), &expected))
@@ -104,11 +112,14 @@ fn region_restarts(dies: &mut Cluster, stays: &Cluster) -> Result<()> {
 
 #[test]
 fn wills_of_a_restarted_region_yield_to_devices_that_moved_over_a_cluster_link() -> Result<()> {
-    let (mut a, b) = (single("a")?, single("b")?);
-    for (local, remote) in [(&a, &b), (&b, &a)] {
-        transit::half(local, remote, json!({ "retained": "sync", "topics": ["s/#"] }))?;
+    for paused in [None, Some("a")] {
+        let (mut a, b) = (single("a")?, single("b")?);
+        for (local, remote) in [(&a, &b), (&b, &a)] {
+            transit::half(local, remote, json!({ "retained": "sync", "topics": ["s/#"] }))?;
+        }
+        region_restarts(&mut a, &b, paused)?;
     }
-    region_restarts(&mut a, &b)
+    Ok(())
 }
 
 #[test]
@@ -118,8 +129,8 @@ fn wills_of_a_restarted_site_or_hub_yield_to_devices_that_moved_over_an_mqtt_lin
         let mut site =
             site(port(&hub), json!({ "retained": "sync", "topics": ["s/#"], "send": ["s/#"] }))?;
         match is_hub_lost {
-            true => region_restarts(&mut hub, &site)?,
-            false => region_restarts(&mut site, &hub)?,
+            true => region_restarts(&mut hub, &site, None)?,
+            false => region_restarts(&mut site, &hub, None)?,
         }
     }
     Ok(())
@@ -196,7 +207,7 @@ fn deletion_during_an_outage_arrives_and_unchanged_values_are_not_repeated() -> 
         let site = site(line.address().port(), json!({ "retained": retained }))?;
         retain(port(&site), &["up/kept=1", "up/removed=1"])?;
         expect_messages(&mut far, &["up/kept=1", "up/removed=1"])?;
-        link_becomes(&site, HUB, |link| link["buffer"]["messages"] == 0)?;
+        metrics_become(&site.nodes[0], HUB, |it| it["buffer"]["messages"] == 0)?;
         line.set(Fault::reset());
         is_down(&site, HUB)?;
         retain(port(&site), &["up/removed="])?;

@@ -3,7 +3,7 @@
 //! If the remote has acknowledged an older message last, the newest value is sent again. This needs
 //! nothing from the remote, so it works with any broker.
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -46,10 +46,10 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
             // A correction must not overtake the original, nor what its publisher sent before.
             let class = link.class_of(topic).map_or(DEFAULT_CLASS, |class| &class.name);
             let source = (newer.writer.node, class);
-            if !fronts.contains_key(&source) {
+            if let Entry::Vacant(unknown) = fronts.entry(source) {
                 let mut members = crate::nodes::others(common).into_iter();
                 let node = members.find(|it| *it as u32 == source.0).unwrap_or(common.node_id);
-                fronts.insert(source, Front::of(common, node, &link.name, class).await);
+                unknown.insert(Front::of(common, node, &link.name, class).await);
             }
             if fronts[&source].is_none_or(|it| it.has_passed(newer.at_ms)) {
                 outdated.push((topic, landed));

@@ -283,6 +283,21 @@ fn crossed(context: &LinkContext, topic: &str, direction: Direction) {
     }
 }
 
+impl crate::Linking {
+    /// Compares these topics with the remotes that sync them. Call it after backdated writes: a
+    /// remote may have repeated the former value since, and comparisons ignore equal values.
+    pub fn compare_retained(&self, topics: &[Arc<str>]) {
+        for state in self.common.registry.all() {
+            let link = state.entry.read().config.clone();
+            let is_runner = || self.common.ports.cluster.runner(&link) == Some(self.common.node_id);
+            if link.syncs_retained && is_runner() {
+                let received = topics.iter().filter(|topic| receives(&link, topic));
+                received.for_each(|topic| state.doubts.lock().suspect_topic(topic.clone()));
+            }
+        }
+    }
+}
+
 /// Notes for retained sync that an MQTT link has sent `record`, if it is retained. Its topic is as
 /// the remote sees it, with the link's prefixes applied.
 pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {

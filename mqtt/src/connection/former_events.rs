@@ -27,10 +27,11 @@ pub(super) async fn former_events(
         ask(&shared.workers[usize::from(here)], |_| ()).await;
     };
     // Box the wait, so that it does not enlarge the task of every connection.
-    if Box::pin(timeout(EVENT_WAIT_MAX, delivered)).await.is_err()
-        && let Some(suppressed) = shared.log_limit.allow()
-    {
-        tracing::warn!(?client_id, suppressed, "a client's events may arrive out of order");
+    if Box::pin(timeout(EVENT_WAIT_MAX, delivered)).await.is_err() {
+        shared.metrics.client_event_timeouts.inc();
+        if let Some(suppressed) = shared.log_limit.allow() {
+            tracing::warn!(?client_id, suppressed, "a client's events may arrive out of order");
+        }
     }
     true
 }

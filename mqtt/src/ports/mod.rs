@@ -8,22 +8,20 @@ mod digest;
 mod directory;
 mod done;
 mod identity;
+mod links;
 mod retained;
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-use spanmq_reason_code::ReasonCode;
+use spanmq_session::Message;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
-use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, NodeId, Reply};
-use spanmq_topic::{Subscription, TopicName};
+use spanmq_topic::TopicName;
 use tokio::io::ReadBuf;
 
 pub use spanmq_state::StoredWrite;
@@ -37,6 +35,10 @@ pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::identity::{Identity, NO_HOME};
+pub use self::links::{
+    ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, UserProperty,
+    Verdict,
+};
 pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
@@ -289,179 +291,6 @@ pub trait Peers: Send + Sync + 'static {
     /// `disconnected` events delivered. The caller limits the time.
     fn former_events(&self, _client_id: Arc<str>, _epoch: Epoch) -> BoxFuture<()> {
         Box::pin(async {})
-    }
-}
-
-/// A message to send over links.
-#[derive(Debug, Clone)]
-pub struct LinkForward {
-    pub message: Arc<Message>,
-    /// Names of the links that each get a copy; rarely more than one.
-    pub links: SmallVec<[Arc<str>; 1]>,
-    /// The hash of the publisher's client ID, within which order is kept (W-31).
-    pub lane: u64,
-}
-
-/// The outbound link buffers. They take only messages published in this cluster (W-30), and
-/// messages received over a transit link, which is one whose messages may be forwarded again.
-pub trait LinkOut: Send + Sync + 'static {
-    /// Appends a batch. `done` is called once it is buffered, without waiting for a remote.
-    fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
-
-    /// Decides which links send a message on this topic. `links` initially holds the links whose
-    /// remotes have a matching route, and is changed in place.
-    fn choose(
-        &self,
-        _topic: &TopicName,
-        _routes: &mut dyn RoutesReader,
-        _links: &mut Vec<Arc<str>>,
-    ) {
-    }
-
-    /// Returns a future that yields true once the remotes know these subscriptions, or false after
-    /// a timeout. Returns `None` if no link carries any of their topics. `session` is the client ID
-    /// if the session is persistent.
-    fn announced(
-        &self,
-        _session: Option<&str>,
-        _filters: &[Subscription],
-    ) -> Option<BoxFuture<bool>> {
-        None
-    }
-
-    /// The names of the links that forward client events with this topic.
-    fn of_event(&self, _topic: &str) -> Vec<Arc<str>> {
-        Vec::new()
-    }
-
-    /// Whether messages received over this link may be forwarded over other links.
-    fn is_transit(&self, _link: &str) -> bool {
-        false
-    }
-
-    /// Whether retained messages received over this link are stored.
-    fn syncs_retained(&self, _link: &str) -> bool {
-        false
-    }
-
-    /// Whether a message has looped back after leaving this cluster over a link.
-    fn has_returned(&self, _message: &Message) -> bool {
-        false
-    }
-
-    /// The user property that tells another cluster's MQTT link the date of a retained message, unless
-    /// the message has it already.
-    fn date_property(&self, _message: &Message) -> Option<UserProperty> {
-        None
-    }
-
-    /// The date that another cluster's MQTT link has reported for a retained message.
-    fn reported_date(&self, _message: &Message) -> Option<u64> {
-        None
-    }
-}
-
-/// The client that sent a PUBLISH to a link control topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LinkClient {
-    /// Connection number, unique in this run of the node. A link handshake is bound to it.
-    pub connection: u64,
-    /// Client id.
-    pub client_id: Arc<str>,
-    /// User name, if it logged in with one.
-    pub username: Option<Arc<str>>,
-    /// Common name of the client certificate.
-    pub cert_cn: Option<Arc<str>>,
-    /// The client's network address.
-    pub peer: Option<SocketAddr>,
-    /// The lane to pass to [`BrokerHandle::publish_in`] so that the messages received from this
-    /// client are published on the worker that owns its connection.
-    ///
-    /// [`BrokerHandle::publish_in`]: crate::BrokerHandle::publish_in
-    pub lane: u64,
-}
-
-/// The kind of an intercepted link control topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ControlKind {
-    /// A remote's route update, published to `$LINK/cluster/route/C`.
-    Route,
-    /// A message that a remote forwards, published to `$LINK/cluster/msg/C`.
-    Msg,
-    /// A site's report to its hub, published to `$LINK/cluster/site/NAME`.
-    Site,
-}
-
-/// A PUBLISH under `$LINK/cluster/route|msg|site/…`. The broker authorizes it and passes it to the
-/// link code instead of routing it to subscribers (W-1).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControlPublish {
-    /// The kind of control topic.
-    pub kind: ControlKind,
-    /// The sender's cluster name, as it appears in the topic. Not verified.
-    pub cluster: Arc<str>,
-    /// An Erlang term from an untrusted remote.
-    pub payload: Bytes,
-    /// QoS of the PUBLISH packet.
-    pub qos: QoS,
-    /// The MQTT 5.0 Response Topic property.
-    pub response_topic: Option<Box<str>>,
-    /// The MQTT 5.0 Correlation Data property.
-    pub correlation_data: Option<Bytes>,
-}
-
-/// An MQTT 5.0 user property: name and value.
-pub type UserProperty = (&'static str, String);
-
-/// The link protocol extensions that the broker announces in the CONNACK of a link's connection.
-#[derive(Debug, Clone)]
-pub struct LinkOffer {
-    /// The user properties to add to the CONNACK.
-    pub properties: Vec<UserProperty>,
-    /// The Receive Maximum for the CONNACK. A long-distance link needs more messages in flight than
-    /// an ordinary client.
-    pub receive_max: u16,
-}
-
-/// The response to a PUBLISH on a link control topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// PUBACK or PUBREC with this code (W-24).
-    Ack(ReasonCode),
-    /// A successful PUBACK with this user property.
-    AckWith(UserProperty),
-    /// DISCONNECT with this code, no PUBACK (W-25).
-    Disconnect(ReasonCode),
-}
-
-/// Handles the publishes that remotes send to the link control topics under `$LINK/cluster/`.
-pub trait LinkIn: Send + Sync + 'static {
-    /// Handles the link control publishes that one connection sent in one tick, in order, and
-    /// passes one verdict per publish to `done`. Called on the worker's thread, and may call `done`
-    /// immediately.
-    fn receive(
-        &self,
-        client: Arc<LinkClient>,
-        batch: Vec<ControlPublish>,
-        done: Done<Vec<Verdict>>,
-    );
-
-    /// Reports that a connection has ended, so any link handshake made on it is no longer valid.
-    fn closed(&self, connection: u64);
-
-    /// The protocol extensions to offer in CONNACK, if the client is a link.
-    fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
-        None
-    }
-
-    /// Computes the answer to a digest query on another thread. `None` refuses the query.
-    fn digest(&self, _query: DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    /// Whether this cluster lacks a retained message that a new site had before its link.
-    fn wants_initial(&self, _message: &Message) -> bool {
-        false
     }
 }
 

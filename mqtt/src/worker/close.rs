@@ -66,10 +66,6 @@ impl Worker {
             }
         });
         let client = slot.client.clone();
-        tracing::debug!(
-            client_id = %client.client_id, reason = ?close.reason, text = close.text,
-            "connection closed"
-        );
         self.log_close(&client, close);
         self.count_close(close.reason);
         if conn.link.is_some() {
@@ -116,8 +112,12 @@ impl Worker {
         Step::End
     }
 
-    /// Logs a warning if the connection was closed for a reason that the client's operator can fix.
+    /// Logs the close, with a warning if its reason is one that the client's operator can fix.
     fn log_close(&self, client: &Client, close: Close) {
+        tracing::debug!(
+            client_id = %client.client_id, reason = ?close.reason, text = close.text,
+            "connection closed"
+        );
         let why = match close.reason {
             CloseReason::Protocol | CloseReason::TooLarge => {
                 "a client broke a rule of MQTT or of this broker and was disconnected"

@@ -13,6 +13,7 @@ use spanmq_topic::{TopicName, check_limits};
 use super::Worker;
 use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
+use super::link_control::intercept;
 use super::mail::SlotKey;
 use super::properties::LastProperties;
 use super::slot::{ReadyAck, Step};
@@ -186,9 +187,7 @@ impl Worker {
         {
             return self.deny_publish(key, flow, action, &topic, code);
         }
-        if let Some(control) =
-            super::link_control::intercept(&topic, packet, qos, &mut self.scratch.remote)
-        {
+        if let Some(control) = intercept(&topic, packet, qos, &mut self.scratch.remote) {
             self.shared.metrics.publishes_control.inc();
             self.on_control(key, control, flow);
             return Ok(());
@@ -216,8 +215,7 @@ impl Worker {
             topic,
         });
         let (lane, owner) = (conn.lane, flow.map(|flow| Owner::Flow { key, flow }));
-        let retained = packet.retain.then(|| Arc::get_mut(&mut message)).flatten();
-        let epoch = retained.map_or(UNCLAIMED, |it| self.date_write(key, it));
+        let epoch = if packet.retain { self.date_write(key, &mut message) } else { UNCLAIMED };
         (self.outbox.only_when_stored, self.outbox.publisher) =
             (noted && self.store.is_enabled(), Some(key));
         self.publish(&message, epoch, lane, owner);

@@ -70,11 +70,11 @@ impl Worker {
 
     /// Dates a retained message that was just read from a session's connection. Returns the session's
     /// epoch.
-    pub(super) fn date_write(&mut self, key: SlotKey, message: &mut Message) -> Epoch {
+    pub(super) fn date_write(&mut self, key: SlotKey, message: &mut Arc<Message>) -> Epoch {
         self.read_clock();
         let Some(slot) = self.slots.get_mut(key) else { return 0 };
         if let Some(conn) = &mut slot.conn {
-            set_date(message, self.dating.of_write(self.now, &mut conn.dates));
+            set_date(Arc::make_mut(message), self.dating.of_write(self.now, &mut conn.dates));
         }
         slot.session.meta().epoch
     }

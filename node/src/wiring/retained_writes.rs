@@ -1,9 +1,10 @@
-//! Tells the broker of the stored retained writes that a subscriber may lack: those that came out of
-//! order, and those that may have been routed before a recent subscription.
+//! Reports stored retained writes. The broker learns of those that a subscriber may lack, because they
+//! came out of order or were routed before a recent subscription. Links learn of backdated ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::{CONCURRENT_MS, Event, Millis, StoredWrite};
@@ -32,26 +33,43 @@ pub(crate) fn follow(
     let (raft, broker, last) = (raft.clone(), broker.clone(), last.clone());
     supervisor.spawn("retained writes", move || {
         let last = last.clone();
-        let events = raft.events(move |event| {
+        let mut events = raft.events(move |event| {
             matches!(event, Event::Retained(it) if it.is_contested || last.may_have_missed(it))
         });
-        report(events, broker.clone())
+        let broker = broker.clone();
+        async move {
+            loop {
+                let writes = next_writes(&mut events).await;
+                broker.retained_stored(writes.into()).await;
+            }
+        }
     });
 }
 
-async fn report(mut events: Events, broker: BrokerHandle) {
-    loop {
-        let first = events.next().await;
-        let waiting = std::iter::once(first).chain(std::iter::from_fn(|| events.try_next()));
-        let events = waiting.flat_map(|notification| match notification {
-            StateNotification::Events(events) => events,
-            StateNotification::Missed => Vec::new(),
-        });
-        let writes = events.filter_map(|event| match event {
-            Event::Retained(write) => Some(write),
-            _ => None,
-        });
-        let writes: Arc<[StoredWrite]> = writes.collect();
-        broker.retained_stored(writes).await;
-    }
+pub(crate) fn follow_backdated(raft: &RaftNode, linking: &Arc<Linking>, supervisor: &Supervisor) {
+    let (raft, linking) = (raft.clone(), linking.clone());
+    supervisor.spawn("backdated retained writes", move || {
+        let mut events = raft.events(|it| matches!(it, Event::Retained(it) if it.is_backdated));
+        let linking = linking.clone();
+        async move {
+            loop {
+                let topics = next_writes(&mut events).await.into_iter().map(|it| it.topic);
+                linking.compare_retained(&Vec::from_iter(topics));
+            }
+        }
+    });
+}
+
+async fn next_writes(events: &mut Events) -> Vec<StoredWrite> {
+    let first = events.next().await;
+    let waiting = std::iter::once(first).chain(std::iter::from_fn(|| events.try_next()));
+    let events = waiting.flat_map(|notification| match notification {
+        StateNotification::Events(events) => events,
+        StateNotification::Missed => Vec::new(),
+    });
+    let writes = events.filter_map(|event| match event {
+        Event::Retained(write) => Some(write),
+        _ => None,
+    });
+    writes.collect()
 }

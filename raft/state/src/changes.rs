@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::retained::{MovablePayload, Stamp};
+use crate::payload::MovablePayload;
 use crate::route_entry::RouteEntry;
 use crate::types::{Holder, Millis, Revision};
 
@@ -20,14 +20,6 @@ pub struct Changes {
     pub payloads: Vec<MovablePayload>,
     /// The newest date of this cluster's clock that was stored, or 0.
     pub newest_date_ms: Millis,
-}
-
-impl Changes {
-    pub(crate) fn note_date(&mut self, stamp: &Stamp) {
-        if stamp.came_over(None) {
-            self.newest_date_ms = self.newest_date_ms.max(stamp.at_ms);
-        }
-    }
 }
 
 /// A state change that a node may have to act on.
@@ -90,6 +82,8 @@ pub struct StoredWrite {
     pub revision: Revision,
     /// Whether two writes came out of order, so that a subscriber may have the wrong one.
     pub is_contested: bool,
+    /// Whether a backdated write took effect, although a linked cluster may have a newer one.
+    pub is_backdated: bool,
 }
 
 /// One update of the routing view, produced by `State::apply`.

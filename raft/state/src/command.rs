@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, decode, encode};
+use crate::retained::Timing;
 use crate::types::{Incarnation, NodeId};
 
 pub use crate::access::command::{AccessCommand, AccessReply};
@@ -147,6 +148,22 @@ pub enum Command {
     /// A header that identifies the commands after it, up to the next such header, so that they are
     /// applied only once.
     Numbered(Numbered),
+}
+
+impl RetainedCommand {
+    /// Converts a [`Self::Put`] to the form that a cluster at feature level `level` understands.
+    pub fn lower_to(&mut self, level: u32) {
+        let Self::Put { topic, message, expiry_at_ms, stamp, timing, .. } = self else { return };
+        let (expiry_at_ms, stamp, yields) = (*expiry_at_ms, *stamp, *timing == Timing::Remote);
+        *self = match (level, topic.clone(), message.clone()) {
+            (DATES_LEVEL.., ..) => return,
+            (CROSSING_LEVEL.., topic, message) => {
+                Self::Write { topic, message, expiry_at_ms, stamp, yields }
+            }
+            (_, topic, Some(message)) => Self::Set { topic, message, expiry_at_ms },
+            (_, topic, None) => Self::Clear { topic },
+        };
+    }
 }
 
 impl Command {

@@ -27,6 +27,7 @@ pub mod fuzz;
 pub mod joining;
 mod links;
 mod member_count;
+mod payload;
 mod portions;
 mod proposals;
 mod remote;
@@ -57,13 +58,11 @@ pub use cow_map::CowMap;
 pub use digest::Digest;
 pub use links::{Link, Links};
 pub use member_count::MemberCount;
+pub use payload::{MovablePayload, Payload, StoredPayload};
 pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
-pub use retained::{
-    AHEAD_MAX_MS, CONCURRENT_MS, MovablePayload, Payload, Retained, RetainedMessage, Stamp,
-    StoredPayload, Timing, Writer,
-};
+pub use retained::{AHEAD_MAX_MS, CONCURRENT_MS, Retained, RetainedMessage, Stamp, Timing, Writer};
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
 pub use routes::replace::NodeRun;

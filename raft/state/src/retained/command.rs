@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Stamp, Timing, Writer};
-use crate::command::{CROSSING_LEVEL, DATES_LEVEL};
 use crate::types::{Millis, Opaque, Revision};
 
 /// Identifies one revision of a retained message, as the leader saw it.
@@ -60,22 +59,6 @@ pub enum RetainedCommand {
         writer: Writer,
         timing: Timing,
     },
-}
-
-impl RetainedCommand {
-    /// Converts a [`Self::Put`] to the form that a cluster at feature level `level` understands.
-    pub fn lower_to(&mut self, level: u32) {
-        let Self::Put { topic, message, expiry_at_ms, stamp, timing, .. } = self else { return };
-        let (expiry_at_ms, stamp, yields) = (*expiry_at_ms, *stamp, *timing == Timing::Remote);
-        *self = match (level, topic.clone(), message.clone()) {
-            (DATES_LEVEL.., ..) => return,
-            (CROSSING_LEVEL.., topic, message) => {
-                Self::Write { topic, message, expiry_at_ms, stamp, yields }
-            }
-            (_, topic, Some(message)) => Self::Set { topic, message, expiry_at_ms },
-            (_, topic, None) => Self::Clear { topic },
-        };
-    }
 }
 
 /// The result of a [`RetainedCommand`].

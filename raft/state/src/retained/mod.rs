@@ -2,7 +2,6 @@
 
 pub(crate) mod command;
 mod order;
-mod payload;
 mod stamps;
 #[cfg(test)]
 mod tests;
@@ -15,11 +14,11 @@ use spanmq_topic::{NameTable, TopicName, check_name};
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
+use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
-pub use payload::{MovablePayload, Payload, StoredPayload};
 use stamps::Tombstones;
 pub use stamps::{Stamp, Writer};
 
@@ -258,7 +257,7 @@ impl Retained {
                 RetainedReply::Done { revision: index, replaced: 0 }
             }
             &RetainedCommand::Write { ref topic, ref message, expiry_at_ms, stamp, .. } => {
-                changes.note_date(&stamp);
+                note_date(changes, &stamp);
                 self.write(limits, Write { index, topic, message, expiry_at_ms, stamp })
             }
             &RetainedCommand::Put {
@@ -307,7 +306,7 @@ impl Retained {
         if is_superseded && later_ms.is_some() {
             self.put_stamp(topic, stamp);
         }
-        changes.note_date(&stamp);
+        note_date(changes, &stamp);
         let is_contested = is_superseded || later_ms.is_some();
         let has_changed = matches!(reply, RetainedReply::Done { replaced, .. } if replaced > 0 || write.message.is_some());
         if is_contested || has_changed {
@@ -317,6 +316,7 @@ impl Retained {
                 at_ms,
                 revision,
                 is_contested,
+                is_backdated: timing == Timing::Backdated && !is_superseded,
             }));
         }
         reply
@@ -405,6 +405,12 @@ impl Retained {
 
 fn size(topic: &str, message: &RetainedMessage) -> u64 {
     topic.len() as u64 + message.message.len() as u64
+}
+
+fn note_date(changes: &mut Changes, stamp: &Stamp) {
+    if stamp.came_over(None) {
+        changes.newest_date_ms = changes.newest_date_ms.max(stamp.at_ms);
+    }
 }
 
 fn hash(topic: &str, message: &RetainedMessage) -> u64 {

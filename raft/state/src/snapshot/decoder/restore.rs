@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use crate::alarms::Alarm;
 use crate::command::SessionReply;
+use crate::payload::MovablePayload;
 use crate::proposals::{Answered, Proposer};
 use crate::remote::peer::{Actor, RemoteCluster};
-use crate::retained::{MovablePayload, RetainedMessage};
+use crate::retained::RetainedMessage;
 use crate::route_entry::{RouteEntry, SharedGroup};
 use crate::routes::replace::{NodeRun, Replacing};
 use crate::sessions::session::{ORPHANS_MAX, Session};
@@ -62,9 +63,8 @@ impl Restore {
                 (cluster.identity, cluster.features, cluster.limits) = (identity, features, limits);
                 Ok(())
             }
-            Record::Member(member) => {
-                let old = self.state.cluster.members.insert(member.id, Arc::new(member));
-                fresh(old, "member twice")
+            Record::Member(it) => {
+                fresh(self.state.cluster.members.insert(it.id, Arc::new(it)), "member twice")
             }
             Record::Home(home) => {
                 fresh(self.state.cluster.homes.insert(home.id, home), "home twice")
@@ -89,7 +89,8 @@ impl Restore {
             Record::Epochs { .. }
             | Record::Session { .. }
             | Record::SessionSubscription(_)
-            | Record::Will { .. } => self.sessions(record),
+            | Record::Will { .. }
+            | Record::WillEnd { .. } => self.sessions(record),
             Record::LinkList { .. } | Record::LinkCounter { .. } | Record::Link(_) => {
                 self.links(record)
             }
@@ -102,10 +103,6 @@ impl Restore {
             }
             Record::Stamp { topic, stamp } => self.stamp(&topic, stamp),
             Record::WriterStamp { topic, stamp, writer } => self.stamp(&topic, stamp.by(writer)),
-            Record::WillEnd { client_id, epoch, ended_ms } => {
-                let reply = self.state.sessions.date_will(&client_id, epoch, ended_ms);
-                (reply == SessionReply::Done).then_some(()).ok_or("a date without its will")
-            }
             Record::Alarm(alarm) => self.alarm(alarm),
             Record::Proposer { .. } | Record::Answered { .. } | Record::Reply(_) => {
                 self.proposals(record)
@@ -242,6 +239,9 @@ impl Restore {
                 self.session = Some((client_id, session));
                 Ok(())
             }
+            Record::WillEnd { client_id, epoch, ended_ms } => {
+                self.will_end(&client_id, epoch, ended_ms)
+            }
             Record::SessionSubscription(subscription) => {
                 let (_, session) = self.session.as_mut().ok_or("a subscription without session")?;
                 let last = session.subscriptions.last();
@@ -257,6 +257,11 @@ impl Restore {
             }
             _ => Err("record"),
         }
+    }
+
+    fn will_end(&mut self, client_id: &Arc<str>, epoch: u64, ended_ms: u64) -> Checked {
+        let reply = self.state.sessions.date_will(client_id, epoch, ended_ms);
+        (reply == SessionReply::Done).then_some(()).ok_or("a date without its will")
     }
 
     fn links(&mut self, record: Record) -> Checked {

@@ -245,6 +245,12 @@ fn stamped_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Va
     )
 }
 
+fn will_date() -> impl Strategy<Value = Command> {
+    (name(), 1u64..4, 0u64..9).prop_map(|(client_id, epoch, ended_ms)| {
+        Command::Session(SessionCommand::DateWill { client_id: client_id.into(), epoch, ended_ms })
+    })
+}
+
 fn dated_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Value = Command> {
     let timing = prop::sample::select(vec![Timing::Prompt, Timing::Backdated, Timing::Remote]);
     (topic, name(), 0u64..4, 0u64..3, timing, any::<[bool; 2]>()).prop_map(
@@ -285,13 +291,7 @@ fn others() -> impl Strategy<Value = Command> {
         }),
         stamped_write(topic()),
         dated_write(topic()),
-        (name(), 1u64..4, 0u64..9).prop_map(|(client_id, epoch, ended_ms)| {
-            Command::Session(SessionCommand::DateWill {
-                client_id: client_id.into(),
-                epoch,
-                ended_ms,
-            })
-        }),
+        will_date(),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
         (topic(), 1u64..20).prop_map(|(topic, revision)| {
             let messages = vec![RetainedRef { topic: topic.into(), revision }];

@@ -69,14 +69,14 @@ impl Drop for Movable {
 impl Payload {
     /// Creates a payload for a retained message in the replicated state. The node's payload store
     /// may later move it to disk, if it is large enough.
-    pub(super) fn movable(Opaque(bytes): Opaque) -> Self {
+    pub(crate) fn movable(Opaque(bytes): Opaque) -> Self {
         match bytes.len() {
             ..MOVABLE_BYTES_MIN => Self(Repr::InMemory(bytes)),
             len => Self::at(len, Location::Memory(bytes)),
         }
     }
 
-    pub(super) fn is_movable(message: &Opaque) -> bool {
+    pub(crate) fn is_movable(message: &Opaque) -> bool {
         message.len() >= MOVABLE_BYTES_MIN
     }
 
