@@ -3,6 +3,7 @@
 use cluster_tests::harness::links::{change_link, metrics_become, routes_learnt};
 use cluster_tests::harness::receiver::Receiver;
 use cluster_tests::harness::{Fault, Node, on_node};
+use nix::sys::signal::Signal;
 
 use crate::brokers::Foreign;
 use crate::retained::{retain, wait_for_retained};
@@ -134,6 +135,26 @@ fn wills_of_a_restarted_site_or_hub_yield_to_devices_that_moved_over_an_mqtt_lin
         }
     }
     Ok(())
+}
+
+#[test]
+fn backdated_write_that_the_remote_supersedes_does_not_block_the_link() -> Result<()> {
+    let (a, b) = (single("a")?, single("b")?);
+    transit::half(&a, &b, json!({}))?;
+    transit::half(&b, &a, json!({ "retained": "sync", "topics": ["s/#"] }))?;
+    routes_learnt(&a.nodes[0], "b", 1)?;
+    let (mut device, mut far) = (client(port(&a))?, listener(port(&b), "s/later")?);
+    a.nodes[0].signal(Signal::SIGSTOP)?;
+    let id = device.send_publish("s/value", b"old", 1, true, &[])?;
+    // A worker backdates its input after a hang of more than a second.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    retain(port(&b), &["s/value=new"])?;
+    a.nodes[0].signal(Signal::SIGCONT)?;
+    ensure!(device.finish_publish(id, 1)? < 0x80);
+    ensure!(device.publish("s/later", b"1", 1)? < 0x80);
+    expect_messages(&mut far, &["s/later=1"])?;
+    metrics_become(&a.nodes[0], "b", |it| it["buffer"]["messages"] == 0)?;
+    wait_for_retained(port(&b), &["s/value=new"])
 }
 
 const MOVED: usize = 400;

@@ -141,11 +141,11 @@ impl Worker {
                         self.store_subscriptions_later(*key);
                     }
                 }
-                CommandWaiter::Retained { ticket, charge, id } => {
+                CommandWaiter::Retained { ticket, charge, id, is_local } => {
                     self.refund(*charge);
                     self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
                     let reply = reply.ok_or(replies.as_ref().err());
-                    self.on_retained_reply(*ticket, *id, reply);
+                    self.on_retained_reply(*ticket, *id, *is_local, reply);
                 }
                 CommandWaiter::Will { index } => self.finish_will(*index),
             }

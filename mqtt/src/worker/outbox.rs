@@ -84,6 +84,8 @@ pub(crate) enum CommandWaiter {
         ticket: Option<u32>,
         charge: Option<Charge>,
         id: spanmq_session::MessageId,
+        /// Whether the message was published in this cluster, and did not come over a link.
+        is_local: bool,
     },
     /// The command records in the directory that a will was published. The client's next connection
     /// waits for the reply.

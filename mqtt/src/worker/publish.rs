@@ -232,8 +232,9 @@ impl Worker {
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
                 let charge =
                     self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
-                let id = message.id;
-                self.outbox.command(command, CommandWaiter::Retained { ticket, charge, id });
+                let (id, is_local) = (message.id, message.origin.link().is_none());
+                let waiter = CommandWaiter::Retained { ticket, charge, id, is_local };
+                self.outbox.command(command, waiter);
             }
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();

@@ -63,6 +63,7 @@ impl Worker {
         &mut self,
         ticket: Option<u32>,
         id: MessageId,
+        is_local: bool,
         reply: Result<&Reply, Option<&ProposeError>>,
     ) {
         let outcome = match reply {
@@ -75,10 +76,12 @@ impl Worker {
                 self.shared.metrics.wills_superseded.inc();
                 Outcome::NoSubscribers
             }
-            // A backdated write may in fact be the newer one. Its publisher can send it again.
+            // A backdated write may in fact be the newer one. Its publisher can send it again, which
+            // gives it a new date. A link would resend it with the same date, forever.
             Ok(Reply::Retained(RetainedReply::Superseded)) => {
                 self.shared.metrics.retained_superseded.inc();
-                if id.is_backdated() { Outcome::Refused(NO_MAJORITY) } else { Outcome::NoSubscribers }
+                let may_retry = is_local && id.is_backdated();
+                if may_retry { Outcome::Refused(NO_MAJORITY) } else { Outcome::NoSubscribers }
             }
             Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
             | Err(Some(ProposeError::TooLarge)) => {
