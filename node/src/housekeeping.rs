@@ -275,7 +275,7 @@ impl Housekeeping {
         message: Message,
         connection: (Epoch, Option<Millis>),
     ) -> oneshot::Receiver<bool> {
-        tracing::info!(client = ?message.from, topic = %message.topic, "publishing a will on behalf of a lost node");
+        tracing::info!(client = ?message.from, topic = %message.topic, "handling a will that its node has left behind");
         let (sender, receiver) = oneshot::channel();
         let answered = Done::new(move |outcomes: Option<Outcomes>| {
             let outcome = outcomes.map(|outcomes| outcomes.get(0));

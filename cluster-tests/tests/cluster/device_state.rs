@@ -272,3 +272,17 @@ fn device_that_returns_before_its_keep_alive_timeout_stays_online() -> Result<()
     assert_eq!(texts(&mut watcher)?.last().map(String::as_str), Some("online"));
     is_retained(&cluster.nodes[2], "status", "online")
 }
+
+#[test]
+fn will_of_a_connect_that_was_committed_after_its_refusal_yields_to_a_newer_value() -> Result<()> {
+    let cluster = start("refused", 2, "")?;
+    let leader = cluster.leader()?;
+    let (node, other) = (&cluster.nodes[leader], &cluster.nodes[1 - leader]);
+    other.signal(Signal::SIGSTOP)?;
+    // The claim is in the leader's log, but cannot be committed.
+    assert!(Client::connect(node.mqtt_port(), &device("gw-1", "state")).is_err());
+    other.signal(Signal::SIGCONT)?;
+    let _new = online(node, &device("gw-2", "state"))?;
+    counts(&cluster.nodes, "wills_superseded", 1)?;
+    is_retained(node, "state", "online")
+}

@@ -143,7 +143,15 @@ impl BrokerHandle {
     /// completion to the directory.
     #[must_use]
     pub fn publishes_will(&self, client_id: &Arc<str>, epoch: Epoch) -> bool {
-        self.shared().wills.0.lock().contains(&(client_id.clone(), epoch))
+        self.shared().wills.contains(client_id.clone(), epoch)
+    }
+
+    /// Whether, since the last call, a CONNECT with a will has failed after its claim was proposed, or
+    /// the date of a will was not committed. The directory may then list a connection that does not
+    /// exist.
+    #[must_use]
+    pub fn take_stale_wills(&self) -> bool {
+        self.shared().wills.take_stale()
     }
 }
 

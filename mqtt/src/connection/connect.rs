@@ -29,7 +29,7 @@ use crate::worker::dating::Date;
 use crate::worker::directory::{abandon, claim_session, withdraw};
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
-use crate::worker::shared::Shared;
+use crate::worker::shared::{HeldWill, Shared};
 use crate::worker::slot::ConnStart;
 use crate::worker::{Attach, Worker, WorkerCell, ask, lane_of};
 
@@ -281,8 +281,12 @@ async fn enter(
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
     // Keep the home from moving while the directory may hold a will without a connection.
-    let _pending = will.as_ref().map(|_| shared.wills.hold(client_id.clone()));
-    let claimed = claim_session(worker, shared, client, connect, &terms, will.as_ref()).await?;
+    let mut held = will.as_ref().map(|_| shared.wills.hold(client_id.clone()));
+    let claimed = claim_session(worker, shared, client, connect, &terms, will.as_ref()).await;
+    if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
+        held.iter_mut().for_each(HeldWill::settle);
+    }
+    let claimed = claimed?;
     if claimed.session_present
         && claimed.previous.is_some_and(|it| it.node != shared.ports.identity.node)
     {
@@ -303,6 +307,7 @@ async fn enter(
         }
         obtained = obtaining => obtained?,
     };
+    held.iter_mut().for_each(HeldWill::settle);
     let keep_alive_s = granted_keep_alive(connect, opened);
     let connack = connack(connect, &terms, shared, opened, assigned.clone(), keep_alive_s)
         .with_session(claimed.session_present);

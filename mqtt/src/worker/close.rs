@@ -103,7 +103,7 @@ impl Worker {
             action => action,
         };
         if let Some(command) = will_date.filter(|_| will != WillAction::Discard) {
-            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+            self.outbox.command(Command::Session(command), CommandWaiter::WillDate);
         }
         self.announce_disconnected(&client, connected_at_ms, close);
         if !moves {

@@ -132,7 +132,10 @@ impl Worker {
         for (index, waiter) in waiters.iter().enumerate() {
             let reply = replies.as_ref().ok().and_then(|replies| replies.get(index));
             match waiter {
-                CommandWaiter::Nobody | CommandWaiter::Shutdown { .. } => {}
+                CommandWaiter::WillDate if reply.is_none() => self.shared.wills.note_stale(),
+                CommandWaiter::Nobody
+                | CommandWaiter::WillDate
+                | CommandWaiter::Shutdown { .. } => {}
                 CommandWaiter::Subscriptions(charge, key) => {
                     self.refund(*charge);
                     if replies.as_ref().is_err_and(|it| {

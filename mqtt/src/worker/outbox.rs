@@ -71,6 +71,8 @@ type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
+    /// The command dates a will. If it fails, the directory may keep the connection.
+    WillDate,
     /// The command defers a will. It counts as an open connection, so that a shutdown waits for it.
     Shutdown {
         _open: Arc<()>,

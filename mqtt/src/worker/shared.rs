@@ -240,32 +240,63 @@ impl Drain {
 /// The wills being published, by client ID and connection epoch. An entry remains until the
 /// directory has recorded the will as published.
 #[derive(Debug, Default)]
-pub(crate) struct PendingWills(pub(crate) Mutex<HashSet<(Arc<str>, Epoch)>>);
+pub(crate) struct PendingWills {
+    pending: Mutex<HashSet<(Arc<str>, Epoch)>>,
+    /// The directory may list a connection with a will that has ended or was never accepted.
+    may_be_stale: AtomicBool,
+}
 
 impl PendingWills {
     pub(crate) fn begin(&self, client_id: Arc<str>, epoch: Epoch) {
-        self.0.lock().insert((client_id, epoch));
+        self.pending.lock().insert((client_id, epoch));
     }
 
     pub(crate) fn end(&self, client_id: Arc<str>, epoch: Epoch) {
-        self.0.lock().remove(&(client_id, epoch));
+        self.pending.lock().remove(&(client_id, epoch));
     }
 
     /// Counts the will of a connection that is being accepted, until the result is dropped.
     pub(crate) fn hold(&self, client_id: Arc<str>) -> HeldWill<'_> {
         self.begin(client_id.clone(), Epoch::MAX);
-        HeldWill(self, client_id)
+        HeldWill { wills: self, client_id, is_settled: false }
+    }
+
+    pub(crate) fn contains(&self, client_id: Arc<str>, epoch: Epoch) -> bool {
+        self.pending.lock().contains(&(client_id, epoch))
+    }
+
+    pub(crate) fn note_stale(&self) {
+        self.may_be_stale.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_stale(&self) -> bool {
+        self.may_be_stale.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.pending.lock().is_empty()
     }
 }
 
-pub(crate) struct HeldWill<'a>(&'a PendingWills, Arc<str>);
+/// The will of a connection that is being accepted.
+pub(crate) struct HeldWill<'a> {
+    wills: &'a PendingWills,
+    client_id: Arc<str>,
+    is_settled: bool,
+}
+
+impl HeldWill<'_> {
+    /// Notes that the connection is accepted, or that the directory has refused its claim.
+    pub(crate) fn settle(&mut self) {
+        self.is_settled = true;
+    }
+}
 
 impl Drop for HeldWill<'_> {
     fn drop(&mut self) {
-        self.0.end(self.1.clone(), Epoch::MAX);
+        self.wills.end(self.client_id.clone(), Epoch::MAX);
+        if !self.is_settled {
+            self.wills.note_stale();
+        }
     }
 }

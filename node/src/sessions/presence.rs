@@ -18,6 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between comparisons of the open connections with the session directory. They repair stale
 /// entries left by unanswered proposals.
 const SYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time from one comparison to the next, if the broker expects a stale will.
+const STALE_WILLS_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of connected clients that are registered again in the directory concurrently.
 const AT_ONCE: usize = 256;
 
@@ -86,7 +88,13 @@ pub(crate) async fn follow(
         let has_company = std::mem::replace(&mut was_alone, raft.is_alone()) && !was_alone;
         let is_due = match synced_at {
             None => !former.has_clients(&raft),
-            Some(at) => has_lapsed || has_company || at.elapsed() >= SYNC_INTERVAL,
+            Some(at) => {
+                // A stale will must not wait for the next interval: if this node died meanwhile, it
+                // would get the date of that death.
+                let may_check = at.elapsed() >= STALE_WILLS_PAUSE && raft.lease_held();
+                let has_stale_wills = may_check && broker.take_stale_wills();
+                has_lapsed || has_company || has_stale_wills || at.elapsed() >= SYNC_INTERVAL
+            }
         };
         if is_due {
             sync_presence(&raft, home, &broker, synced_at.is_none().then_some(former)).await;
@@ -131,6 +139,7 @@ async fn sync_presence(
     for (client_id, epoch, expiry_s) in attached.await.unwrap_or_default() {
         let is_here = here.get(&client_id) == Some(&epoch);
         if !is_here && !broker.is_connected(&client_id, epoch).await {
+            ended.extend(super::will_dates::of_stale(raft, &client_id, epoch));
             let (at_ms, will) = (expiry_clock_ms(), WillAction::Publish);
             let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
             ended.push(Command::Session(detached));

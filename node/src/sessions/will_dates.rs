@@ -1,9 +1,9 @@
-//! Dates the wills of connections that ended with their node, at that node's last lease (decision 48).
+//! Dates the wills of connections whose end the directory has missed (decision 48).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::{BrokerHandle, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::{DATES_LEVEL, SessionCommand, Will};
@@ -14,11 +14,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The date of a will whose node had its last lease at `last_lease_ms`. If even that is unknown, all
 /// that is certain is that the connection lasted until it began.
 pub(crate) fn end_of(will: &Will, last_lease_ms: Option<Millis>) -> Option<Millis> {
-    let connected_ms = || {
-        let message = decode_message(&will.message.0, spanmq_clock::Instant::now(), Duration::ZERO);
-        Some(message.ok()?.timestamp_ms)
-    };
-    will.ended_ms.or(last_lease_ms).or_else(connected_ms)
+    will.ended_ms.or(last_lease_ms).or_else(|| connected_ms(will))
+}
+
+/// When the will was set, by the expiry clock of its node.
+fn connected_ms(will: &Will) -> Option<Millis> {
+    let message = decode_message(&will.message.0, spanmq_clock::Instant::now(), Duration::ZERO);
+    Some(message.ok()?.timestamp_ms)
+}
+
+/// The command that dates the will of a connection that the directory lists for this node, although
+/// it is not open. Its CONNECT may never have been answered, so the will gets that date. It still
+/// follows the connection's own writes.
+pub(crate) fn of_stale(raft: &RaftNode, client_id: &Arc<str>, epoch: Epoch) -> Option<Command> {
+    let will = raft.state().sessions().get(client_id)?.will.clone();
+    let will = will.filter(|_| raft.level() >= DATES_LEVEL)?;
+    let age_ms = expiry_clock_ms().saturating_sub(connected_ms(&will)?);
+    command((client_id, epoch, &will), Some(raft.date_ms().saturating_sub(age_ms)))
 }
 
 /// The command that dates a will at `last_lease_ms`, unless it has a date.

@@ -119,7 +119,7 @@ async fn take(
             ?client_id,
             count = left.len(),
             epoch = first.left.epoch,
-            "publishing wills on behalf of a lost node"
+            "handling wills that their node has left behind"
         );
     }
     left.into_iter().map(|will| will.left).collect()
