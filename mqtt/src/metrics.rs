@@ -111,7 +111,8 @@ metrics! {
     refused_pending: Counter,
     /// Connections refused by the limit per IP address.
     refused_address: Counter,
-    /// Times that a connection rate or the limit of pending connections made a listener wait.
+    /// Connections that waited for a connection rate, and times that the limit of pending connections
+    /// made a listener wait.
     accepts_delayed: Counter,
     /// Connections refused because memory was above the high-water mark.
     refused_memory: Counter,
@@ -133,6 +134,8 @@ metrics! {
     closed_unread: Counter,
     /// Connections closed because a new connection took over their session.
     closed_taken_over: Counter,
+    /// Throttled connections that were taken over before all their input was read.
+    takeovers_with_input: Counter,
     /// Connections closed by an operator.
     closed_kicked: Counter,
     /// Connections closed by a new ban.

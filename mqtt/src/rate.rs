@@ -100,19 +100,30 @@ pub(crate) struct PublishLimiter {
     pub(crate) rates: PublishRates,
     messages: Limiter,
     bytes: Limiter,
+    /// Bytes that may pass regardless of the rates; `None` if none were ever exempted.
+    exempt_bytes: Option<u64>,
 }
 
 impl PublishLimiter {
     pub(crate) fn new(rates: PublishRates, now: Instant) -> Box<Self> {
         let [messages, bytes] = [rates.messages, rates.bytes].map(|it| Limiter::new(it, now));
-        Box::new(Self { rates, messages, bytes })
+        Box::new(Self { rates, messages, bytes, exempt_bytes: None })
+    }
+
+    /// Lets `bytes` pass regardless of the rates. Only the first call has an effect.
+    pub(crate) fn exempt(&mut self, bytes: u64) {
+        self.exempt_bytes.get_or_insert(bytes);
     }
 
     pub(crate) fn ready_at(&self, now: Instant) -> Option<Instant> {
-        self.messages.ready_at(now).max(self.bytes.ready_at(now))
+        let ready_at = self.messages.ready_at(now).max(self.bytes.ready_at(now));
+        ready_at.filter(|_| self.exempt_bytes.is_none_or(|left| left == 0))
     }
 
     pub(crate) fn spend(&mut self, now: Instant, bytes: u64) {
+        if let Some(left) = &mut self.exempt_bytes {
+            *left = left.saturating_sub(bytes);
+        }
         self.messages.spend(now, 1);
         self.bytes.spend(now, bytes);
     }

@@ -1,4 +1,4 @@
-//! Reads the kernel's byte counters of a TCP connection.
+//! Reads the kernel's byte counters and state of a TCP connection.
 //!
 //! A successful write only means that the kernel has buffered the bytes, which can take minutes to
 //! leave on a slow line. Only acknowledged bytes show real progress (decision 28).
@@ -27,6 +27,19 @@ pub fn counters(socket: &impl AsFd) -> Option<Counters> {
     }
 }
 
+/// Whether the other end has closed or reset the connection, even if its last bytes are still unread.
+/// Always false on systems other than Linux.
+#[must_use]
+pub fn is_closed_by_peer(socket: &impl AsFd) -> bool {
+    #[cfg(target_os = "linux")]
+    return linux::is_closed_by_peer(socket);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        false
+    }
+}
+
 #[cfg(target_os = "linux")]
 mod linux {
     use nix::sys::socket::{getsockopt, sockopt::GetStruct};
@@ -45,6 +58,14 @@ mod linux {
     pub(super) fn counters(socket: &impl AsFd) -> Option<Counters> {
         let [.., acknowledged, received] = getsockopt(socket, TcpInfo).ok()?;
         Some(Counters { acknowledged, received })
+    }
+
+    pub(super) fn is_closed_by_peer(socket: &impl AsFd) -> bool {
+        const CLOSE: u8 = 7;
+        const CLOSE_WAIT: u8 = 8;
+        // The first byte is `tcpi_state`.
+        getsockopt(socket, TcpInfo)
+            .is_ok_and(|[first, ..]| matches!(first.to_ne_bytes(), [CLOSE | CLOSE_WAIT, ..]))
     }
 }
 

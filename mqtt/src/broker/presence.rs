@@ -13,6 +13,7 @@ use crate::worker::directory::sync_presence;
 use crate::worker::presence::Countdown;
 use crate::worker::shared::Shared;
 use crate::worker::slot::Slot;
+use crate::worker::throttle::read_rest;
 
 impl BrokerHandle {
     /// The clients connected to this node, with the epochs of their sessions.
@@ -76,6 +77,7 @@ impl BrokerHandle {
             return;
         }
         let _claim = shared.clients.claim(client_id.clone()).await;
+        read_rest(shared, &client_id, epoch).await;
         forget(shared, client_id, epoch).await;
     }
 

@@ -1,6 +1,35 @@
-//! Detects clients that close their connection while their CONNECT is being processed.
+//! Detects clients that close their connection before their CONNECT is answered.
 
+use mio::net::TcpStream;
+use ntex_bytes::BytesMut;
 use ntex_io::{Io, Sealed};
+
+use crate::codec;
+use crate::config::{ListenerConfig, Transport};
+use crate::net::proxy;
+
+/// How much of a closed socket's input is inspected. A socket with more is served.
+const PEEK_BYTES: usize = 16 << 10;
+
+/// Like [`is_abandoned`], for a socket that has not been read yet.
+pub(super) fn has_given_up(socket: &TcpStream, listener: &ListenerConfig) -> bool {
+    if !spanmq_tcp::is_closed_by_peer(socket) {
+        return false;
+    }
+    // With TLS or WebSocket, a client cannot send packets before it gets an answer.
+    if !matches!(listener.transport, Transport::Tcp) {
+        return true;
+    }
+    let mut input = vec![0; PEEK_BYTES];
+    let length = socket.peek(&mut input).unwrap_or(0);
+    input.truncate(length);
+    let mut input = BytesMut::copy_from_slice(&input);
+    if listener.proxy_timeout.is_some() && proxy::take_header(&mut input).is_err() {
+        return true;
+    }
+    let first = codec::cut(&input, u32::MAX).ok().flatten();
+    length < PEEK_BYTES && first.is_none_or(|connect| input.len() <= connect.total)
+}
 
 /// Completes when the client has closed the connection.
 pub(super) async fn gone(io: &Io<Sealed>) {

@@ -9,6 +9,8 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{oneshot, watch};
 
+use super::abandoned::has_given_up;
+use super::accept_queue::AcceptQueue;
 use super::storm::Storm;
 use crate::config::Transport;
 use crate::mailbox::Mailbox;
@@ -25,6 +27,8 @@ const RUN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// A listening socket registered with this thread's runtime: each new connection wakes the thread.
 type Watched = AsyncFd<Arc<TcpListener>>;
+/// A connection that no limit has admitted yet.
+type Arrived = (TcpStream, SocketAddr);
 
 /// The state needed to accept connections for one listener, on any thread.
 #[derive(Clone)]
@@ -53,15 +57,17 @@ pub(crate) async fn accept(
     let mut storm = Storm::new(shared.workers.len(), Instant::now());
     let acceptor = Acceptor { shared: shared.clone(), gate, state, socket };
     let (mut listener, mut went_idle) = (acceptor.watch().await, false);
+    let mut queue = AcceptQueue::new();
     for worker in shared.workers.iter().cycle() {
-        let count = if let Some(run) = storm.run().filter(|_| has_runs && !went_idle) {
+        let may_run = has_runs && !went_idle && queue.is_empty();
+        let count = if let Some(run) = storm.run().filter(|_| may_run) {
             drop(listener);
             let count = acceptor.clone().run_on(worker, run).await;
             (listener, went_idle) = (acceptor.watch().await, count < run);
             count
         } else {
             let accepted = loop {
-                if let Some(accepted) = acceptor.next(&listener).await {
+                if let Some(accepted) = acceptor.next(&listener, &mut queue).await {
                     break accepted;
                 }
             };
@@ -88,7 +94,9 @@ impl Acceptor {
         let listener = self.watch().await;
         let mut count = 0;
         while count < run && !self.shared.is_stopping() && self.state.has_changed().is_ok() {
-            self.wait_for_rates().await;
+            if self.ready_at(spanmq_clock::Instant::now()).is_some() {
+                break;
+            }
             let Ok(Ok((stream, peer))) =
                 tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
             else {
@@ -104,34 +112,53 @@ impl Acceptor {
         count
     }
 
-    /// Accepts the next connection. Returns `None` if a limit refuses it or `accept` fails.
-    async fn next(&self, listener: &Watched) -> Option<Accepted> {
-        self.wait_for_rates().await;
-        match connection(listener).await {
-            Ok((stream, peer)) => self.admit(stream, peer).await,
-            Err(error) => {
-                tracing::warn!(listener = %self.state().config.name, %error, "accept failed");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                None
+    /// Admits the next connection. Returns `None` if there is none yet, or a limit refuses it.
+    async fn next(&self, listener: &Watched, queue: &mut AcceptQueue<Arrived>) -> Option<Accepted> {
+        let (now, metrics) = (spanmq_clock::Instant::now(), &self.shared.metrics);
+        if let Some(ready_at) = self.ready_at(now) {
+            let mut versions = self.state.clone();
+            versions.mark_unchanged();
+            tokio::select! {
+                () = tokio::time::sleep(ready_at - now) => {}
+                Ok(()) = versions.changed() => {}
+                arrived = self.arrival(listener), if queue.has_room(self.gate.free()) => {
+                    queue.push(arrived?);
+                    metrics.accepts_delayed.inc();
+                }
             }
+            return None;
         }
+        let state = self.state();
+        let waited = queue.pop(now, |(stream, _)| {
+            let has_left = has_given_up(stream, &state.config);
+            metrics.connects_left.add(has_left.into());
+            has_left
+        });
+        let (stream, peer) = match waited {
+            Some(waited) => waited,
+            None => self.arrival(listener).await?,
+        };
+        self.admit(stream, peer).await
+    }
+
+    /// The next connection from the listen backlog, or `None` if `accept` fails.
+    async fn arrival(&self, listener: &Watched) -> Option<Arrived> {
+        let error = match connection(listener).await {
+            Ok(arrived) => return Some(arrived),
+            Err(error) => error,
+        };
+        tracing::warn!(listener = %self.state().config.name, %error, "accept failed");
+        tokio::time::sleep(ACCEPT_RETRY).await;
+        None
     }
 
     fn state(&self) -> Arc<ListenerState> {
         self.state.borrow().clone()
     }
 
-    async fn wait_for_rates(&self) {
-        let mut versions = self.state.clone();
-        loop {
-            let state = versions.borrow_and_update().clone();
-            tokio::select! {
-                biased;
-                () = state.wait_for_rate(&self.shared.metrics) => break,
-                changed = versions.changed() => if changed.is_err() { return },
-            }
-        }
-        self.gate.wait_for_rate(&self.shared.metrics).await;
+    /// When the connection rates allow the next connection, or `None` if they already do.
+    fn ready_at(&self, now: spanmq_clock::Instant) -> Option<spanmq_clock::Instant> {
+        self.state.borrow().ready_at(now).max(self.gate.ready_at(now))
     }
 
     async fn admit(&self, stream: TcpStream, peer: SocketAddr) -> Option<Accepted> {
@@ -139,6 +166,7 @@ impl Acceptor {
         let (state, limits) = (self.state(), &gate.limits());
         shared.metrics.accepted.inc();
         state.count_accepted();
+        gate.count_accepted();
         // With an external auth service, wait until the number of pending connections is below its
         // limit instead of refusing this one. The wait is short, because a connection then counts
         // as pending only until its CONNECT is read.
@@ -170,7 +198,7 @@ impl Acceptor {
     }
 }
 
-async fn connection(listener: &Watched) -> std::io::Result<(TcpStream, SocketAddr)> {
+async fn connection(listener: &Watched) -> std::io::Result<Arrived> {
     // Yield regularly, so that a listen backlog that never empties cannot starve other tasks.
     tokio::task::coop::consume_budget().await;
     listener.async_io(Interest::READABLE, |socket| socket.accept()).await

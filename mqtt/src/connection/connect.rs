@@ -31,6 +31,7 @@ use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::{HeldWill, Shared};
 use crate::worker::slot::ConnStart;
+use crate::worker::throttle::read_rest;
 use crate::worker::{Attach, Worker, WorkerCell, ask, lane_of};
 
 /// Timeout for authentication, finding the client's home and claiming its session.
@@ -295,6 +296,7 @@ async fn enter(
     }
     let epoch = claimed.epoch;
     let obtaining = async {
+        read_rest(shared, client_id, epoch).await;
         let obtained = obtain(worker, shared, client, claimed, claim).await?;
         former_wills(worker, shared, client, obtained.1.epoch).await;
         Ok::<_, Refusal>((obtained, former_events(worker, shared, client, epoch).await))

@@ -2,6 +2,7 @@
 
 mod abandoned;
 pub(crate) mod accept;
+mod accept_queue;
 pub(crate) mod connect;
 mod fetch;
 mod former_events;

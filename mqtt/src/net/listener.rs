@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use governor::clock::{Clock, DefaultClock};
-use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::{Mutex, RwLock};
 use spanmq_session::Limits;
 
@@ -15,7 +13,7 @@ use super::socket::Lingering;
 use super::tls::Acceptor;
 use crate::config::{ConnectionLimits, ListenerConfig};
 use crate::metrics::Metrics;
-use crate::rate::{Limiter, PublishRates};
+use crate::rate::{Limiter, PublishRates, Rate, RateLimit};
 
 /// How long new connections wait in the listen backlog at the `pending_max` limit before they are
 /// refused. A burst of real clients clears within this time; silent sockets do not.
@@ -105,13 +103,9 @@ impl ListenerState {
         self.clients.connections.load(Ordering::Relaxed)
     }
 
-    /// Waits until `max_conn_rate` allows the next connection.
-    pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
-        let Some(limiter) = &self.limiter else { return };
-        let now = spanmq_clock::Instant::now();
-        let Some(ready_at) = limiter.lock().ready_at(now) else { return };
-        metrics.accepts_delayed.inc();
-        tokio::time::sleep(ready_at - now).await;
+    /// When `max_conn_rate` allows the next connection, or `None` if it already does.
+    pub(crate) fn ready_at(&self, now: spanmq_clock::Instant) -> Option<spanmq_clock::Instant> {
+        self.limiter.as_ref()?.lock().ready_at(now)
     }
 
     pub(crate) fn count_accepted(&self) {
@@ -126,7 +120,7 @@ impl ListenerState {
 pub(crate) struct Gate {
     limits: RwLock<ConnectionLimits>,
     /// Limits the accept rate; `None` if unlimited.
-    rate: RwLock<Option<Arc<DefaultDirectRateLimiter>>>,
+    rate: Mutex<Option<Limiter>>,
     total: AtomicUsize,
     pending: AtomicUsize,
     /// Since when every new connection has found the number of unauthenticated connections at its
@@ -151,8 +145,11 @@ impl Gate {
     /// Sets the limits for new connections. Those of one second may all arrive at once.
     pub(crate) fn set_limits(&self, limits: ConnectionLimits) {
         if limits.accept_per_second != self.limits().accept_per_second {
-            *self.rate.write() = std::num::NonZeroU32::new(limits.accept_per_second)
-                .map(|rate| Arc::new(RateLimiter::direct(Quota::per_second(rate))));
+            let rate =
+                Rate { count: limits.accept_per_second.into(), period: Duration::from_secs(1) };
+            let limit = RateLimit { rate: Some(rate), burst: None };
+            *self.rate.lock() =
+                (rate.count > 0).then(|| Limiter::new(limit, spanmq_clock::Instant::now()));
         }
         *self.limits.write() = limits;
     }
@@ -161,16 +158,20 @@ impl Gate {
         self.limits.read().clone()
     }
 
-    /// Waits until the accept rate limit allows the next connection.
-    pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
-        let Some(rate) = self.rate.read().clone() else { return };
-        let mut delayed = false;
-        while let Err(until) = rate.check() {
-            if !std::mem::replace(&mut delayed, true) {
-                metrics.accepts_delayed.inc();
-            }
-            tokio::time::sleep(until.wait_time_from(DefaultClock::default().now())).await;
+    /// When the accept rate allows the next connection, or `None` if it already does.
+    pub(crate) fn ready_at(&self, now: spanmq_clock::Instant) -> Option<spanmq_clock::Instant> {
+        self.rate.lock().as_ref()?.ready_at(now)
+    }
+
+    pub(crate) fn count_accepted(&self) {
+        if let Some(limiter) = &mut *self.rate.lock() {
+            limiter.spend(spanmq_clock::Instant::now(), 1);
         }
+    }
+
+    /// How many more connections the node may have.
+    pub(crate) fn free(&self) -> usize {
+        self.limits.read().total_max.saturating_sub(self.total.load(Ordering::Relaxed))
     }
 
     /// Waits until the number of unauthenticated connections is below its limit, or has been at the

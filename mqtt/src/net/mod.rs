@@ -8,7 +8,7 @@ pub(crate) mod fuzz;
 pub(crate) mod listener;
 pub(crate) mod plain;
 pub(crate) mod progress;
-mod proxy;
+pub(crate) mod proxy;
 pub(crate) mod relay_handshake;
 pub(crate) mod revocation;
 pub(crate) mod socket;

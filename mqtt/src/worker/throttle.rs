@@ -1,12 +1,16 @@
 //! Pauses reading from a client that has too many uncommitted Raft commands or exceeds a rate
 //! limit. Its packets stay in the socket, so nothing is lost and other clients are not affected.
 
+use std::time::Duration;
+
 use spanmq_clock::Instant;
+use spanmq_state::Epoch;
 use tokio::sync::oneshot;
 
 use super::mail::SlotKey;
+use super::shared::Shared;
 use super::slot::Conn;
-use super::{Worker, WorkerCell};
+use super::{Worker, WorkerCell, ask};
 use crate::codec::{Frame, kind};
 
 /// Bytes added to the size of each Raft command when it counts against the limit on a connection's
@@ -17,6 +21,14 @@ const PROPOSED_MAX: usize = 1 << 20;
 /// If the uncommitted Raft commands of all of a worker's connections reach this many bytes, each
 /// connection may have only one.
 const WORKER_PROPOSED_MAX: usize = 4 << 20;
+/// How much of its remaining input a connection may publish regardless of its rates, when another
+/// connection replaces it. This is about what the buffers of two sockets hold.
+const REST_BYTES_MAX: u64 = 4 << 20;
+/// How long the new connection waits for that input, and how often it checks.
+const REST_TIME_MAX: Duration = Duration::from_secs(2);
+const REST_POLL: Duration = Duration::from_millis(5);
+/// A connection that is still open has no input left if none has arrived for this long.
+const REST_SILENCE: Duration = Duration::from_millis(300);
 /// The prefix of the principal (the authenticated identity) of a site that logs in with an
 /// invitation.
 const SITE: &str = "site:";
@@ -77,6 +89,19 @@ impl Worker {
         is_limited
     }
 
+    /// Lets a throttled connection continue regardless of its rates, if its epoch is less than `before`.
+    /// Returns whether it may have unread input. `was_throttled` is the previous answer.
+    fn release_input(&mut self, key: SlotKey, before: Epoch, was_throttled: bool) -> bool {
+        let slot = self.slots.get_mut(key).filter(|it| it.session.meta().epoch < before);
+        let conn = slot.and_then(|slot| slot.conn.as_mut());
+        let Some(conn) = conn.filter(|it| was_throttled || it.resume.is_some()) else {
+            return false;
+        };
+        conn.limiter.iter_mut().for_each(|it| it.exempt(REST_BYTES_MAX));
+        let is_paused = conn.resume.take().is_some() || conn.is_backpressured;
+        is_paused || Instant::now() - conn.last_seen < REST_SILENCE
+    }
+
     /// Counts a PUBLISH of `bytes` against the rate limits.
     pub(super) fn spend(&mut self, key: SlotKey, bytes: usize) {
         let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
@@ -112,4 +137,23 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
     }
     tokio::task::yield_now().await;
     cell.borrow_mut().conn(key, number).map(|conn| conn.resume = None)
+}
+
+/// Before the connection `epoch` replaces an older one, waits until the input that a throttle has held
+/// back is handled. It may end with a DISCONNECT that cancels the will. The caller must hold the lock on
+/// the client ID.
+pub(crate) async fn read_rest(shared: &Shared, client_id: &str, epoch: Epoch) {
+    let (began, mut was_throttled) = (Instant::now(), false);
+    while let Some(place) = shared.clients.place(client_id) {
+        let release =
+            move |worker: &mut Worker| worker.release_input(place.key, epoch, was_throttled);
+        if ask(&shared.workers[usize::from(place.worker)], release).await != Some(true) {
+            return;
+        }
+        if Instant::now() - began >= REST_TIME_MAX {
+            return shared.metrics.takeovers_with_input.inc();
+        }
+        was_throttled = true;
+        tokio::time::sleep(REST_POLL).await;
+    }
 }

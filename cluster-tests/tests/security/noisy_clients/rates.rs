@@ -1,5 +1,7 @@
 //! Rate limits. The tests assert only minimum durations, so a busy machine cannot fail them.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -108,5 +110,45 @@ fn links_are_exempt_from_rate_limits_unless_limit_links_is_set() -> Result<()> {
             limits_links
         );
     }
+    Ok(())
+}
+
+#[test]
+fn throttled_client_that_disconnects_and_returns_loses_no_publish_and_triggers_no_will()
+-> Result<()> {
+    let cluster = limited(2, r#"messages_rate = "5/1h""#)?;
+    let mut reader = reader(&cluster)?;
+    for (is_persistent, returns_to) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let connect = Connect::new(&format!("logger-{is_persistent}-{returns_to}"));
+        let connect = if is_persistent { connect.persistent() } else { connect };
+        let with_will = connect.clone().will("t", b"gone", 0, false);
+        let (mut old, _) = Client::connect(cluster.nodes[0].mqtt_port(), &with_will)?;
+        (0..200)
+            .try_for_each(|number| old.send_publish("t", &[number], 0, false, &[]).map(drop))?;
+        old.send(&[0xE0, 0])?;
+        for number in 0..5 {
+            assert_eq!(reader.payload()?, [number]);
+        }
+        let (mut new, _) = Client::connect(cluster.nodes[returns_to].mqtt_port(), &connect)?;
+        new.send_publish("t", &[200], 0, false, &[])?;
+        for number in 5..=200 {
+            assert_eq!(reader.payload()?, [number], "{is_persistent}, node {returns_to}");
+        }
+    }
+    reader.expect_silence()
+}
+
+#[test]
+fn clients_that_gave_up_use_none_of_the_connection_rate() -> Result<()> {
+    let cluster = limited(1, r#"max_conn_rate = "1/2s""#)?;
+    let (node, mut reader) = (&cluster.nodes[0], reader(&cluster)?);
+    let send = |bytes: &[u8]| TcpStream::connect(("127.0.0.1", node.mqtt_port()))?.write_all(bytes);
+    let connect = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01c";
+    // At this rate, serving these attempts would take longer than the reader waits.
+    (0..200).try_for_each(|_| send(connect))?;
+    // This client does not wait for its CONNACK either, but has something to say.
+    send(&[&connect[..], b"\x30\x05\0\x01thi\xe0\0"].concat())?;
+    assert_eq!(reader.payload()?, b"hi");
+    assert!(node.metric(r#"spanmq_connects_total{result="left"}"#)? >= 190.0);
     Ok(())
 }

@@ -26,8 +26,8 @@ settings! {
         /// Maximum connections from one IP address. Consider it for a public listener, but note
         /// that many devices can share an address.
         "connections_per_address" => connections_per_address: OrInfinity<u32> = OrInfinity::Infinity,
-        /// Maximum connections accepted per second across all listeners; further ones wait in the
-        /// listen backlog. Set it to smooth reconnect storms.
+        /// Maximum connections accepted per second across all listeners; further ones wait. Set it
+        /// to smooth reconnect storms.
         "accept_rate" => accept_per_second: OrInfinity<u32> = OrInfinity::Infinity
             => OrInfinity::Finite(1)..=OrInfinity::Infinity,
         /// Idle time after which a client with keep-alive 0 is disconnected. Lower it to clean up

@@ -52,8 +52,8 @@ settings! {
         /// A prefix for all topics of this listener's clients, such as `${username}/` or
         /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
-        /// backlog. Set it to smooth reconnect storms.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
+        /// smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
@@ -92,8 +92,8 @@ settings! {
         /// A prefix for all topics of this listener's clients, such as `${username}/` or
         /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
-        /// backlog. Set it to smooth reconnect storms.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
+        /// smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
@@ -134,8 +134,8 @@ settings! {
         /// A prefix for all topics of this listener's clients, such as `${username}/` or
         /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
-        /// backlog. Set it to smooth reconnect storms.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
+        /// smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
@@ -176,8 +176,8 @@ settings! {
         /// A prefix for all topics of this listener's clients, such as `${username}/` or
         /// `${clientid}/`. Use it to isolate tenants from each other.
         "mountpoint" => mountpoint: String = String::new(),
-        /// Rate of new connections per node, such as `1000/s`; further ones wait in the listen
-        /// backlog. Set it to smooth reconnect storms.
+        /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
+        /// smooth reconnect storms.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Extra connections allowed once `max_conn_rate` is used up, such as `5000/1h`.
         "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
