@@ -74,6 +74,9 @@ pub(crate) fn run(
     preflight::ports(&config)?;
     let data_dir = config.node.data_dir.clone();
     disk::private_dir(&data_dir).map_err(|error| preflight::advise(error, &data_dir))?;
+    if let Some(interval) = config.sync_interval.finite() {
+        spanmq_segment::sync_in_background(interval)?;
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("node")

@@ -31,7 +31,7 @@ pub(crate) fn torn_tail(data: &Path) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// If there is no segment file, or one cannot be truncated.
-pub(crate) fn power_loss(data: &Path) -> anyhow::Result<()> {
+pub fn power_loss(data: &Path) -> anyhow::Result<()> {
     /// Length of a segment file's header, which is synced before the file gets its final name.
     const HEADER: u64 = 32;
     let mut files = Vec::new();

@@ -7,7 +7,7 @@ mod abilities;
 pub mod arena;
 pub mod check;
 pub mod clock;
-mod damage;
+pub mod damage;
 pub mod grid;
 mod guest;
 pub mod history;

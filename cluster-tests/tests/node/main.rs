@@ -6,6 +6,7 @@ mod damage;
 mod disk_retries;
 mod monitoring;
 mod packaging;
+mod power_loss;
 mod reload;
 mod reload_listeners;
 mod service;

@@ -85,6 +85,13 @@ impl SharedIndex {
         Self(Arc::new(Mutex::new(index)))
     }
 
+    /// The newest segment's file and path, and the end of its last record.
+    pub(crate) fn newest_file(&self) -> (Arc<File>, Arc<Path>, u64) {
+        let index = self.lock();
+        let newest = index.newest();
+        (newest.file.clone(), newest.path.clone(), newest.end)
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, Index> {
         // Poisoning is ignored: no code under the lock can leave the index half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)

@@ -14,6 +14,7 @@
 //! The caller decides what a record means, when to sync, and how far to purge.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
 
+mod background;
 mod closed;
 mod error;
 mod fault;
@@ -27,6 +28,7 @@ mod salvage;
 mod scan;
 mod spool;
 
+pub use background::sync_in_background;
 pub use closed::NAME as CLOSED;
 pub use error::SegmentError;
 pub use fault::{Faults, NoFaults, WriteFault, default_faults};

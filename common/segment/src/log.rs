@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     OpenReport, Records, SegmentError, SegmentOptions, SegmentReader,
+    background::Unsynced,
     closed::{self, Closed},
     fault::{self, Faults},
     files::{self, Extent, io_error},
@@ -30,6 +31,7 @@ pub struct SegmentLog {
     index: SharedIndex,
     /// Records before this sequence number are durable.
     synced: u64,
+    pub(crate) unsynced: Arc<Unsynced>,
     /// Length of the newest segment file, including preallocated space.
     allocated: u64,
     /// Whether the marker file that records a clean close of this log exists on disk.
@@ -63,12 +65,13 @@ impl SegmentLog {
         let (index, report) = scan::open(dir, &options, closed, &*faults)?;
         let allocated = index.newest().file.metadata();
         let allocated = allocated.map_err(io_error("stat", &index.newest().path))?.len();
-        let synced = index.next;
+        let (synced, index) = (index.next, SharedIndex::new(index));
         let mut log = Self {
             dir: dir.to_owned(),
             options,
+            unsynced: Unsynced::new(index.clone(), faults.clone()),
             faults,
-            index: SharedIndex::new(index),
+            index,
             synced,
             allocated,
             closed: closed.is_some(),
@@ -170,6 +173,9 @@ impl SegmentLog {
             end += (RECORD_HEAD_BYTES + payload.as_ref().len()) as u64;
         }
         index.next = from + payloads.len() as u64;
+        if self.options.syncs_in_background {
+            self.unsynced.on_appended();
+        }
         Ok(from)
     }
 
@@ -180,15 +186,12 @@ impl SegmentLog {
     /// would not reveal that, so the log rejects writes until it is reopened.
     pub fn sync(&mut self) -> Result<(), SegmentError> {
         self.check_running()?;
-        let (file, path, end, next) = {
-            let index = self.index.lock();
-            let newest = index.newest();
-            (newest.file.clone(), newest.path.clone(), newest.end, index.next)
-        };
+        let (file, path, end) = self.index.newest_file();
         files::sync(&file, &path, &*self.faults, Extent::Data)
             .map_err(|source| self.stop(io_error("sync", &path)(source)))?;
         self.faults.on_synced(&path, end);
-        self.synced = next;
+        self.synced = self.next();
+        self.unsynced.on_synced();
         Ok(())
     }
 
@@ -323,10 +326,7 @@ impl SegmentLog {
     /// Writes the buffer at offset `end`. If the file has to grow, also preallocates zeros after
     /// it.
     fn write(&mut self, end: u64) -> Result<(), SegmentError> {
-        let (file, path) = {
-            let index = self.index.lock();
-            (index.newest().file.clone(), index.newest().path.clone())
-        };
+        let (file, path, _) = self.index.newest_file();
         let bytes = self.buffer.len();
         let needed = end + bytes as u64;
         let step = self.options.preallocate_bytes;
@@ -414,7 +414,7 @@ impl SegmentLog {
     }
 
     fn check_running(&self) -> Result<(), SegmentError> {
-        match &self.stopped {
+        match self.stopped.as_ref().or(self.unsynced.failure()) {
             None => Ok(()),
             Some(cause) => {
                 Err(SegmentError::Stopped { dir: self.dir.clone(), cause: cause.clone() })

@@ -14,6 +14,8 @@ pub struct SegmentOptions {
     pub verify: Verify,
     /// The sequence of the first record of an empty log. Default: 0.
     pub first_sequence: u64,
+    /// Whether [`sync_in_background`](crate::sync_in_background) applies to the log. Default: true.
+    pub syncs_in_background: bool,
 }
 
 impl Default for SegmentOptions {
@@ -24,6 +26,7 @@ impl Default for SegmentOptions {
             record_bytes_max: 32 << 20,
             verify: Verify::All,
             first_sequence: 0,
+            syncs_in_background: true,
         }
     }
 }

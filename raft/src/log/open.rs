@@ -123,6 +123,7 @@ fn open_segments(
         segment_bytes: options.segment_bytes,
         preallocate_bytes: options.preallocate_bytes,
         first_sequence: first,
+        syncs_in_background: false,
         ..SegmentOptions::default()
     };
     let (mut segments, report) =

@@ -119,6 +119,21 @@ fn failed_sync_makes_the_log_read_only() {
 }
 
 #[test]
+fn failed_background_sync_makes_the_log_read_only_and_an_idle_log_is_not_synced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, script) = faulty(dir.path(), small());
+    log.append(b"synced").unwrap();
+    log.unsynced.sync();
+    script.0.lock().unwrap().fail_sync = true;
+    log.unsynced.sync();
+    log.append(b"kept?").unwrap();
+    log.unsynced.sync();
+    script.0.lock().unwrap().fail_sync = false;
+    assert!(matches!(log.append(b"no").unwrap_err(), SegmentError::Stopped { .. }));
+    assert!(log.sync().is_err(), "a retried sync must not report success");
+}
+
+#[test]
 fn log_stops_if_a_failed_write_cannot_be_undone_and_recovers_when_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());

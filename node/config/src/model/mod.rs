@@ -19,10 +19,11 @@ pub use mqtt::*;
 pub use services::*;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::declare::{choice, settings};
 use crate::setting::Scalar;
-use crate::types::{HostPort, NodeName};
+use crate::types::{HostPort, NodeName, OrInfinity};
 
 choice! {
     /// Which failures an acknowledged message survives.
@@ -47,6 +48,11 @@ settings! {
         /// (`local`), or also a power loss (`local_fsync`). Use `local_fsync` if safety matters
         /// more than latency, and `memory` if queued messages may be lost at a restart.
         "durability" => durability: Durability = Durability::Local,
+        /// With `durability = local`, how long after a write the node syncs it to disk in the
+        /// background. A power loss takes the messages of about this last period. Raise it to spare
+        /// an SD card; `infinity` leaves it to the operating system.
+        "sync_interval" => sync_interval: OrInfinity<Duration> =
+            OrInfinity::Finite(Duration::from_secs(1)),
         /// MQTT listeners by kind and name.
         "listeners" => listeners: Listeners = Listeners::default(),
         /// MQTT protocol features, limits and session settings.
