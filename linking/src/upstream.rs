@@ -382,7 +382,7 @@ impl Connection {
 }
 
 /// Splits a route batch into Raft entries. It stays one entry if it fits, so that the route limit
-/// refuses all of it or none (K6).
+/// refuses all of its additions or none (K6).
 fn entries(ops: Vec<RouteOp>) -> Vec<Vec<RemoteOp>> {
     let bytes: usize = ops.iter().map(|op| op.key.filter.len() + op.key.id.len()).sum();
     let ops = ops.into_iter().map(remote_op).collect();

@@ -67,6 +67,9 @@ pub const REMOUNT_LEVEL: u32 = 10;
 /// The feature level that introduces access rules per user and client, and the import of users.
 pub const RULE_SETS_LEVEL: u32 = 10;
 
+/// The feature level from which a remote can delete routes even at its route limit.
+pub const ROUTE_LIMIT_LEVEL: u32 = 10;
+
 /// The feature level at which a hub lets a site publish on its state topic.
 pub const STATE_TOPIC_LEVEL: u32 = 10;
 

@@ -307,6 +307,7 @@ impl State {
                     links: &self.links,
                     routes_max: limits.remote_routes_max,
                     actors_max: limits.remote_actors_max,
+                    deletes_at_limit: self.cluster.features() >= crate::command::ROUTE_LIMIT_LEVEL,
                 };
                 Reply::Remote(self.remotes.apply(&context, command, changes))
             }

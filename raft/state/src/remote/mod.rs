@@ -10,7 +10,7 @@ pub(crate) mod peer;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use crate::changes::{Changes, Event, ViewOp};
@@ -34,6 +34,8 @@ pub(crate) struct RemoteContext<'a> {
     pub(crate) links: &'a Links,
     pub(crate) routes_max: u64,
     pub(crate) actors_max: u32,
+    /// Whether deletions of routes are applied even at the limit.
+    pub(crate) deletes_at_limit: bool,
 }
 
 impl Remotes {
@@ -188,8 +190,8 @@ impl Remotes {
         RemoteReply::Accepted { need_bootstrap: stored != Some(incarnation), sweep_pending }
     }
 
-    /// Applies an actor's route operations (W-15, W-16). If they would exceed the route limit, none
-    /// is applied (K6).
+    /// Applies an actor's route operations (W-15, W-16). If they would exceed the route limit, only
+    /// the deletions are applied (K6).
     fn route_ops(
         &mut self,
         context: &RemoteContext<'_>,
@@ -200,19 +202,42 @@ impl Remotes {
     ) -> RemoteReply {
         let known = self.peers.get(peer);
         let stored = known.and_then(|peer| peer.actors.get(name)).map(|actor| actor.incarnation);
-        let Some(known) = known.filter(|_| stored == Some(incarnation)) else {
+        if stored != Some(incarnation) {
             return RemoteReply::ProtocolError { stored };
-        };
-        let limit = context.routes_max;
-        if known.routes().saturating_add(ops.len() as u64) > limit {
-            let adds = ops.iter().filter_map(|op| match op {
+        }
+        let adds = || {
+            ops.iter().filter_map(|op| match op {
                 RemoteOp::Add { filter, id } => Some((filter, id)),
                 RemoteOp::Delete { .. } => None,
-            });
-            if known.routes().saturating_add(known.would_add(adds)) > limit {
-                return RemoteReply::TooManyRoutes { limit };
+            })
+        };
+        let limit = context.routes_max;
+        let fits = |known: &RemoteCluster| {
+            known.routes().saturating_add(ops.len() as u64) <= limit || {
+                let new = known.would_add(adds());
+                known.routes().saturating_add(new) <= limit || new == 0 && context.deletes_at_limit
             }
+        };
+        if context.deletes_at_limit && !known.is_some_and(|it| fits(it)) {
+            let kept: HashSet<_> = adds().collect();
+            let deletions = ops.iter().filter(
+                |op| matches!(op, RemoteOp::Delete { filter, id } if !kept.contains(&(filter, id))),
+            );
+            self.edit_routes(peer, name, deletions, changes);
         }
+        if !self.peers.get(peer).is_some_and(|it| fits(it)) {
+            return RemoteReply::TooManyRoutes { limit };
+        }
+        self.edit_routes(peer, name, ops.iter(), changes)
+    }
+
+    fn edit_routes<'a>(
+        &mut self,
+        peer: &Arc<str>,
+        name: &Arc<str>,
+        ops: impl Iterator<Item = &'a RemoteOp>,
+        changes: &mut Changes,
+    ) -> RemoteReply {
         let Some(known) = self.peers.get_mut(peer).map(Arc::make_mut) else {
             return RemoteReply::Unknown;
         };

@@ -233,6 +233,23 @@ fn actor_or_route_batch_over_the_per_link_limit_is_refused_k6() {
 }
 
 #[test]
+fn remote_can_delete_routes_at_and_above_its_limit_k6() {
+    use crate::command::{ClusterCommand, ROUTE_LIMIT_LEVEL};
+    let mut rig = Rig::new();
+    rig.apply(Command::Cluster(ClusterCommand::RaiseFeatures { level: ROUTE_LIMIT_LEVEL }));
+    rig.init("eu", "a", 1);
+    rig.ops("eu", "a", 1, ["1", "2", "3", "4"].map(|it| add(it, it)).to_vec());
+    let limits = Limits { remote_routes_max: 2, ..Limits::default() };
+    rig.apply(Command::Cluster(ClusterCommand::PutLimits(limits)));
+    assert_eq!(rig.ops("eu", "a", 1, vec![delete("4", "4")]), done(0, 1, 0));
+    let over = vec![add("new", "new"), delete("3", "3"), delete("1", "1"), add("1", "1")];
+    assert_eq!(rig.ops("eu", "a", 1, over), RemoteReply::TooManyRoutes { limit: 2 });
+    assert_eq!(rig.routes("eu"), ["1 1 [a]", "2 2 [a]"]);
+    rig.ops("eu", "a", 1, vec![add("new", "new"), delete("2", "2")]);
+    assert_eq!(rig.routes("eu"), ["1 1 [a]", "new new [a]"]);
+}
+
+#[test]
 fn expiring_an_old_incarnation_of_an_actor_is_ignored() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 2);
