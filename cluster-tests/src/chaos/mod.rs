@@ -25,6 +25,6 @@ pub mod scenarios;
 mod slowness;
 pub mod small_disk;
 pub mod target;
-mod usage;
+pub mod usage;
 mod wait;
 mod workload;

@@ -92,7 +92,8 @@ fn sum(metrics: &str, name: &str, labels: &[&str]) -> u64 {
 }
 
 /// The number in the line `field` of `/proc/PID/status`.
-pub(super) fn process_status(pid: u32, field: &str) -> Option<u64> {
+#[must_use]
+pub fn process_status(pid: u32, field: &str) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status
         .lines()
@@ -103,7 +104,9 @@ pub(super) fn process_status(pid: u32, field: &str) -> Option<u64> {
         .ok()
 }
 
-fn size(dir: &Path) -> u64 {
+/// The bytes of all files below `dir`.
+#[must_use]
+pub fn size(dir: &Path) -> u64 {
     let of_entry = |entry: fs::DirEntry| {
         entry.metadata().map_or(0, |it| if it.is_dir() { size(&entry.path()) } else { it.len() })
     };

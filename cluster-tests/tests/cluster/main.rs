@@ -18,6 +18,7 @@ mod retained_order;
 mod shared_groups;
 mod shared_restart;
 mod slow_lines;
+mod soak;
 mod takeover;
 mod visibility;
 mod wills;
