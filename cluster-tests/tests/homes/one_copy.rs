@@ -62,6 +62,34 @@ fn session_resumes_while_its_node_is_dead_and_gets_its_old_queue_once() -> anyho
     collect(&cluster.nodes[0], "restarts", 0..0)
 }
 
+#[test]
+fn retained_value_in_an_old_queue_is_followed_by_the_newest() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("late", 3, &NodeOptions::without_copies())?;
+    let mut watcher =
+        Client::connect(cluster.nodes[2].mqtt_port(), &Connect::new("s").persistent())?.0;
+    watcher.subscribe("state/#", 1)?;
+    watcher.disconnect()?;
+    let mut device = Client::simple(cluster.nodes[0].mqtt_port(), "device")?;
+    let mut retain = |topic, value| {
+        eventually(WAIT_TIMEOUT, || {
+            ensure!(device.publish_retained(topic, &[value], 1)? == 0, "refused");
+            Ok(())
+        })
+    };
+    retain("state/changes", 0)?;
+    retain("state/stays", 1)?;
+    cluster.nodes[2].kill();
+    let mut watcher = resume(cluster.nodes[1].mqtt_port(), "s")?;
+    retain("state/changes", 2)?;
+    while watcher.payload()? != [2] {}
+    watcher.payloads_until_silence()?;
+    watcher.disconnect()?;
+    cluster.nodes[2].start()?;
+    until_delivered(&cluster.nodes[2])?;
+    wait_for_home(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
+    collect(&cluster.nodes[0], "s", 0..3)
+}
+
 // P1, P2: the node crashes after it has delivered the queue, before the directory knows that.
 #[test]
 fn old_queue_that_is_delivered_again_does_not_duplicate_qos_2() -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! Moves sessions between a worker and journals: restores them before the worker starts to run,
 //! writes them all when it starts to use its journal, and takes queues from an old journal.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use spanmq_session::{
@@ -102,7 +103,7 @@ impl Worker {
     ) -> Option<oneshot::Receiver<bool>> {
         self.begin();
         self.slots.get(key).filter(|slot| !slot.unsaved)?;
-        let messages = queue.by_id();
+        let (messages, mut last_values) = (queue.by_id(), BTreeMap::new());
         for op in &queue.ops {
             let JournalOp::Enqueued(entry) = op else { continue };
             let message = messages.get(&entry.message)?;
@@ -115,6 +116,12 @@ impl Worker {
             let (ids, shared) = (entry.ids.clone(), entry.shared.clone());
             let options = MatchedOptions { qos: entry.qos, retain, ids, shared };
             self.deliver_one(key.index, message, &options, None);
+            if message.retain && options.shared.is_none() {
+                last_values.insert(message.topic.as_str(), (message, options));
+            }
+        }
+        for (message, options) in last_values.into_values() {
+            self.correct_late_value(key, message, &options);
         }
         Some(self.store.when_stored())
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::Message;
+use spanmq_session::{MatchedOptions, Message};
 use spanmq_state::{CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
@@ -183,6 +183,27 @@ impl Worker {
             }
             self.shared.metrics.retained_corrections.add(matches.len() as u64);
             self.scratch.matches = matches;
+        }
+    }
+
+    /// Follows `late`, a retained message that one session has got out of order, with its topic's newer
+    /// value, if there is one.
+    pub(super) fn correct_late_value(
+        &mut self,
+        key: SlotKey,
+        late: &Message,
+        options: &MatchedOptions,
+    ) {
+        let (last, _) = self.stamp_of(late, 0);
+        let stored = self.shared.ports.retained.stamp(&late.topic);
+        if self.replayer.doubt_until_stored(self.now, &late.topic, last, stored) {
+            return;
+        }
+        let newer = stored.filter(|it| it.replaces(&last));
+        if let Some(message) = newer.and_then(|it| self.stored_value(late.topic.clone(), it.at_ms))
+        {
+            self.deliver_one(key.index, &Arc::new(message), options, None);
+            self.shared.metrics.retained_corrections.inc();
         }
     }
 

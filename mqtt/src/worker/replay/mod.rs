@@ -85,6 +85,17 @@ impl Replayer {
         missing
     }
 
+    /// See [`RecentValues::doubt_until_stored`].
+    pub(super) fn doubt_until_stored(
+        &mut self,
+        now: Instant,
+        topic: &TopicName,
+        late: Stamp,
+        stored: Option<Stamp>,
+    ) -> bool {
+        self.recent.doubt_until_stored(now, topic, late, stored)
+    }
+
     /// Takes the topics whose last delivery must now be compared with the store.
     pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
         self.recent.due_doubts(now)

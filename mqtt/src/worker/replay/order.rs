@@ -9,7 +9,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, MessageId};
-use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing};
+use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing, Writer};
 use spanmq_topic::TopicName;
 
 /// The longest time from the routing of a retained message to its storage on a node with a lease. A
@@ -118,6 +118,25 @@ impl RecentValues {
         if let Some((topic, live)) = last {
             self.doubts.insert(topic.clone(), (live.stamp, now + CORRECTION_DELAY));
         }
+    }
+
+    /// A subscriber has got `late` out of order. If the topic's newest value is not `stored` yet,
+    /// schedules a comparison with the store, and returns true.
+    pub(super) fn doubt_until_stored(
+        &mut self,
+        now: Instant,
+        topic: &TopicName,
+        late: Stamp,
+        stored: Option<Stamp>,
+    ) -> bool {
+        let known_ms = stored.map_or(late.at_ms, |it| it.at_ms.max(late.at_ms));
+        let is_pending = self.get(topic).is_some_and(|live| live.stamp.at_ms > known_ms);
+        if is_pending {
+            // Without its connection, no live message is expected to follow it.
+            let late = late.by(Writer { connection: !late.writer.connection, ..late.writer });
+            self.doubts.insert(topic.clone(), (late, now + CORRECTION_DELAY));
+        }
+        is_pending
     }
 
     /// Takes the topics that are due for a comparison with the store, each with its last delivery.
