@@ -73,7 +73,13 @@ impl Sources {
     }
 }
 
-const LIMITS: [Limit; 11] = [
+const LIMITS: [Limit; 12] = [
+    Limit {
+        kind: AlarmKind::MemberPathBroken,
+        message: "the direct path to a member is broken, and its traffic takes a detour: fix the \
+                  network or firewall between the two",
+        trigger: Trigger::Problems(|of| crate::unreachable::broken_paths(&of.raft)),
+    },
     Limit {
         kind: AlarmKind::CrlUnusable,
         message: "a certificate revocation list is missing, unreadable or outdated: the last good one stays in use, \

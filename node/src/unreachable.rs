@@ -101,6 +101,16 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
     }
 }
 
+/// Describes each path from this node that a detour replaces.
+pub(crate) fn broken_paths(raft: &RaftNode) -> Vec<String> {
+    let describe = |(to, via)| {
+        let state = raft.state();
+        let name = |node| Some(state.cluster().member(node)?.name.clone());
+        Some(format!("from {} to {}, now through {}", name(raft.id())?, name(to)?, name(via)?))
+    };
+    raft.peers().detours().into_iter().filter_map(describe).collect()
+}
+
 fn silent(raft: &RaftNode) -> BTreeSet<NodeId> {
     let members = raft.status().members;
     members.iter().filter(|member| !member.reachable).map(|member| member.id).collect()

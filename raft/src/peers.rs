@@ -91,6 +91,12 @@ impl Peers {
         self.port.peer(node).map(|peer| peer.state())
     }
 
+    /// The members that this node reaches only through another one, each with that member.
+    pub fn detours(&self) -> Vec<(NodeId, NodeId)> {
+        let detour = |peer: &Peer| Some((peer.node().0, peer.via()?.0));
+        self.port.peers().iter().filter_map(detour).collect()
+    }
+
     /// IDs of the other members.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.port.peers().into_iter().map(|peer| peer.node().0).collect()

@@ -354,6 +354,7 @@ export const ALARMS: Record<string, string> = {
   connections_full: "连接被拒绝：请检查 limits.max_connections、pending_connections、connections_per_address 以及监听器的 max_connections。",
   worker_inbox_full: "需要路由的消息超出了本节点的处理能力。",
   member_unreachable: "该成员的集群端口没有应答：请重新启动它、修复网络，或将其移出集群。",
+  member_path_broken: "该节点无法直连另一个成员，流量正经由第三个成员中转：请修复两者之间的网络或防火墙。spanmq cluster status 会列出这条路径。",
   data_folder_restored: "该节点从数据目录的旧副本启动：它会从其他成员追上最新状态，但没有副本的会话已回到较旧的状态。",
   crl_unusable: "证书吊销列表缺失、无法读取或已过期：继续使用最后一份有效列表，没有列表的客户端会被拒绝。详情见节点日志。",
   part_restarted: "节点的一个组件崩溃后已重新启动：请把日志中 panicked 之前的内容反馈给我们。",

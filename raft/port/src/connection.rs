@@ -47,9 +47,15 @@ impl Io for tokio_rustls::server::TlsStream<TcpStream> {
     }
 }
 
-impl Io for tokio_rustls::client::TlsStream<TcpStream> {
+impl<T: Io> Io for tokio_rustls::client::TlsStream<T> {
     fn socket(&mut self) -> Option<&mut TcpStream> {
-        Some(self.get_mut().0)
+        self.get_mut().0.socket()
+    }
+}
+
+impl Io for Box<dyn Io> {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        (**self).socket()
     }
 }
 

@@ -11,6 +11,7 @@ use crate::dial_map::DialMap;
 use crate::hello::{Hello, Purpose, Refusal, Side, Sought, check};
 use crate::identity::Identity;
 use crate::peer_info::Membership;
+use crate::target::Neighbours;
 use crate::tuning::PortTuning;
 
 /// How connections are protected.
@@ -36,6 +37,7 @@ struct Inner {
     dial_map: DialMap,
     tuning: PortTuning,
     counters: Arc<Counters>,
+    neighbours: Arc<Neighbours>,
 }
 
 impl PortContext {
@@ -54,6 +56,7 @@ impl PortContext {
             dial_map,
             tuning,
             counters: Arc::default(),
+            neighbours: Arc::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -91,6 +94,10 @@ impl PortContext {
 
     pub(crate) fn membership(&self) -> &dyn Membership {
         &*self.inner.membership
+    }
+
+    pub(crate) fn neighbours(&self) -> &Arc<Neighbours> {
+        &self.inner.neighbours
     }
 
     pub(crate) fn dial_map(&self) -> &DialMap {

@@ -7,30 +7,13 @@ use tokio_rustls::TlsConnector;
 
 use crate::connection::{CloseReason, FrameIo, Io};
 use crate::context::{PortContext, Security};
-use crate::dial_map::DialMap;
 use crate::error::{DialError, is_tls};
 use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Purpose, Refusal, Sought};
-use crate::identity::NodeId;
 use crate::peer_info::{PeerId, PeerInfo};
+use crate::target::Target;
 use crate::tuning::PortTuning;
-
-/// The node to dial and its address.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
-    /// The expected node ID; `None` accepts any node.
-    pub(crate) node: Option<NodeId>,
-    pub(crate) name: Option<String>,
-    /// The node's `host:port`, before any address rewriting by a `DialMap`.
-    pub(crate) address: String,
-}
-
-impl Target {
-    pub(crate) fn rewritten<'a>(&'a self, map: &'a DialMap) -> &'a str {
-        map.rewrite(self.node, self.name.as_deref(), &self.address)
-    }
-}
 
 /// Whether `ip` is a loopback address, including the IPv4-mapped IPv6 form.
 pub(crate) fn is_loopback(ip: IpAddr) -> bool {
@@ -83,14 +66,15 @@ pub(crate) async fn dial(
         .map_err(|_| DialError::Timeout { address: address.to_owned(), limit })?
 }
 
-async fn run_handshake(
+/// Runs TLS and the handshake with `target` over `stream`, a socket or a tunnel.
+pub(crate) async fn run_handshake(
     context: &PortContext,
     target: &Target,
     address: &str,
     purpose: Purpose,
-    tcp: TcpStream,
+    stream: impl Io + 'static,
 ) -> Result<(FrameIo, PeerId), DialError> {
-    let io = secure(context, address, tcp).await?;
+    let io = secure(context, address, stream).await?;
     let mut io = FrameIo::new(io, HANDSHAKE_FRAME_BYTES_MAX);
     let check_node_id = |hello: &crate::Hello| match target.node {
         Some(expected) if expected != hello.node_id => {
@@ -122,14 +106,14 @@ pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
 async fn secure(
     context: &PortContext,
     address: &str,
-    tcp: TcpStream,
+    stream: impl Io + 'static,
 ) -> Result<Box<dyn Io>, DialError> {
     match context.security() {
-        Security::Dev => Ok(Box::new(tcp)),
+        Security::Dev => Ok(Box::new(stream)),
         Security::Tls(credentials) => {
             let tls = credentials.tls();
             let connector = TlsConnector::from(Arc::clone(&tls.client));
-            let stream = connector.connect(tls.dial_name.clone(), tcp).await;
+            let stream = connector.connect(tls.dial_name.clone(), stream).await;
             let stream =
                 stream.map_err(|source| DialError::Tls { address: address.to_owned(), source })?;
             Ok(Box::new(stream))

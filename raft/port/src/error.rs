@@ -127,6 +127,11 @@ impl DialError {
         }
     }
 
+    /// Whether the network has failed, rather than either node refusing the other.
+    pub(crate) fn is_of_the_path(&self) -> bool {
+        !self.is_final() && !matches!(self, Self::Refused(_) | Self::RefusedByPeer { .. })
+    }
+
     /// Whether the peer reports that this node was removed from the cluster.
     pub(crate) fn says_removed(&self) -> bool {
         matches!(self, Self::RefusedByPeer { refused, .. } if refused.meaning == Meaning::Removed)

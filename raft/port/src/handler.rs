@@ -105,6 +105,7 @@ impl Acceptor {
     pub(crate) fn serves(&self, purpose: Purpose) -> bool {
         match purpose {
             Purpose::Wire(_) => self.wires.is_some(),
+            Purpose::Tunnel(_) => true,
             _ => self.requests(purpose).is_some(),
         }
     }
@@ -114,7 +115,7 @@ impl Acceptor {
             Purpose::Raft => self.raft.clone(),
             Purpose::Query => self.query.clone(),
             Purpose::Join => self.join.clone(),
-            Purpose::Wire(_) => None,
+            Purpose::Wire(_) | Purpose::Tunnel(_) => None,
         }
     }
 

@@ -105,7 +105,7 @@ async fn read_hello(io: &mut FrameIo) -> Result<Hello, HandshakeError> {
     }
 }
 
-async fn expect_accepted(io: &mut FrameIo) -> Result<(), HandshakeError> {
+pub(crate) async fn expect_accepted(io: &mut FrameIo) -> Result<(), HandshakeError> {
     let frame = io.read().await?;
     match frame.kind {
         FrameKind::Accepted => Ok(()),

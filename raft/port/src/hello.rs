@@ -27,6 +27,9 @@ pub enum Purpose {
     Query,
     /// A node that is not a member yet asks to become one.
     Join,
+    /// Carries a connection to this other member, which the dialler cannot reach directly. From
+    /// feature level 10.
+    Tunnel(NodeId),
 }
 
 /// The member that a dialler expects to find.

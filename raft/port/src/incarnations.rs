@@ -73,8 +73,10 @@ impl Runs {
     }
 }
 
+/// A tunnel does not count, because it can outlast its process by a minute.
 fn counts(peer: &PeerInfo) -> bool {
-    peer.purpose != Purpose::Join && peer.node_id != NodeId::UNASSIGNED
+    !matches!(peer.purpose, Purpose::Join | Purpose::Tunnel(_))
+        && peer.node_id != NodeId::UNASSIGNED
 }
 
 #[cfg(test)]

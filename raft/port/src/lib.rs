@@ -2,7 +2,8 @@
 //!
 //! This crate decides which connections are authenticated (mutual TLS with the cluster CA, join
 //! tokens, or plain text between `--dev` nodes on loopback), whether the peer is the expected node
-//! (the handshake), the frame format, when a silent connection is dead, and when to redial. It
+//! (the handshake), the frame format, when a silent connection is dead, when to redial, and when to
+//! connect through a third member. It
 //! leaves to other crates the meaning of requests, retransmission after a loss, and whether a
 //! member is *alive* (decided by leases and Raft).
 //!
@@ -39,10 +40,12 @@ mod refused;
 mod request;
 mod secret;
 mod serve;
+mod target;
 mod task;
 mod tls;
 mod token;
 mod tuning;
+mod tunnel;
 mod wire;
 
 pub use ca::ClusterCa;

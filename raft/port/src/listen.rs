@@ -24,7 +24,7 @@ use crate::dial::{is_loopback, peer_id};
 use crate::enrol::{self, NotEnrolled};
 use crate::error::ListenError;
 use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
-use crate::handler::{Acceptor, WireHandler};
+use crate::handler::Acceptor;
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Hello, Purpose, Refusal};
 use crate::identity::NodeId;
@@ -32,7 +32,7 @@ use crate::incarnations::Runs;
 use crate::peer_info::PeerId;
 use crate::refused::Meaning;
 use crate::task::AbortOnDrop;
-use crate::{serve, tls, wire};
+use crate::{serve, tls, tunnel, wire};
 
 /// The first byte of every TLS connection (a handshake record).
 const TLS_FIRST_BYTE: u8 = 0x16;
@@ -323,37 +323,40 @@ impl Shared {
     }
 
     async fn run(&self, io: FrameIo, peer: &PeerId) -> CloseReason {
-        let tuning = self.context.tuning();
+        let (tuning, from) = (self.context.tuning(), peer.clone());
+        if let Purpose::Tunnel(to) = peer.purpose {
+            let context = self.context.clone();
+            let serve = move |io| tunnel::serve(io, context, from.node_id, to);
+            return self.beside_requests(io, serve).await;
+        }
         if let Purpose::Wire(channel) = peer.purpose
             && let Some(handler) = self.acceptor.wire_handler()
         {
-            return self.run_wire(io, peer.clone(), channel, handler).await;
+            let (tuning, counters) = (tuning.clone(), Arc::clone(&self.counters));
+            let open = move |inbound| handler.open(from, channel, inbound);
+            let serve = |io| async move { wire::serve_wire(io, &tuning, &counters, open).await };
+            return self.beside_requests(io, serve).await;
         }
         match self.acceptor.requests(peer.purpose) {
-            Some(handler) => {
-                serve::serve_requests(io, peer.clone(), handler, tuning, &self.counters).await
-            }
+            Some(handler) => serve::serve_requests(io, from, handler, tuning, &self.counters).await,
             None => CloseReason::Local("no handler for this connection purpose"),
         }
     }
 
-    async fn run_wire(
+    /// Serves a wire or tunnel on the runtime of the wires, so that a flood does not delay requests.
+    async fn beside_requests<F: Future<Output = CloseReason> + Send>(
         &self,
         mut io: FrameIo,
-        peer: PeerId,
-        channel: u16,
-        handler: Arc<dyn WireHandler>,
+        serve: impl FnOnce(FrameIo) -> F + Send + 'static,
     ) -> CloseReason {
-        let (tuning, counters) = (self.context.tuning().clone(), Arc::clone(&self.counters));
-        let runtime = handler.runtime().unwrap_or_else(Handle::current);
-        let mut serving = AbortOnDrop(runtime.spawn(async move {
+        let runtime = self.acceptor.wire_handler().and_then(|handler| handler.runtime());
+        let mut serving = AbortOnDrop(runtime.unwrap_or_else(Handle::current).spawn(async move {
             if let Err(error) = io.move_here() {
                 // Carry on if the socket cannot move to the handler's runtime, for example for lack
                 // of file descriptors. The wire still works, with more cross-thread wake-ups.
                 tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
             }
-            let open = |inbound| handler.open(peer, channel, inbound);
-            wire::serve_wire(io, &tuning, &counters, open).await
+            serve(io).await
         }));
         match (&mut serving.0).await {
             Ok(reason) => reason,
@@ -398,11 +401,11 @@ impl Shared {
     }
 }
 
-/// The key under which a newer connection replaces an older one. Join connections may have no node
-/// ID and never replace each other, so each gets a unique key.
+/// The key under which a newer connection replaces an older one. Join connections, which may have
+/// no node ID, and tunnels never replace each other, so each gets a unique key.
 fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
     match peer.purpose {
-        Purpose::Join => (NodeId(u64::MAX - id), Purpose::Join),
+        Purpose::Join | Purpose::Tunnel(_) => (NodeId(u64::MAX - id), peer.purpose),
         purpose => (peer.node_id, purpose),
     }
 }

@@ -1,5 +1,7 @@
 //! One peer node: its persistent raft and query connections, and its wires.
 
+mod detour;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -16,14 +18,16 @@ use tokio::{
 use crate::connection::{self, CloseReason, FrameIo, Outbox};
 use crate::context::PortContext;
 use crate::counters::{Counters, count};
-use crate::dial::{self, Target, chain};
+use crate::dial::chain;
 use crate::error::{DialError, RequestError};
 use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer_info::PeerId;
 use crate::request::{RequestClient, ResponseSink};
+use crate::target::Target;
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
+use crate::tunnel;
 
 /// Maximum network time of a [`Peer::transfer`]: enough for the largest frame at 5 kB/s.
 const TRAVEL_MAX: Duration = Duration::from_secs(3_600);
@@ -67,6 +71,21 @@ pub(crate) struct PeerShared {
     pub(crate) counters: Arc<Counters>,
     /// The peer's node ID and the address to dial; `None` once the peer is removed.
     pub(crate) target: watch::Sender<Option<Target>>,
+    /// The member through which new connections go, while the direct path is broken.
+    via: watch::Sender<Option<Target>>,
+}
+
+/// The path of one connection. For a tunnel, it watches [`PeerShared::via`].
+pub(crate) struct Path(Option<watch::Receiver<Option<Target>>>);
+
+impl Path {
+    /// Completes if the connection uses a detour, when that ends.
+    pub(crate) async fn outdated(self) {
+        match self.0 {
+            Some(mut via) => drop(via.changed().await),
+            None => std::future::pending().await,
+        }
+    }
 }
 
 /// An established connection, with a watch that fires when the peer changes its address or is
@@ -74,6 +93,7 @@ pub(crate) struct PeerShared {
 pub(crate) struct Connected {
     pub(crate) io: FrameIo,
     pub(crate) peer: PeerId,
+    pub(crate) path: Path,
     pub(crate) target: watch::Receiver<Option<Target>>,
 }
 
@@ -90,7 +110,7 @@ impl PeerShared {
                 _ = target.changed() => continue,
             };
             match dialled {
-                Ok((io, peer)) => return Some(Connected { io, peer, target }),
+                Ok((io, peer, path)) => return Some(Connected { io, peer, path, target }),
                 Err(error) => log_failure(&current, purpose, &chain(&error), &mut last),
             }
             backoff.pause(&mut target).await;
@@ -101,8 +121,17 @@ impl PeerShared {
         &self,
         target: &Target,
         purpose: Purpose,
-    ) -> Result<(FrameIo, PeerId), DialError> {
-        let dialled = dial::dial(&self.context, target, purpose).await;
+    ) -> Result<(FrameIo, PeerId, Path), DialError> {
+        let mut via = self.via.subscribe();
+        let dialled = loop {
+            let relay = via.borrow_and_update().clone();
+            tokio::select! {
+                dialled = tunnel::dial(&self.context, relay.as_ref(), target, purpose) => {
+                    break dialled.map(|(io, peer)| (io, peer, Path(relay.and(Some(via)))));
+                }
+                _ = via.changed() => {}
+            }
+        };
         match &dialled {
             Ok(_) => count(&self.counters.connected),
             Err(DialError::Refused(_) | DialError::RefusedByPeer { .. }) => {
@@ -178,7 +207,7 @@ struct PeerInner {
     state: watch::Receiver<PeerState>,
     raft: watch::Receiver<StreamState>,
     query: watch::Receiver<StreamState>,
-    _drivers: [AbortOnDrop<()>; 2],
+    _drivers: [AbortOnDrop<()>; 3],
 }
 
 impl Drop for PeerInner {
@@ -198,6 +227,7 @@ impl Peer {
             context: context.clone(),
             counters: Arc::default(),
             target: watch::Sender::new(Some(target)),
+            via: watch::Sender::new(None),
         });
         let (state_tx, state) = watch::channel(PeerState::Connecting);
         let (raft_tx, raft) = watch::channel(StreamState::Connecting);
@@ -209,6 +239,7 @@ impl Peer {
         let drivers = [
             driver(Purpose::Raft, raft_tx, Some(state_tx)),
             driver(Purpose::Query, query_tx, None),
+            AbortOnDrop(runtime.spawn(detour::run(Arc::clone(&shared), state.clone()))),
         ];
         let inner = PeerInner { node, shared, state, raft, query, _drivers: drivers };
         Self(Arc::new(inner))
@@ -268,6 +299,11 @@ impl Peer {
     /// Watches the peer's connection state.
     pub fn state(&self) -> watch::Receiver<PeerState> {
         self.0.state.clone()
+    }
+
+    /// The member through which this node connects to the peer, while the direct path is broken.
+    pub fn via(&self) -> Option<NodeId> {
+        self.0.shared.via.borrow().as_ref()?.node
     }
 
     /// The counters of all connections that this node has dialled to the peer.
@@ -330,13 +366,15 @@ impl Driver {
                 _ = target.changed() => continue,
             };
             match dialled {
-                Ok((io, peer)) => {
+                Ok(connection) => {
                     if connected_before {
                         count(&self.shared.counters.reconnects);
                     }
                     connected_before = true;
                     let began = Instant::now();
-                    let reason = self.serve(io, peer, &mut target).await;
+                    let Some(reason) = self.serve(connection, &current, &mut target).await else {
+                        continue;
+                    };
                     // Reset the back-off only after a long-lived connection. Otherwise a peer that
                     // disconnects at once would be dialled twenty times a second.
                     if began.elapsed() >= self.shared.context.tuning().dead_after {
@@ -360,12 +398,17 @@ impl Driver {
         }
     }
 
+    /// Runs a connection and returns why it ended. `None` means that its detour is over: the peer then
+    /// stays up, and new requests wait for the next connection.
     async fn serve(
         &self,
-        io: FrameIo,
-        peer: PeerId,
+        (io, peer, path): (FrameIo, PeerId, Path),
+        dialled: &Target,
         target: &mut watch::Receiver<Option<Target>>,
-    ) -> CloseReason {
+    ) -> Option<CloseReason> {
+        let neighbours = self.shared.context.neighbours();
+        let _listed = (self.public.is_some() && path.0.is_none())
+            .then(|| neighbours.add(peer.node_id, dialled.clone(), peer.feature_level));
         let tuning = self.shared.context.tuning();
         let (client, outbox): (_, Outbox) = RequestClient::new(tuning);
         let mut sink = ResponseSink(Arc::clone(&client));
@@ -376,8 +419,12 @@ impl Driver {
         }
         let counters = &self.shared.counters;
         let reason = tokio::select! {
-            reason = connection::run(io, outbox, tuning, counters, &mut sink) => reason,
-            _ = target.changed() => CloseReason::Local("the peer was removed or has moved"),
+            reason = connection::run(io, outbox, tuning, counters, &mut sink) => Some(reason),
+            _ = target.changed() => Some(CloseReason::Local("the peer was removed or has moved")),
+            () = path.outdated() => {
+                self.stream.send_replace(StreamState::Connecting);
+                None
+            }
         };
         client.close();
         reason

@@ -293,7 +293,9 @@ impl Pipes {
     /// wire.
     pub fn over(mut session: WireSession) -> (Self, impl Future<Output = ()> + Send) {
         let (shared, pieces) = Shared::new();
-        let pipes = Self(Arc::clone(&shared));
+        let (pipes, watched) = (Self(Arc::clone(&shared)), Arc::clone(&shared));
+        // A pipe cannot move to another wire, so a better path must not close it.
+        session.keep_path_while(move || watched.ends.lock().iter().any(|ends| !ends.is_empty()));
         let run = async move {
             let closing = Closing(shared);
             let tx = session.tx().clone();

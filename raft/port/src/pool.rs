@@ -8,13 +8,14 @@ use tokio::{runtime::Handle, time::Instant};
 
 use crate::connection;
 use crate::context::PortContext;
-use crate::dial::{self, Target, chain};
+use crate::dial::{self, chain};
 use crate::error::{DialError, RequestError};
 use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer::Peer;
 use crate::peer_info::PeerId;
 use crate::request::{RequestClient, ResponseSink};
+use crate::target::Target;
 use crate::task::AbortOnDrop;
 
 /// The peers that this node dials; a cheap handle.

@@ -17,6 +17,8 @@ pub struct PortTuning {
     pub backoff_min: Duration,
     /// Longest pause before dialling again. Default: 1 s.
     pub backoff_max: Duration,
+    /// How long a broken path must work again before connections stop using a tunnel. Default: 10 s.
+    pub direct_after: Duration,
     /// Maximum number of pending handshakes; beyond it the oldest is aborted. Default: 256.
     pub pending_max: u32,
     /// Maximum number of established incoming connections. Default: 4,096.
@@ -45,6 +47,7 @@ impl Default for PortTuning {
             dead_after: Duration::from_secs(3),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),
+            direct_after: Duration::from_secs(10),
             pending_max: 256,
             established_max: 4_096,
             frame_bytes_max: crate::FRAME_BYTES_MAX,

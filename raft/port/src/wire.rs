@@ -12,7 +12,7 @@ use crate::connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox}
 use crate::counters::{Counters, count};
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::{Frame, FrameError, FrameKind};
-use crate::peer::{Connected, Peer, PeerShared};
+use crate::peer::{Connected, Path, Peer, PeerShared};
 use crate::peer_info::PeerId;
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
 use crate::tuning::PortTuning;
@@ -129,13 +129,18 @@ impl WireTx {
     }
 }
 
+/// Tells whether closing a wire now would disconnect clients.
+type IsBusy = Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>;
+
 /// One connection of a wire, on the sending side.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub struct WireSession {
     tx: WireTx,
     acks: QueueRx<WireAck>,
     ending: Ending,
     peer: Option<PeerId>,
+    #[debug(skip)]
+    is_busy: IsBusy,
 }
 
 impl WireSession {
@@ -143,13 +148,19 @@ impl WireSession {
     pub fn local() -> (Self, WireInbound) {
         let (tx, frames) = relay(FrameKind::Wire, |seq, body| WireFrame { seq, body });
         let (acker, acks) = relay(FrameKind::Ack, |seq, body| WireAck { seq, body });
-        let session = Self { tx: WireTx(tx), acks, ending: Ending::default(), peer: None };
+        let (ending, is_busy) = Default::default();
+        let session = Self { tx: WireTx(tx), acks, ending, peer: None, is_busy };
         (session, WireInbound { frames, acker: WireAcker(acker) })
     }
 
     /// The peer at the other end; `None` for an in-process wire.
     pub fn peer(&self) -> Option<&PeerId> {
         self.peer.as_ref()
+    }
+
+    /// Keeps this session on a detour that has ended, for as long as `is_busy` returns true.
+    pub(crate) fn keep_path_while(&self, is_busy: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_busy.get_or_init(|| Box::new(is_busy));
     }
 
     /// The sending end, which can be cloned.
@@ -207,7 +218,7 @@ impl Wire {
 }
 
 fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession {
-    let Connected { io, peer, mut target } = connected;
+    let Connected { io, peer, path, mut target } = connected;
     let tuning = shared.context.tuning().clone();
     let counters = Arc::clone(&shared.counters);
     let (queue, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
@@ -220,18 +231,27 @@ fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession 
         counters: Arc::clone(&counters),
         ending: ending.clone(),
     };
-    let session =
-        WireSession { tx: WireTx(numbered), acks, ending: ending.clone(), peer: Some(peer) };
+    let (tx, peer, is_busy) = (WireTx(numbered), Some(peer), IsBusy::default());
+    let session = WireSession { tx, acks, ending: ending.clone(), peer, is_busy: is_busy.clone() };
     tokio::spawn(async move {
         let mut sink = AckSink(acks_tx);
         let outbox = Outbox { first, rest: None };
         let reason = tokio::select! {
             reason = connection::run(io, outbox, &tuning, &counters, &mut sink) => reason,
             _ = target.changed() => CloseReason::Local("the peer was removed or has moved"),
+            () = leave_detour(path, is_busy, &tuning) => CloseReason::Local("the detour has ended"),
         };
         ending.set(&reason);
     });
     session
+}
+
+/// Completes when the wire must reconnect, because its detour has ended.
+async fn leave_detour(path: Path, is_busy: IsBusy, tuning: &PortTuning) {
+    path.outdated().await;
+    while is_busy.get().is_some_and(|is_busy| is_busy()) {
+        tokio::time::sleep(tuning.ping_every).await;
+    }
 }
 
 struct AckSink(QueueTx<WireAck>);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod common;
+mod detours;
 mod enrolment;
 mod frames;
 mod pipes;

@@ -4,11 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use spanmq_port::{DialMap, NodeId, PortTuning, Purpose, RequestError, WireFrame, WireSendError};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    sync::watch,
-};
 
 use crate::common::*;
 
@@ -264,44 +259,6 @@ async fn older_incarnation_of_a_connected_node_is_refused() {
     let older = dev_node(1).await;
     let reason = down(&older.knows(&b)).await;
     assert!(reason.contains("run 1") && reason.contains("run 5"), "{reason}");
-}
-
-/// A TCP proxy that can be switched to discard all bytes, like a network path that fails silently.
-struct Proxy {
-    address: String,
-    swallow: watch::Sender<bool>,
-}
-
-async fn proxy(to: String) -> Proxy {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let swallow = watch::Sender::new(false);
-    let swallowing = swallow.subscribe();
-    tokio::spawn(async move {
-        loop {
-            let (inbound, _) = listener.accept().await.unwrap();
-            let Ok(outbound) = TcpStream::connect(&to).await else { continue };
-            let (mut in_read, mut in_write) = inbound.into_split();
-            let (mut out_read, mut out_write) = outbound.into_split();
-            let (up, down) = (swallowing.clone(), swallowing.clone());
-            tokio::spawn(async move { pump(&mut in_read, &mut out_write, &up).await });
-            tokio::spawn(async move { pump(&mut out_read, &mut in_write, &down).await });
-        }
-    });
-    Proxy { address, swallow }
-}
-
-async fn pump(
-    from: &mut (impl AsyncReadExt + Unpin),
-    to: &mut (impl AsyncWriteExt + Unpin),
-    swallow: &watch::Receiver<bool>,
-) {
-    let mut bytes = vec![0; 16 * 1024];
-    while let Ok(n @ 1..) = from.read(&mut bytes).await {
-        if !*swallow.borrow() && to.write_all(&bytes[..n]).await.is_err() {
-            return;
-        }
-    }
 }
 
 #[tokio::test]

@@ -53,6 +53,12 @@ alarm_kinds! {
         meaning: "The leader has not reached this member on its cluster port for 10 s.",
         remedy: "Start the member, fix its network, or replace it.",
     }
+    MemberPathBroken = "member_path_broken" {
+        meaning: "The node cannot connect to another member, and reaches it through a third one. \
+            The alarm names all three, and clears when the direct path is in use again.",
+        remedy: "Fix the network or firewall between the two. Until then, do not stop the third \
+            member, unless another one also reaches both.",
+    }
     SessionCopiesMissing = "session_copies_missing" {
         meaning: "The node's sessions have had fewer copies than `session.copies` for 10 s.",
         remedy: "`spanmq cluster status` shows which copies are missing, and why. Restart or \

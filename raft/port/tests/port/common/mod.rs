@@ -20,7 +20,9 @@ use spanmq_port::{
     PeerPool, PeerState, Port, PortContext, PortTuning, RequestError, RequestHandler, Security,
     WireInbound,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, mpsc, watch};
 
 /// Timeout for every wait. It is generous, so that tests pass on slow machines.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -191,5 +193,43 @@ pub async fn down(peer: &spanmq_port::Peer) -> String {
     match &*state.unwrap() {
         PeerState::Down { reason, .. } => reason.to_string(),
         other => panic!("{other:?}"),
+    }
+}
+
+/// A TCP proxy that can be switched to discard all bytes, like a network path that fails silently.
+pub struct Proxy {
+    pub address: String,
+    pub swallow: watch::Sender<bool>,
+}
+
+pub async fn proxy(to: String) -> Proxy {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let swallow = watch::Sender::new(false);
+    let swallowing = swallow.subscribe();
+    tokio::spawn(async move {
+        loop {
+            let (inbound, _) = listener.accept().await.unwrap();
+            let Ok(outbound) = TcpStream::connect(&to).await else { continue };
+            let (mut in_read, mut in_write) = inbound.into_split();
+            let (mut out_read, mut out_write) = outbound.into_split();
+            let (up, down) = (swallowing.clone(), swallowing.clone());
+            tokio::spawn(async move { pump(&mut in_read, &mut out_write, &up).await });
+            tokio::spawn(async move { pump(&mut out_read, &mut in_write, &down).await });
+        }
+    });
+    Proxy { address, swallow }
+}
+
+async fn pump(
+    from: &mut (impl AsyncReadExt + Unpin),
+    to: &mut (impl AsyncWriteExt + Unpin),
+    swallow: &watch::Receiver<bool>,
+) {
+    let mut bytes = vec![0; 16 * 1024];
+    while let Ok(n @ 1..) = from.read(&mut bytes).await {
+        if !*swallow.borrow() && to.write_all(&bytes[..n]).await.is_err() {
+            return;
+        }
     }
 }
