@@ -11,6 +11,7 @@ mod file_links;
 mod home_records;
 mod homes;
 mod housekeeping;
+mod isolation;
 mod link_tasks;
 mod link_topics;
 mod log;

@@ -12,6 +12,7 @@ mod kill9;
 mod long_names;
 mod lost_node;
 mod minority;
+mod partitions;
 mod relayed;
 mod rest;
 mod retained_order;

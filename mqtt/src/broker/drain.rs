@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::BrokerHandle;
-use crate::worker::{Close, ask};
+use crate::worker::{Close, Worker, ask};
 
 /// Interval between two batches of disconnects during a drain.
 const STEP: Duration = Duration::from_millis(100);
@@ -77,6 +77,16 @@ impl BrokerHandle {
     /// Begins a shutdown: accepts no more connections, and closes those that this node relays.
     pub async fn stop_accepting(&self) {
         self.host.front.disconnect(Close::shutdown()).await;
+    }
+
+    /// Disconnects all clients with persistent sessions, because this node is cut off from the
+    /// cluster. Returns their number.
+    pub async fn disconnect_isolated(&self) -> usize {
+        let mut closed = 0;
+        for mailbox in &self.all_workers() {
+            closed += ask(mailbox, Worker::disconnect_isolated).await.unwrap_or(0);
+        }
+        closed
     }
 
     /// Ends the drain, so that clients are accepted again.

@@ -98,7 +98,7 @@ impl Worker {
         if !moves && expiry.is_persistent() {
             self.redeliver_shared(key);
         }
-        let will = match self.settle_will(key, verdict) {
+        let will = match self.settle_will(key, verdict, close.reason) {
             WillAction::Publish if is_expected_back => WillAction::Defer,
             action => action,
         };
@@ -158,6 +158,7 @@ impl Worker {
             CloseReason::Kicked => metrics.closed_kicked.inc(),
             CloseReason::Banned => metrics.closed_banned.inc(),
             CloseReason::V3Refusal => metrics.closed_untold.inc(),
+            CloseReason::Isolated => metrics.closed_isolated.inc(),
             CloseReason::Disconnect
             | CloseReason::Gone
             | CloseReason::Deposed
@@ -195,8 +196,14 @@ impl Worker {
 
     /// Discards, publishes or schedules the will. Returns whether the directory should discard its
     /// copy of the will, or keep it until the will has been published.
-    fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict) -> WillAction {
+    fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict, why: CloseReason) -> WillAction {
         match verdict {
+            // Leave the will to the nodes that have a quorum. From here, it would reach them only
+            // when the network heals, long after the client has reconnected to one of them.
+            _ if why == CloseReason::Isolated => {
+                let will = self.slots.get_mut(key).and_then(|slot| slot.will.take());
+                will.map_or(WillAction::Discard, |_| WillAction::Publish)
+            }
             WillVerdict::Discard => {
                 if let Some(slot) = self.slots.get_mut(key) {
                     slot.will = None;

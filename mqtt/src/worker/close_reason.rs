@@ -26,6 +26,8 @@ pub(crate) enum CloseReason {
     V3Refusal,
     /// Another node has taken over the client's home.
     Deposed,
+    /// This node is cut off from the cluster (`cluster.disconnect_when_isolated`).
+    Isolated,
     /// A drain, move, reload or shutdown, after which the client is expected to reconnect.
     Planned,
 }

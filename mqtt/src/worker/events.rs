@@ -165,7 +165,9 @@ pub(crate) fn reason(close: Close, client: &Client) -> &'static str {
         CloseReason::TooLarge => "frame_too_large",
         CloseReason::Slow => "quota_exceeded",
         CloseReason::V3Refusal => "internal_error",
-        CloseReason::Deposed | CloseReason::Planned => "server_shutting_down",
+        CloseReason::Deposed | CloseReason::Isolated | CloseReason::Planned => {
+            "server_shutting_down"
+        }
     }
 }
 

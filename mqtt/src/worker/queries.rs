@@ -160,6 +160,20 @@ impl Worker {
         self.flush();
     }
 
+    /// Closes the connections of persistent sessions, and returns their number. It sends no
+    /// DISCONNECT, for the reason given at [`Close::moved`].
+    pub(crate) fn disconnect_isolated(&mut self) -> usize {
+        self.begin();
+        let leaving =
+            self.slots.iter().filter(|(_, it)| it.conn.is_some() && it.session.is_persistent());
+        let keys: Vec<_> = leaving.map(|(key, _)| key).collect();
+        for key in &keys {
+            self.close(*key, Close::reason(super::CloseReason::Isolated));
+        }
+        self.flush();
+        keys.len()
+    }
+
     /// Redirects up to `count` clients to another server (0x9C), keeping their sessions. Returns
     /// how many it redirected.
     pub(crate) fn redirect_clients(&mut self, count: usize) -> usize {

@@ -75,6 +75,11 @@ settings! {
         /// or raise it to ride out longer outages.
         "lost_after" => lost_after: Duration = Duration::from_secs(60)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
+        /// Whether a node disconnects its clients with persistent sessions after it has been cut off
+        /// for `cluster.lost_after` from enough members to form a quorum. Turn it on behind a load
+        /// balancer, so that they reconnect to a node that serves their sessions. If those members
+        /// are down instead, the clients stay out until the quorum is back.
+        "disconnect_when_isolated" => disconnect_when_isolated: bool = false,
         /// Maximum number of Raft voters; further members are learners. Five voters tolerate two
         /// failures. Raise it if a larger cluster must tolerate more.
         "voters_max" => voters_max: u32 = 5 => 1..=9,
