@@ -1,8 +1,8 @@
-//! Tests `cluster.minority` on real nodes: how a node without a quorum handles QoS 1.
+//! A node without a quorum: how it handles QoS 1 (`cluster.minority`), and what keeps flowing.
 
 use std::time::Duration;
 
-use cluster_tests::client::{Client, Connect, Packet, Version, subscribe};
+use cluster_tests::client::{Client, Connect, Packet, Property, Version, subscribe};
 use cluster_tests::harness::{Cluster, NodeOptions, eventually};
 
 const SETTLE: Duration = Duration::from_secs(20);
@@ -16,14 +16,18 @@ fn alone(name: &str, minority: &str) -> anyhow::Result<(Cluster, Client, Client)
     let mut subscriber = Client::simple(cluster.nodes[0].mqtt_port(), "s")?;
     subscriber.subscribe("t", 1)?;
     let publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
+    lose_quorum(&mut cluster)?;
+    Ok((cluster, subscriber, publisher))
+}
+
+fn lose_quorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     eventually(SETTLE, || {
         let status = cluster.nodes[0].rest().get("/status")?.expect(200)?;
         anyhow::ensure!(status["quorum"] == false, "{status}");
         Ok(())
-    })?;
-    Ok((cluster, subscriber, publisher))
+    })
 }
 
 #[test]
@@ -81,5 +85,80 @@ fn repeated_subscribe_is_not_granted_when_the_first_is_rolled_back() -> anyhow::
             other => anyhow::bail!("{other:?}"),
         }
     }
+    Ok(())
+}
+
+/// Receives a message, and returns its topic and payload. `aliases` is the client's table.
+fn next(client: &mut Client, aliases: &mut [String; 2]) -> anyhow::Result<String> {
+    let message = client.received()?;
+    let mut topic = message.topic.clone();
+    match message.property(0x23) {
+        Some(Property::Two(_, alias)) if topic.is_empty() => {
+            topic.clone_from(&aliases[usize::from(*alias)]);
+        }
+        Some(Property::Two(_, alias)) => aliases[usize::from(*alias)].clone_from(&topic),
+        _ => {}
+    }
+    Ok(format!("{topic}={}", String::from_utf8_lossy(&message.payload[..1])))
+}
+
+// The reader has one topic alias, so each reordered packet that used it would change a topic.
+#[test]
+fn waiting_messages_hold_up_neither_responses_nor_qos_0() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("waiting", 3)?;
+    let port = cluster.nodes[0].mqtt_port();
+    let connect = Connect::new("reader").persistent().property(Property::Two(0x22, 1));
+    let (mut reader, mut aliases) = (Client::connect(port, &connect)?.0, Default::default());
+    reader.subscribe("t/#", 2)?;
+    let mut source = Client::simple(port, "source")?;
+    lose_quorum(&mut cluster)?;
+    // A refusal shows that the lease has ended, so that the next messages are routed in order.
+    assert!(source.publish_retained("unread", b"x", 1)? >= 0x80);
+    source.send_publish("t/state", b"1", 1, true, &[])?;
+    source.send_publish("t/event", &vec![b'2'; 300_000], 2, false, &[])?;
+    source.send_publish("t/event", b"3", 1, false, &[])?;
+    eventually(SETTLE, || {
+        anyhow::ensure!(cluster.nodes[0].metric("spanmq_messages_sent_total")? >= 2.0);
+        Ok(())
+    })?;
+    for (topic, payload) in [("t/state", b"4"), ("t/event", b"5"), ("t/value", b"6")] {
+        source.send_publish(topic, payload, 0, topic == "t/state", &[])?;
+    }
+    assert_eq!(next(&mut reader, &mut aliases)?, "t/event=5");
+    assert_eq!(next(&mut reader, &mut aliases)?, "t/value=6");
+    assert_eq!(reader.publish("unread", b"x", 1)?, 0x10);
+    reader.expect_silence()?;
+    cluster.nodes[1].start()?;
+    for expected in ["t/state=1", "t/event=2", "t/event=3", "t/state=4"] {
+        assert_eq!(next(&mut reader, &mut aliases)?, expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn publisher_that_is_no_longer_read_gets_one_answer_to_each_ping() -> anyhow::Result<()> {
+    const COUNT: u16 = 300;
+    let mut cluster = Cluster::start("window", 3)?;
+    let port = cluster.nodes[0].mqtt_port();
+    let (mut reader, _) = Client::connect(port, &Connect::new("reader").persistent())?;
+    reader.subscribe("t", 1)?;
+    reader.disconnect()?;
+    let (mut source, _) = Client::connect(port, &Connect::new("source"))?;
+    let mut sensor = Client::simple(port, "sensor")?;
+    lose_quorum(&mut cluster)?;
+    for _ in 0..COUNT {
+        source.send_publish("t", &[0; 1_000], 1, false, &[])?;
+    }
+    source.expect_idle()?;
+    source.expect_idle()?;
+    // Only about 2,000 of these may wait for Raft at a time, and each of them waits for seconds.
+    sensor.send(&[0x31, 5, 0, 1, b's', 0, b'x'].repeat(30_000))?;
+    sensor.expect_idle()?;
+    cluster.nodes[1].start()?;
+    for id in 1..=COUNT {
+        assert_eq!(source.read_ack(4)?.id, id);
+    }
+    source.send_publish("t", b"last", 1, false, &[])?;
+    assert_eq!(source.read_ack(4)?.id, COUNT + 1);
     Ok(())
 }

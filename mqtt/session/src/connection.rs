@@ -18,6 +18,9 @@ pub(crate) struct Connection {
     pub(crate) packet_size_max: usize,
     pub(crate) aliases_out: AliasesOut,
     pub(crate) aliases_in: AliasesIn,
+    /// Whether earlier packets may be waiting for the journal. A QoS 0 message then gets no topic
+    /// alias, so that it can overtake them.
+    pub(crate) is_held: bool,
 }
 
 impl Connection {
@@ -36,6 +39,7 @@ impl Connection {
             packet_size_max,
             aliases_out: AliasesOut::new(terms.topic_alias_max.min(aliases)),
             aliases_in: AliasesIn::new(aliases),
+            is_held: false,
         }
     }
 }

@@ -226,6 +226,7 @@ impl Inbox {
         let next_acked = self.acked.front().filter(|_| window_has_room);
         let acked_first = match (next_acked, self.qos0.front()) {
             (Some(acked), Some(qos0)) => acked.entry.seq < qos0.entry.seq,
+            (None, Some(qos0)) if qos0.message.retain && self.has_older_value(qos0) => return None,
             (next, _) => next.is_some(),
         };
         let queue = if acked_first { &mut self.acked } else { &mut self.qos0 };
@@ -239,6 +240,14 @@ impl Inbox {
             *queue = VecDeque::new();
         }
         Some(queued)
+    }
+
+    /// Whether an earlier retained message on the same topic is queued at QoS 1 or 2. Overtaking it
+    /// would leave the client with the older value (decision 48).
+    #[inline(never)]
+    fn has_older_value(&self, newer: &Queued) -> bool {
+        let mut earlier = self.acked.iter().take_while(|it| it.entry.seq < newer.entry.seq);
+        earlier.any(|it| it.message.retain && it.message.topic == newer.message.topic)
     }
 
     /// Once the in-memory queue is at most half full, appends to `out` the IDs of the messages to

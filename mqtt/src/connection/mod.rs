@@ -38,7 +38,7 @@ use crate::worker::external_authorization::look_up;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
 use crate::worker::throttle::pause;
-use crate::worker::{Close, CloseReason, Step, WorkerCell};
+use crate::worker::{Close, CloseReason, Step, WorkerCell, pings};
 
 /// How long the remaining output may take to flush after the connection has ended.
 const LINGER: Duration = Duration::from_secs(2);
@@ -327,13 +327,14 @@ async fn read_packets(
                 reading.bypass_buffer(step == Step::Read && io.with_read_buf(|buf| buf.is_empty()));
             }
             match step {
-                Step::End | Step::LookUp | Step::Pause => Poll::Ready(step),
+                Step::End | Step::LookUp | Step::Pause | Step::Stuck => Poll::Ready(step),
                 Step::Read | Step::Drain | Step::Full => Poll::Pending,
             }
         });
         let resumed = match step.await {
             Step::LookUp => Box::pin(look_up(worker, io, key, number)).await,
             Step::Pause => Box::pin(pause(worker, key, number)).await,
+            Step::Stuck => Box::pin(pings::search(worker, io, key, number)).await,
             _ => None,
         };
         if resumed.is_none() {
@@ -368,7 +369,7 @@ fn poll_packets(
         });
         worker.borrow_mut().end_long_tick();
         match step {
-            Step::End | Step::LookUp | Step::Pause => return step,
+            Step::End | Step::LookUp | Step::Pause | Step::Stuck => return step,
             Step::Drain => continue,
             Step::Full => match io.poll_read_pause(cx) {
                 Poll::Ready(IoStatusUpdate::PeerGone(_)) => return gone(worker, key, number),

@@ -8,13 +8,16 @@ use spanmq_session::{
     AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish,
     QoS, RetainFlag,
 };
+use spanmq_topic::TopicName;
 
 use super::mail::{Delivery, Mail, SlotKey};
+use super::output::gate::Passing;
 use super::retained_order::late_date;
 use super::slot::Slot;
 use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
+use crate::mountpoint::unmounted;
 use crate::ports::{BUSY, Outcome, UserProperty};
 use crate::session_store::Loaded;
 
@@ -269,14 +272,22 @@ impl Worker {
         if is_stalled {
             conn.stalled_since.get_or_insert(now);
         }
-        if is_stalled || conn.output.is_gate_full() {
+        let gate = &conn.output.gate;
+        let overtakes = gate.passing() == Passing::Qos0;
+        if is_stalled || gate.is_full() && !overtakes {
             let drops = slot.session.take_drops();
             self.count_drops(key, &drops);
             return;
         }
         let mut outgoing = std::mem::take(&mut self.scratch.outgoing);
         let room = pump_bytes(conn.output.is_idle(), self.limits.output_bytes_max);
-        let used = slot.session.pump(now, room, &mut outgoing, &mut self.scratch.ops);
+        let used = if overtakes {
+            let is_held = |topic: &TopicName| gate.holds_qos0(unmounted(&conn.mountpoint, topic));
+            slot.session.pump_qos0(now, room, is_held, &mut outgoing)
+        } else {
+            slot.session.set_held(!gate.is_empty());
+            slot.session.pump(now, room, &mut outgoing, &mut self.scratch.ops)
+        };
         let drops = slot.session.take_drops();
         self.count_drops(key, &drops);
         self.journal(key);
@@ -399,9 +410,7 @@ fn write_head(
     let topic = match publish.alias {
         AliasUse::Known(_) => "",
         AliasUse::None | AliasUse::Set(_) if mountpoint.is_empty() => message.topic.as_str(),
-        AliasUse::None | AliasUse::Set(_) => {
-            crate::mountpoint::unmounted(mountpoint, &message.topic)
-        }
+        AliasUse::None | AliasUse::Set(_) => unmounted(mountpoint, &message.topic),
     };
     let packet = PublishOut {
         dup: publish.dup,

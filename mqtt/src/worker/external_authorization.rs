@@ -2,10 +2,6 @@
 //! while its connection's task waits, so the client's packets keep their order and the worker is
 //! not blocked. Only PINGREQs are answered out of order.
 
-use std::future::poll_fn;
-use std::task::Poll;
-use std::time::Duration;
-
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
@@ -13,14 +9,9 @@ use spanmq_session::QoS;
 
 use super::mail::SlotKey;
 use super::slot::{Question, Slot};
-use super::{Worker, WorkerCell};
-use crate::codec::{self, Encoder, Frame, Packet, Version, kind};
+use super::{Worker, WorkerCell, pings};
+use crate::codec::{self, Frame, Packet, Version, kind};
 use crate::ports::{Action, Authorize, Ruling};
-
-/// Interval between scans for PINGREQs behind a packet that waits for authorization.
-const SEARCH_PAUSE: Duration = Duration::from_millis(250);
-/// Maximum bytes read ahead to find PINGREQs behind a packet that waits for authorization.
-const READ_AHEAD_BYTES: usize = 1 << 20;
 
 impl Slot {
     /// The authorization service's result for an operation of the current packet.
@@ -54,34 +45,6 @@ impl Slot {
 }
 
 impl Worker {
-    pub(super) fn answer_ping(&mut self, key: SlotKey) {
-        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
-        match conn.and_then(|conn| conn.lookups.as_mut()).filter(|it| it.pings_answered > 0) {
-            Some(lookups) => lookups.pings_answered -= 1,
-            None => self.write(key, |_, out| Encoder::pingresp(out)),
-        }
-    }
-
-    /// Answers the PINGREQs in the read buffer that have no answer yet.
-    fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, mut unread: &[u8]) -> Option<()> {
-        let conn = self.conn(key, number)?;
-        if conn.inflow.is_some() {
-            // A compressed link's buffer may start mid-packet, so do not scan it for PINGREQs.
-            unread = &[];
-        }
-        let (lookups, mut pings) = (conn.lookups.as_mut()?, 0);
-        while let Ok(Some(frame)) = codec::cut(unread, u32::MAX)
-            && let Some(rest) = unread.get(frame.total..)
-        {
-            pings += usize::from(frame.kind() == kind::PINGREQ);
-            unread = rest;
-        }
-        lookups.search_at = Some(Instant::now() + SEARCH_PAUSE);
-        let new = pings.saturating_sub(std::mem::replace(&mut lookups.pings_answered, pings));
-        self.write(key, |_, out| (0..new).for_each(|_| Encoder::pingresp(out)));
-        Some(())
-    }
-
     /// Whether the packet has to wait until [`look_up`] has asked the external authorization
     /// service.
     pub(super) fn needs_lookup(
@@ -170,24 +133,7 @@ pub(crate) async fn look_up(
 /// the connection ends.
 async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
     loop {
-        // Keep the time of the next PINGREQ scan from one authorization lookup to the next. If each
-        // lookup restarted the timer, many short lookups would leave pings unanswered.
-        let now = Instant::now();
-        let at = *cell
-            .borrow_mut()
-            .conn(key, number)?
-            .lookups
-            .as_mut()?
-            .search_at
-            .get_or_insert(now + SEARCH_PAUSE);
-        tokio::time::sleep(at.saturating_duration_since(now)).await;
-        let unread = io.with_read_buf(|unread| {
-            cell.borrow_mut().answer_pings_ahead(key, number, unread).map(|()| unread.len())
-        })?;
-        if unread < READ_AHEAD_BYTES {
-            // Resume reading: the socket pauses automatically when its read buffer is large.
-            let _ = poll_fn(|cx| Poll::Ready(io.poll_read_ready(cx))).await;
-        }
+        pings::search(cell, io, key, number).await?;
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::Worker;
 use super::mail::Mail;
 use super::outbox::CommandWaiter;
+use super::output::gate::Passing;
 use super::store_gate::Released;
 use super::ticket::NO_TICKET;
 use crate::ports::{Outcome, ProposeError};
@@ -178,10 +179,11 @@ impl Worker {
                 }
                 Released::Output(key) => {
                     let Some(output) = self.slots.output(key) else { continue };
-                    let was_full = output.is_gate_full();
+                    let has_paused =
+                        output.gate.is_full() || output.gate.passing() == Passing::Qos0;
                     output.stored(batch);
                     self.send_later(key);
-                    if was_full {
+                    if has_paused {
                         self.mark_dirty(key);
                     }
                 }

@@ -36,6 +36,7 @@ mod outbox;
 pub(crate) mod output;
 mod overflow;
 mod packets;
+pub(crate) mod pings;
 pub(crate) mod presence;
 mod properties;
 mod publish;

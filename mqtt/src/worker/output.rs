@@ -1,18 +1,20 @@
 //! A connection's output, which is collected during a tick and written once at its end.
 
-use std::collections::VecDeque;
+pub(super) mod gate;
+
+use std::collections::HashSet;
 use std::io::IoSlice;
 
 use ntex_io::IoRef;
 use smallvec::SmallVec;
 use spanmq_compress::Compressor;
 
+use self::gate::{Gate, Passing};
 use super::Worker;
 use super::mail::SlotKey;
+use crate::mountpoint::unmounted;
 use crate::net::plain::PlainSocket;
 
-/// When this many bytes of output wait for the store, further messages stay in the session's queue.
-const GATE_BYTES_MAX: usize = 256 << 10;
 /// Initial buffer capacity, enough for the responses to a typical read.
 const FIRST_BYTES: usize = 128;
 
@@ -29,8 +31,8 @@ pub(crate) struct Output {
     unsent: Vec<u8>,
     /// Whether this connection is in the worker's list of outputs to write at the end of the tick.
     is_listed: bool,
-    /// Output that is held back, each part until the store has written the given batch.
-    gate: VecDeque<(u64, Vec<u8>)>,
+    /// Output that waits for the store.
+    pub(super) gate: Gate,
 }
 
 impl Output {
@@ -41,15 +43,15 @@ impl Output {
             compressor: None,
             unsent: Vec::new(),
             is_listed: false,
-            gate: VecDeque::new(),
+            gate: Gate::default(),
         }
     }
 
     /// The buffer to append a packet to; the caller must then call [`Worker::send_later`]. While
     /// earlier output waits for the store, new packets queue behind it.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
-        match self.gate.back_mut() {
-            Some((_, held)) => held,
+        match self.gate.last() {
+            Some(held) => held,
             None => {
                 if self.unsent.is_empty() {
                     self.unsent.reserve(FIRST_BYTES);
@@ -59,8 +61,13 @@ impl Output {
         }
     }
 
+    /// Like [`Self::buffer`], for a PINGRESP or PUBACK, which passes an open gate.
+    pub(super) fn response_buffer(&mut self) -> &mut Vec<u8> {
+        if self.gate.passing() == Passing::Nothing { self.buffer() } else { &mut self.unsent }
+    }
+
     /// Writes `packets` after any buffered output. Each of `payloads` is inserted at its position
-    /// in `packets`.
+    /// in `packets`. While the gate passes QoS 0, the caller must send nothing else.
     pub(super) fn send(&mut self, packets: &[u8], payloads: &[(usize, &[u8])]) {
         let (mut pieces, mut start) = (Pieces::new(), 0);
         for (at, payload) in payloads {
@@ -68,8 +75,9 @@ impl Output {
             start = *at;
         }
         pieces.push(&packets[start..]);
-        match self.gate.back_mut() {
-            Some((_, held)) => pieces.iter().for_each(|it| held.extend_from_slice(it)),
+        let overtakes = self.gate.passing() == Passing::Qos0;
+        match self.gate.last().filter(|_| !overtakes) {
+            Some(held) => pieces.iter().for_each(|it| held.extend_from_slice(it)),
             None => self.write(&pieces),
         }
     }
@@ -122,31 +130,35 @@ impl Output {
         self.gate.is_empty() && self.io.with_write_dst_buf(|buffered| buffered.is_empty())
     }
 
-    pub(super) fn is_gate_full(&self) -> bool {
-        self.gate.back().is_some_and(|(_, held)| held.len() >= GATE_BYTES_MAX)
-    }
-
-    /// Holds back all further output until the store has written `batch`.
-    pub(super) fn hold_until(&mut self, batch: u64) {
-        if self.gate.back().is_none_or(|(held, _)| *held < batch) {
-            self.gate.push_back((batch, Vec::new()));
-        }
-    }
-
     /// Releases the output that waited for store batches up to `batch`. The caller must then call
     /// [`Worker::send_later`].
     pub(super) fn stored(&mut self, batch: u64) {
-        while let Some((_, held)) = self.gate.pop_front_if(|(of, _)| *of <= batch) {
-            if self.unsent.is_empty() {
-                self.unsent = held;
-            } else {
-                self.unsent.extend_from_slice(&held);
-            }
-        }
+        self.gate.release(batch, &mut self.unsent);
     }
 }
 
 impl Worker {
+    /// Lets packets overtake held output while the journal confirms nothing.
+    pub(super) fn open_gates(&mut self) {
+        let passing = Passing::after(self.store.stuck_for(self.now), self.routes.has_lease());
+        if passing == Passing::Nothing {
+            return;
+        }
+        for key in self.store.held_outputs() {
+            let Some(slot) = self.slots.get_mut(key) else { continue };
+            let Some(conn) = slot.conn.as_mut().filter(|it| it.output.gate.passing() < passing)
+            else {
+                continue;
+            };
+            let retained = slot.session.pending_retained_topics();
+            let blocked: HashSet<_> =
+                retained.iter().map(|topic| unmounted(&conn.mountpoint, topic)).collect();
+            conn.output.gate.open(passing, |it| blocked.contains(it), &mut conn.output.unsent);
+            self.send_later(key);
+            self.mark_dirty(key);
+        }
+    }
+
     /// Schedules the connection's buffered output to be written at the end of the tick.
     pub(super) fn send_later(&mut self, key: SlotKey) {
         if let Some(output) = self.slots.output(key)

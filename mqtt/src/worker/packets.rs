@@ -52,10 +52,10 @@ impl Worker {
                 Err(bad) => break self.close(key, Close::bad_packet(bad)),
             };
             if self.is_backpressured(key, frame) {
-                break Step::Full;
+                break self.stuck_or(key, Step::Full);
             }
             if (is_limited || may_propose(frame)) && self.is_throttled(key, frame) {
-                break Step::Pause;
+                break self.stuck_or(key, Step::Pause);
             }
             let (bytes, rest) = buf.split_at(frame.total);
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {

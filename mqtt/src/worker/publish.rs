@@ -261,6 +261,7 @@ impl super::slot::Conn {
     /// Wakes a reader that is paused by backpressure, so that it checks its next packet again.
     pub(super) fn resume_reading(&mut self) {
         if std::mem::take(&mut self.is_backpressured) {
+            self.backpressured_scans = 0;
             self.output.io.notify_dispatcher();
         }
     }
@@ -296,9 +297,11 @@ impl super::slot::Conn {
         let property_index = self.ack_properties.iter().position(|(known, _)| *known == id.get());
         if let Some(at) = property_index.filter(|_| packet == kind::PUBACK) {
             let (_, property) = self.ack_properties.swap_remove(at);
-            return encoder.puback_with(id, &property, self.output.buffer());
+            return encoder.puback_with(id, &property, self.output.response_buffer());
         }
-        encoder.ack(packet, id, code, self.output.buffer());
+        let output = &mut self.output;
+        let out = if packet == kind::PUBACK { output.response_buffer() } else { output.buffer() };
+        encoder.ack(packet, id, code, out);
     }
 
     /// Reserves a place for this publish's PUBACK or PUBREC, so that acknowledgements are sent in

@@ -155,6 +155,10 @@ pub(crate) struct Conn {
     pub(crate) stalled_since: Option<Instant>,
     /// Whether the next PUBLISH or SUBSCRIBE stays unread until an earlier one is answered.
     pub(crate) is_backpressured: bool,
+    /// Number of consecutive scans of all connections during which that has been so.
+    pub(super) backpressured_scans: u8,
+    /// Set once PINGREQs have been searched behind a packet that stays unread.
+    pub(super) ping_search: Option<Box<PingSearch>>,
     /// Number of filters whose SUBACK or UNSUBACK has not been sent.
     pub(crate) subacks_pending: usize,
     /// Total size of the connection's uncommitted Raft commands, for throttling.
@@ -259,6 +263,8 @@ impl Conn {
             dates,
             stalled_since: None,
             is_backpressured: false,
+            backpressured_scans: 0,
+            ping_search: None,
             subacks_pending: 0,
             proposed: 0,
             resume: None,
@@ -386,18 +392,21 @@ pub(super) struct Lookups {
     /// Whether the authorization service has answered all requests for the next packet. That packet
     /// then uses the answers, even those that must not be cached for later packets.
     pub(super) is_answered: bool,
-    /// Number of PINGREQs in the read buffer that were already answered, ahead of an earlier packet
-    /// that waits for authorization.
-    pub(super) pings_answered: usize,
-    /// When to next scan the read buffer for PINGREQs, which must be answered even while an earlier
-    /// packet waits for authorization.
-    pub(super) search_at: Option<Instant>,
 }
 
 impl Lookups {
     pub(super) fn is_waiting(&self) -> bool {
         !self.open.is_empty()
     }
+}
+
+/// The search for PINGREQs behind a packet that stays unread (see `pings`).
+pub(super) struct PingSearch {
+    /// Number of PINGREQs in the read buffer that were already answered.
+    pub(super) answered: usize,
+    /// When to scan the read buffer next. It lasts from one wait to the next, because many short
+    /// waits would otherwise leave pings unanswered.
+    pub(super) next_at: Instant,
 }
 
 /// What the connection's task does next.
@@ -410,6 +419,8 @@ pub(crate) enum Step {
     /// The client has reached its limit of unacknowledged requests: stop reading until one is
     /// answered.
     Full,
+    /// As `Full` or `Pause`, but for so long that the PINGREQs behind the next packet must be answered.
+    Stuck,
     /// The next packet needs a decision from the external authorization service.
     LookUp,
     /// The connection is throttled, so the next packet must wait; see `throttle`.

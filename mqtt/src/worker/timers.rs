@@ -95,6 +95,7 @@ impl Worker {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
         self.store.flush_unawaited();
+        self.open_gates();
         self.store.probe_disk(&mut self.slots);
         self.timers.passes = self.timers.passes.wrapping_add(1);
         if self.timers.passes.is_multiple_of(SCAN_EVERY) {
@@ -150,6 +151,7 @@ impl Worker {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
         self.end_expired_rights(unix_ms);
+        self.slots.iter_mut().filter_map(|it| it.conn.as_mut()).for_each(Conn::note_backpressure);
         for (key, slot) in self.slots.iter() {
             let Some(conn) = &slot.conn else { continue };
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());

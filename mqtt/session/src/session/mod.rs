@@ -8,6 +8,7 @@
 mod handover;
 mod inbound;
 mod outbound;
+mod overtaking;
 mod replay;
 
 use std::collections::BTreeSet;

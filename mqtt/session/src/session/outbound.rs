@@ -11,8 +11,9 @@ use crate::connection::Connection;
 use crate::inbox::{Placement, Queued};
 use crate::window::Released;
 use crate::{
-    AckOutcome, Delivered, DropReason, InboxEntry, JournalOp, MatchedOptions, Message, MessageId,
-    Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size,
+    AckOutcome, AliasUse, Delivered, DropReason, InboxEntry, JournalOp, Limits, MatchedOptions,
+    Message, MessageId, Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch,
+    packet_size,
 };
 
 /// Maximum number of message IDs that a session keeps for deduplication. Duplicates of messages
@@ -214,18 +215,14 @@ impl Session {
         while let Some(queued) = self.inbox.pop(window_has_room) {
             let Some(connection) = &mut self.connection else { return 0 };
             let len = publish_len(connection, &queued);
-            let refused = if queued.is_expired(now, self.limits.message_expiry_max_s) {
-                Some(DropReason::Expired)
-            } else {
-                (len > connection.packet_size_max).then_some(DropReason::TooLarge)
-            };
-            if let Some(reason) = refused {
+            if let Some(reason) = unsendable(connection, &self.limits, now, &queued, len) {
                 self.drop_queued(&queued, reason, ops);
                 continue;
             }
             let Queued { entry, message } = queued;
             let mut packet = publish(connection, now, &entry, message);
             if entry.qos.is_acknowledged() {
+                connection.is_held = self.meta.expiry.is_persistent();
                 let message = packet.message.clone();
                 packet.packet_id = Some(self.launch(Queued { entry, message }, ops));
             }
@@ -303,7 +300,8 @@ impl Session {
 }
 
 /// The size of the PUBLISH, assuming that it sets a topic alias. With a known alias it is shorter.
-fn publish_len(connection: &Connection, queued: &Queued) -> usize {
+#[inline]
+pub(super) fn publish_len(connection: &Connection, queued: &Queued) -> usize {
     packet_size::publish_len(
         connection.version,
         &queued.message,
@@ -313,9 +311,25 @@ fn publish_len(connection: &Connection, queued: &Queued) -> usize {
     )
 }
 
+/// The reason to drop a queued message of `len` bytes instead of sending it, if there is one.
+#[inline]
+pub(super) fn unsendable(
+    connection: &Connection,
+    limits: &Limits,
+    now: Instant,
+    queued: &Queued,
+    len: usize,
+) -> Option<DropReason> {
+    if queued.is_expired(now, limits.message_expiry_max_s) {
+        Some(DropReason::Expired)
+    } else {
+        (len > connection.packet_size_max).then_some(DropReason::TooLarge)
+    }
+}
+
 /// Builds the outgoing PUBLISH. The caller sets the packet ID.
 #[inline(always)] // Builds the packet in place, instead of copying it twice.
-fn publish(
+pub(super) fn publish(
     connection: &mut Connection,
     now: Instant,
     entry: &InboxEntry,
@@ -329,7 +343,10 @@ fn publish(
         dup: false,
         subscription_ids: if v5 { entry.ids.clone() } else { Default::default() },
         message_expiry: if v5 { message.remaining_expiry(now) } else { None },
-        alias: connection.aliases_out.take(&message.topic),
+        alias: match connection.is_held && !entry.qos.is_acknowledged() {
+            true => AliasUse::None,
+            false => connection.aliases_out.take(&message.topic),
+        },
         message,
     }
 }

@@ -10,6 +10,7 @@ mod expiry;
 mod export;
 mod inbound;
 mod inbox;
+mod overtaking;
 mod packet_size;
 mod recovered;
 mod replay;

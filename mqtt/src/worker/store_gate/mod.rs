@@ -6,7 +6,9 @@ mod unsaved;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
+use spanmq_clock::Instant;
 use spanmq_session::{JournalOp, Message, MessageId};
 use tokio::sync::oneshot;
 
@@ -49,6 +51,8 @@ pub(crate) struct StoreGate {
     // that batch.
     held_tickets: VecDeque<(u64, Vec<u32>)>,
     held_outputs: VecDeque<(u64, SlotKey)>,
+    /// The value of `answered` when held output was last checked, and since when it has had it.
+    stuck_at: Option<(u64, Instant)>,
     /// QoS 2 publishes for peers that wait for the journal. Bounded by Receive Maximum.
     held_peers: VecDeque<(u64, Vec<PeerBatch>)>,
     waiters: Vec<(u64, oneshot::Sender<bool>)>,
@@ -78,6 +82,7 @@ impl StoreGate {
             tickets: Vec::new(),
             held_tickets: VecDeque::new(),
             held_outputs: VecDeque::new(),
+            stuck_at: None,
             held_peers: VecDeque::new(),
             waiters: Vec::new(),
             unsaved: Unsaved::default(),
@@ -218,9 +223,22 @@ impl StoreGate {
 
     fn hold_output(&mut self, key: SlotKey, slot: &mut Slot) {
         if let Some(conn) = &mut slot.conn {
-            conn.output.hold_until(self.batch);
+            conn.output.gate.hold_until(self.batch);
             self.held_outputs.push_back((self.batch, key));
         }
+    }
+
+    /// How long output has been held without any answer from the store. Call it periodically.
+    pub(super) fn stuck_for(&mut self, now: Instant) -> Duration {
+        let unchanged = self.stuck_at.filter(|(answered, _)| *answered == self.answered);
+        self.stuck_at =
+            (!self.held_outputs.is_empty()).then(|| unchanged.unwrap_or((self.answered, now)));
+        self.stuck_at.map_or(Duration::ZERO, |(_, since)| now - since)
+    }
+
+    /// The connections with held output, once for each hold.
+    pub(super) fn held_outputs(&self) -> Vec<SlotKey> {
+        self.held_outputs.iter().map(|(_, key)| *key).collect()
     }
 
     /// Holds back QoS 2 publishes for peers until the store confirms the last batch sent to it,
