@@ -2,20 +2,25 @@
 //! that no fault affects must be acknowledged within one second, scaled by the machine's slowness
 //! factor. Publishes shortly before or after the start or end of a fault are not checked.
 
+use serde::Deserialize as _;
+
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
+use crate::chaos::plan::{Fault, Shape};
 
 /// Minimum number of publishes in a run. With fewer, their success rate is not checked.
 const PUBLISHES_MIN: usize = 50;
 /// How long after a fault starts or ends publishes may be slow or fail, in addition to the lease
 /// time. It allows for a leader election.
 const AFTER_US: u64 = 2_000_000;
+/// How long two nodes that are cut apart may take to connect through a third, in addition.
+const DETOUR_US: u64 = 10_000_000;
 const IN_TIME_US: u64 = 1_000_000;
 
 pub(super) fn check(history: &[Event], lease_ms: u64, slowness: f64) -> Vec<Violation> {
     let scaled = |us: u64| (us as f64 * slowness) as u64;
     let (in_time_us, settle) = (scaled(IN_TIME_US), lease_ms * 1_000 + scaled(AFTER_US));
-    let counted = counted(history, settle);
+    let counted = counted(history, settle, scaled(DETOUR_US));
     let in_time =
         |o: &&Operation<'_>| o.outcome == Outcome::Ok && o.end_us() - o.start_us() <= in_time_us;
     let good = counted.iter().filter(in_time).count();
@@ -41,7 +46,7 @@ pub(super) fn check(history: &[Event], lease_ms: u64, slowness: f64) -> Vec<Viol
     vec![Violation::new(Promise::P13, at, text)]
 }
 
-fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
+fn counted(history: &[Event], settle: u64, detour: u64) -> Vec<Operation<'_>> {
     let faults = faults(history);
     let from = phase(history, "load").unwrap_or(0);
     let until = phase(history, "drain").unwrap_or(u64::MAX);
@@ -60,7 +65,13 @@ fn counted(history: &[Event], settle: u64) -> Vec<Operation<'_>> {
             let held = fault.value["affected"]
                 .as_array()
                 .is_some_and(|nodes| nodes.iter().any(|n| n == node || n == "*"));
-            near(*begun) || near(*ended) || (held && start >= *begun && start < *ended)
+            let until = match Fault::deserialize(&fault.value["planned"]) {
+                Ok(Fault::Partition { shape: Shape::Bridge }) => {
+                    (begun + settle + detour).min(*ended)
+                }
+                _ => *ended,
+            };
+            near(*begun) || near(*ended) || (held && (*begun..until).contains(&start))
         })
     };
     let publishes = operations(history).into_iter().filter(|o| {
@@ -112,6 +123,18 @@ mod tests {
         assert_eq!(check(&publishes(5_000), 3_000, 1.0), []);
         assert_eq!(check(&publishes(900), 3_000, 1.0).len(), 1);
         assert_eq!(longest_pause_ms(&publishes(5_000)), 10);
+    }
+
+    #[test]
+    fn nodes_with_a_bridge_between_them_are_excused_only_until_the_detour() {
+        let violations = |shape| {
+            let mut history = publishes(900);
+            history[1..].iter_mut().for_each(|event| event.t_us += 20_000_000);
+            let fault = json!({"affected": ["*"], "planned": Fault::Partition { shape }});
+            history.insert(1, event(1, Kind::Nemesis, "n", Op::Fault, "1", fault));
+            check(&history, 3_000, 1.0).len()
+        };
+        assert_eq!((violations(Shape::All), violations(Shape::Bridge)), (0, 1));
     }
 
     #[test]
