@@ -104,7 +104,7 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                 // turns `/mq/api` into `//api`.
                 .wrap(NormalizePath::new(TrailingSlash::MergeOnly))
                 .service(web::scope(BASE).configure(|config| {
-                    openapi::table().install(config);
+                    openapi::table().install(config, body_bytes_max);
                     #[cfg(feature = "testing")]
                     crate::handlers::debug::install(config);
                 }))

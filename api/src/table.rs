@@ -28,6 +28,12 @@ use crate::error::ApiError;
 use crate::paths::is_linearizable;
 use crate::unknown_parameters::report_unknown_parameters;
 
+/// The paths that a restore writes to. One retained message, or one link with its certificates, can
+/// exceed `dashboard.max_body_size`. Only administrators get as far as sending these bodies.
+const RESTORE_PATHS: [&str; 2] = ["/backup/import", "/cluster/links"];
+/// Their least body limit: the largest change, 8 MiB, in Base64 or as escaped JSON text.
+const RESTORE_BODY_BYTES: usize = 20 << 20;
+
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
 /// The OpenAPI documentation of one operation.
@@ -203,9 +209,12 @@ impl Table {
 
     /// Registers the routes with one resource per path, so that an unsupported method gets 405
     /// instead of 404.
-    pub(crate) fn install(self, config: &mut web::ServiceConfig) {
+    pub(crate) fn install(self, config: &mut web::ServiceConfig, body_bytes_max: usize) {
         for Methods { path, routes, allow } in self.resources {
-            let resource = routes.into_iter().fold(Resource::new(path), Resource::route);
+            let least = if RESTORE_PATHS.contains(&&*path) { RESTORE_BODY_BYTES } else { 0 };
+            let limit = web::PayloadConfig::new(body_bytes_max.max(least));
+            let resource = Resource::new(path).app_data(limit);
+            let resource = routes.into_iter().fold(resource, Resource::route);
             let allow: Arc<str> = allow.into();
             let wrong = move |request: HttpRequest| {
                 let allow = allow.clone();

@@ -186,3 +186,64 @@ fn rule_sets_that_exceed_one_request_are_restored_and_enforced() -> anyhow::Resu
     assert_eq!(client.publish("other", b"", 1)?, 0x87);
     Ok(())
 }
+
+#[test]
+fn largest_retained_messages_and_dollar_topics_are_restored() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let start_with = |name: &str, limits: &str| -> anyhow::Result<Node> {
+        let config = format!("{limits}\ndashboard.default_password = \"{name} password\"");
+        let (cluster, flags) = (name.into(), vec!["--dev".into(), "--init".into()]);
+        let options = NodeOptions { cluster, flags, config: Some(config), ..Default::default() };
+        let options = NodeOptions { name: "n1@127.0.0.1".into(), ..options };
+        let mut node = Node::new(&dir.path().join(name), options)?;
+        node.start()?;
+        Ok(node)
+    };
+    let limits = "mqtt.max_packet_size = 9MB\nretainer.max_payload_size = 9MB";
+    let old = start_with("old", limits)?;
+    let values = [("usual", 1_040_000), ("largest", (8 << 20) - 1_024), ("$vendor/state", 10)];
+    let mut writer = Client::simple(old.mqtt_port(), "writer")?;
+    for (topic, size) in values {
+        assert!(writer.publish_retained(topic, &vec![7; size], 1)? < 0x80, "{topic}");
+    }
+    let path = dir.path().join("cluster.backup").display().to_string();
+    as_admin(&old, "old password", &["backup", &path, "--timeout", "120s"], 0)?;
+    let expect = |node: &Node, (topic, size): (&str, usize)| -> anyhow::Result<()> {
+        let mut reader = Client::simple(node.mqtt_port(), "reader")?;
+        reader.subscribe(topic, 0)?;
+        anyhow::ensure!(reader.payload()? == vec![7; size], "{topic}");
+        Ok(())
+    };
+    let restore = ["restore", &path, "--yes", "--timeout", "120s"];
+    let new = start_with("new", limits)?;
+    as_admin(&new, "new password", &restore, 0)?;
+    values.into_iter().try_for_each(|value| expect(&new, value))?;
+
+    // A cluster with lower limits takes the rest, including the users, and names the settings.
+    let small = start_with("small", "")?;
+    let (_, refused) = as_admin(&small, "small password", &restore, 1)?;
+    assert!(refused.contains("max_payload_size"), "{refused}");
+    as_admin(&small, "old password", &["cluster", "status"], 0)?;
+    expect(&small, values[0])
+}
+
+#[test]
+fn more_web_ui_users_than_one_request_takes_are_restored() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let old = start(dir.path(), "old", "old password")?;
+    let path = dir.path().join("cluster.backup").display().to_string();
+    as_admin(&old, "old password", &["backup", &path], 0)?;
+    let mut document = first(&std::fs::read_to_string(&path)?)?;
+    let records = document["records"].as_array_mut().context("no records")?;
+    let admin = records.iter().find(|it| it["name"] == "dashboard/admin").context("no admin")?;
+    let admin = admin["secret_record"].as_str().unwrap_or_default().to_owned();
+    for number in 0..501 {
+        let text = admin.replace(r#"\"admin\""#, &format!(r#"\"u{number}\""#));
+        let name = format!("dashboard/u{number}");
+        records.push(json!({ "kind": "user", "name": name, "secret_record": text }));
+    }
+    std::fs::write(&path, format!("{document}\n{}", json!({ "end": 0 })))?;
+    let new = start(dir.path(), "new", "new password")?;
+    as_admin(&new, "new password", &["restore", &path, "--yes"], 0)?;
+    ["admin", "u500"].iter().try_for_each(|name| new.rest().login(name, "old password").map(drop))
+}

@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::{RetainedCommand, RetainedReply};
-use spanmq_state::{Command, Opaque, Reply};
+use spanmq_state::{Command, Opaque, Reply, Retained, RetainedMessage};
+use spanmq_topic::TopicName;
 use utoipa::ToSchema;
 
 use crate::body::Body;
@@ -19,6 +20,8 @@ use crate::shared::Shared;
 /// Target number of messages per page. A page may be larger, because a shard of the store is never
 /// split.
 const PAGE_MESSAGES: usize = 1_000;
+/// Target size of a page, for the same reason not a limit.
+const PAGE_BYTES: usize = 4 << 20;
 
 /// A retained message in stored form.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -58,17 +61,28 @@ pub(super) async fn export(
 ) -> ApiResult<HttpResponse> {
     let cursor = paging::decode::<1>(body.0.cursor.as_deref())?;
     let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);
-    let (found, next) = shared.node.get(|state| state.retained().page("#", cursor, PAGE_MESSAGES));
-    let row =
-        |(topic, kept): &(spanmq_topic::TopicName, spanmq_state::RetainedMessage)| BackupMessage {
-            topic: topic.as_str().to_owned(),
-            expiry_at_ms: kept.expiry_at_ms,
-            secret_message: STANDARD.encode(kept.message.read()),
-        };
+    let (found, next) = shared.node.get(|state| page(state.retained(), cursor));
+    let row = |(topic, kept): &(TopicName, RetainedMessage)| BackupMessage {
+        topic: topic.as_str().to_owned(),
+        expiry_at_ms: kept.expiry_at_ms,
+        secret_message: STANDARD.encode(kept.message.read()),
+    };
     let retained = read_payloads(move || found.iter().map(row).collect()).await?;
     let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
     let page = MessagesPage { retained, cursor };
     Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(page))
+}
+
+/// The messages of the shards from `cursor` on that fill a page, and the next shard.
+fn page(retained: &Retained, cursor: usize) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
+    let (mut found, mut bytes, mut next) = (Vec::new(), 0, Some(cursor));
+    while let Some(shard) = next.filter(|_| found.len() < PAGE_MESSAGES && bytes < PAGE_BYTES) {
+        let (all, after) = retained.shard(shard);
+        bytes += all.iter().map(|(_, it)| it.message.len()).sum::<usize>();
+        found.extend(all);
+        next = after;
+    }
+    (found, next)
 }
 
 /// The commands that restore `messages`.

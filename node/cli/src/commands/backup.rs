@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::Exit;
 use crate::api::client::{Client, segment};
-use crate::api::remote::{RemoteArgs, Target};
+use crate::api::remote::{Credentials, RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::progress::Progress;
@@ -21,9 +21,6 @@ use file::{Backup, VERSION, Writer};
 const BATCH_RECORDS_MAX: usize = 200;
 /// Bytes of messages or records per request. This leaves space for the surrounding JSON.
 const BATCH_BYTES_MAX: usize = 512 * 1_024;
-/// Maximum number of records that a node accepts in one request. All web UI users must fit into one
-/// request, because restoring them ends their logins.
-const WEB_USERS_MAX: usize = 500;
 
 /// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
 /// the cluster's access rules, join tokens and description, and retained messages.
@@ -125,7 +122,8 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let backup = Backup::open(&args.file)?;
     let document = &backup.first;
-    let client = Client::for_links(&Target::of(&args.remote)?, &args.remote)?;
+    let target = Target::of(&args.remote)?;
+    let client = Client::for_links(&target, &args.remote)?;
     let present = client.post("/backup/export", &json!({}))?;
     let mut steps = plan(document, &present);
     if backup.messages > 0 {
@@ -135,15 +133,6 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         return Ok(show(&steps, args.remote.output));
     }
     let (web, others) = changed_records(document, &present);
-    if web.len() > WEB_USERS_MAX {
-        let what = format!(
-            "{}: the restore would change {} web UI users, but the limit is {WEB_USERS_MAX}; \
-             nothing was changed. Remove some from the file",
-            args.file.display(),
-            web.len()
-        );
-        return Err(Failure::new(Exit::Failed, what));
-    }
     let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
     let question = format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
@@ -156,41 +145,51 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         done += records.len();
         progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
     }
-    let too_long = restore_messages(&client, &backup, &mut progress)?;
-    import(&client, "records", &web)?;
+    let refused = restore_messages(&client, &backup, &mut progress)?;
+    restore_web_users(&client, &target, web)?;
     drop(progress);
     let printed = show(&steps, args.remote.output);
-    if too_long > 0 {
-        let what = format!(
-            "restored everything except {too_long} retained messages that exceed this cluster's \
-             `dashboard.max_body_size`; raise it and restore again"
-        );
-        return Err(Failure::new(Exit::Failed, what));
+    if let Some(failure) = refused {
+        return Err(failure.while_doing("restored everything except some retained messages"));
     }
     let links = args.remote.command(&["link", "ls"]);
     out::notice(format!("restored; check the links with `{links}`"));
     Ok(printed)
 }
 
-/// Restores the retained messages. Returns how many were too large for a single request.
+/// Restores the retained messages, and goes on if the cluster's limits refuse some. Returns the first
+/// such refusal.
 fn restore_messages(
     client: &Client,
     backup: &Backup,
     progress: &mut Progress,
-) -> Result<usize, Failure> {
-    let (mut done, mut too_long) = (0, 0);
+) -> Result<Option<Failure>, Failure> {
+    let (mut done, mut refused) = (0, None);
     for part in backup.parts()? {
         let part = part?;
         for some in batches_by_size(items(&part["retained"])) {
             match import(client, "retained", &some) {
-                Err(failure) if failure.is_too_large() && some.len() == 1 => too_long += 1,
+                Err(failure) if failure.is_over_limit() => refused = refused.or(Some(failure)),
                 other => other?,
             }
             done += some.len();
             progress.update(|| format!("{done} of {} retained messages", backup.messages));
         }
     }
-    Ok(too_long)
+    Ok(refused)
+}
+
+/// Restores the user of this login last, because that ends the login.
+fn restore_web_users(
+    client: &Client,
+    target: &Target,
+    mut web: Vec<&Value>,
+) -> Result<(), Failure> {
+    if let Some(Credentials::User { name, .. }) = &target.credentials {
+        let own = format!("dashboard/{name}");
+        web.sort_by_key(|record| record["name"] == *own);
+    }
+    batches_by_size(web).iter().try_for_each(|records| import(client, "records", records))
 }
 
 /// Splits messages or records into groups that fit into one request. An oversized one goes alone.
@@ -301,7 +300,7 @@ fn restore_links(
 }
 
 /// Returns the new or changed records as (web UI users, all others). Web UI users must be restored
-/// last and in one request, because that ends their logins, including the one used for the restore.
+/// last, because that ends their logins, including the one used for the restore.
 fn changed_records<'a>(document: &'a Value, present: &Value) -> (Vec<&'a Value>, Vec<&'a Value>) {
     let (records, existing) = (items(&document["records"]).iter(), records_by_key(present));
     let mut changed =

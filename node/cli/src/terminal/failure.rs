@@ -22,9 +22,9 @@ impl Failure {
         Self { exit, what: what.into(), is_transient: exit == Exit::Unreachable, status: 0 }
     }
 
-    /// Whether the request body exceeded the node's size limit.
-    pub(crate) fn is_too_large(&self) -> bool {
-        self.status == 413
+    /// Whether the request exceeded a limit of the node or the cluster.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        matches!(self.status, 409 | 413)
     }
 
     /// The response does not match the management API of this version.

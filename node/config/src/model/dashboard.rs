@@ -23,8 +23,8 @@ settings! {
         /// Password of the first administrator, literal or `file://PATH`. If unset, a random one is
         /// printed once. Set it for automated installations.
         "default_password" => default_password: Option<Secret> = None,
-        /// Maximum size of a request body. Raise it before you restore a backup with larger
-        /// retained messages.
+        /// Maximum size of a request body. Raise it to send larger messages or lists through the API.
+        /// Requests that import a backup or configure a link may always have 20 MiB.
         "max_body_size" => max_body_size: ByteSize = ByteSize(1 << 20),
         /// Login with OpenID Connect, in addition to passwords. Use the same settings on every
         /// node.

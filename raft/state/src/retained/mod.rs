@@ -152,6 +152,14 @@ impl Retained {
         (page, None)
     }
 
+    /// All messages of one shard, including those that `#` does not match, and the next shard.
+    #[must_use]
+    pub fn shard(&self, number: usize) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
+        let all = self.shards.at(number).into_iter().flat_map(|shard| shard.names.iter());
+        let all = all.map(|(topic, message)| (topic.clone(), message.clone()));
+        (all.collect(), number.checked_add(1).filter(|next| *next < SHARDS))
+    }
+
     /// Up to `limit` messages whose expiry has passed, for the leader to propose
     /// [`RetainedCommand::Expire`].
     #[must_use]
