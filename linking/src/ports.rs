@@ -149,6 +149,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// nothing to wait for, because the leader owns all links or this node is alone.
     fn fence(&self) -> Option<BoxFuture<bool>>;
 
+    /// Waits until the replicated state has the retained writes that this node has deferred.
+    fn flush_retained(&self) -> BoxFuture<()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Calls [`Linking::answer`](crate::Linking::answer) on another node. Returns `None` if that
     /// node does not respond within `limit`.
     fn ask(

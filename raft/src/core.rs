@@ -22,6 +22,7 @@ pub(crate) struct Core {
     pub(crate) options: Arc<RaftOptions>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) consensus: Arc<Consensus>,
+    pub(crate) snapshots: SnapshotDir,
     pub(crate) voting: Arc<Voting>,
     pub(crate) port: Arc<ClusterPort>,
     pub(crate) leadership: Arc<Leadership>,
@@ -51,7 +52,14 @@ impl Core {
         let service = Arc::new(LeaderService::new(&consensus, &leadership, &leases, &reconfigurer));
         let client = Arc::new(LeaderClient::new(&options, &consensus, &port, &service));
         let server = Arc::new(Server::new(
-            &options, &consensus, &voting, &port, &leases, &service, &client, snapshots,
+            &options,
+            &consensus,
+            &voting,
+            &port,
+            &leases,
+            &service,
+            &client,
+            snapshots.clone(),
         ));
         let lifecycle = Arc::new(Lifecycle::new(&identity));
         let announcer = Arc::new(Announcer::new(
@@ -64,6 +72,7 @@ impl Core {
             options,
             identity,
             consensus,
+            snapshots,
             voting,
             port,
             leadership,

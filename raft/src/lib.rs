@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `identity` | the data directory and the identity file |
 //! | `consensus` | the openraft instance, with `log` and `machine` as its storage |
+//! | `compaction` | when a snapshot is taken and the log is purged |
 //! | `voting` | whether this node may vote, after a restore of its data directory |
 //! | `port` | the cluster port: address, certificate, peers |
 //! | `leader` | the leader's writes to the log |
@@ -35,6 +36,7 @@
 
 mod blocking;
 mod codec;
+mod compaction;
 mod consensus;
 mod core;
 mod fatal;
@@ -54,6 +56,7 @@ mod peers;
 mod port;
 mod proposals;
 mod recover;
+mod repair;
 mod requests;
 mod server;
 mod start;
@@ -76,6 +79,7 @@ pub use options::{
 pub use peers::Peers;
 pub use proposals::ProposeError;
 pub use recover::{RecoverError, Stopped};
+pub use repair::{RaftCondition, RaftRepair};
 pub use start::StartError;
 pub use types::NodeId;
 

@@ -85,6 +85,8 @@ pub struct BatchLimits {
     /// is full. The leader also leaves this interval between the log entries it appends. Default: 5
     /// ms.
     pub gather: Duration,
+    /// How long a single node may defer a proposal that nobody waits for. Default: 1 s.
+    pub defer: Duration,
     /// Maximum number of batches in flight. Default: 8.
     pub in_flight: usize,
     /// Maximum number of queued commands. Default: 262,144.
@@ -100,6 +102,7 @@ impl Default for BatchLimits {
             bytes: 1 << 20,
             proposal_bytes: 8 << 20,
             gather: Duration::from_millis(5),
+            defer: Duration::from_secs(1),
             in_flight: 8,
             waiting_ops: 262_144,
             waiting_bytes: 64 << 20,
@@ -134,7 +137,7 @@ pub struct RaftOptions {
     /// Maximum time without contact from the leader before a member starts an election. Default: 1
     /// s.
     pub election: Duration,
-    /// Log entries after which a snapshot is taken. Default: 20,000.
+    /// Log entries after which a snapshot is taken at the latest. Default: 20,000.
     pub snapshot_after: u64,
     /// Maximum number of voters; further members are learners. Default: 5.
     pub voters_max: usize,
@@ -202,8 +205,8 @@ impl RaftOptions {
             max_payload_entries: 256,
             replication_lag_threshold: self.snapshot_after.saturating_mul(2).max(1_000),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after),
-            max_in_snapshot_log_to_keep: (self.snapshot_after / 10).min(1_000),
-            purge_batch_size: 64.min(self.snapshot_after),
+            // `compaction` purges the log, because it counts bytes as well as entries.
+            max_in_snapshot_log_to_keep: u64::MAX,
             ..openraft::Config::default()
         }
     }

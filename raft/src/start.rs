@@ -28,8 +28,8 @@ pub enum StartError {
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error(
-        "the log is purged up to entry {purged}, and no intact snapshot covers it; remove this \
-         node from the cluster, empty its data directory and join again"
+        "the log is purged up to entry {purged}, and no intact snapshot covers it; run `spanmq \
+         repair --data-dir DIR` with this node's data folder to see what can be saved, and how"
     )]
     SnapshotLost { purged: u64 },
     #[error("the threads for Raft cannot be started")]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 
+use crate::compaction::compact;
 use crate::core::Core;
 use crate::member::{
     catch_up, exchange_reports, follow_members, maintain_certificate, notice_removal,
@@ -20,6 +21,9 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
     let tasks = Tasks { runtime, core };
     tasks.spawn("proposals", move |_| pipeline.clone().run());
     tasks.spawn("entries", async |core| core.leadership.write_entries().await);
+    tasks.spawn("compaction", async |core| {
+        compact(&core.options, &core.consensus, &core.snapshots).await;
+    });
     tasks.spawn("members", async |core| {
         follow_members(&core.consensus, &core.port, &core.lifecycle).await;
     });

@@ -55,7 +55,7 @@ fn damage(node: &Node, number: u16) -> anyhow::Result<(PathBuf, Vec<u8>)> {
     Ok((files.remove(0), whole))
 }
 
-fn repair(node: &Node, more: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
+pub(crate) fn repair(node: &Node, more: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
     let out = Command::new(binary()?)
         .args(["repair", "--data-dir"])
         .arg(node.data_dir())
@@ -102,7 +102,7 @@ fn damaged_journal_is_reported_and_repair_keeps_intact_records() -> anyhow::Resu
 }
 
 #[test]
-fn damaged_raft_log_is_reported_and_never_repaired() -> anyhow::Result<()> {
+fn raft_log_without_its_first_entry_is_reported_and_not_repaired() -> anyhow::Result<()> {
     let mut cluster = stored(1)?;
     let node = &mut cluster.nodes[0];
     let file = node.data_dir().join("raft/raft/log/00000000000000000000.seg");
@@ -121,10 +121,10 @@ fn damaged_raft_log_is_reported_and_never_repaired() -> anyhow::Result<()> {
 }
 
 /// A small private tmpfs, unmounted on drop. Needs root.
-struct SmallDisk(tempfile::TempDir);
+pub(crate) struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    fn new(megabytes: u32) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn new(megabytes: u32) -> anyhow::Result<Option<Self>> {
         let dir = tempfile::tempdir()?;
         let options = format!("size={megabytes}m");
         let mount = Command::new("mount")
@@ -168,7 +168,7 @@ fn report(text: &str) {
     eprintln!("{text}");
 }
 
-fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
+pub(crate) fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
     let options = NodeOptions {
         name: "n1@127.0.0.1".into(),
         cluster: "full".into(),

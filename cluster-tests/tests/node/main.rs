@@ -7,6 +7,8 @@ mod disk_retries;
 mod monitoring;
 mod packaging;
 mod power_loss;
+mod raft_files;
+mod raft_repair;
 mod reload;
 mod reload_listeners;
 mod service;

@@ -36,7 +36,7 @@ pub use files::{create_private_dir, replace_file, sync_dir};
 pub use log::SegmentLog;
 pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};
-pub use salvage::{Damage, Inspection, inspect, salvage};
+pub use salvage::{Damage, Inspection, inspect, read_intact, salvage};
 pub use scan::{OpenReport, TornTail};
 pub use spool::{Replayed, Spool, folders_in};
 

@@ -42,6 +42,22 @@ impl SegmentReader {
         self.index.lock().next
     }
 
+    /// Size of the records and headers in all files, including purged records whose file remains.
+    pub fn file_bytes(&self) -> u64 {
+        self.index.lock().segments.iter().map(|segment| segment.end).sum()
+    }
+
+    /// Size of the records `from..to`. A file that has not been scanned yet counts whole or not at all.
+    pub fn bytes_between(&self, from: u64, to: u64) -> u64 {
+        let index = self.index.lock();
+        let offset = |segment: &Segment, sequence: u64| match segment.span(sequence) {
+            Some((begin, _)) => begin,
+            None if sequence <= segment.base => record::HEADER_BYTES,
+            None => segment.end,
+        };
+        index.segments.iter().map(|it| offset(it, to).saturating_sub(offset(it, from))).sum()
+    }
+
     /// The record `sequence`, or `None` when it is purged or not yet written.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! Inspects a damaged log and salvages its intact records.
 //!
 //! A lost record is replaced by an empty one, so that all others keep their sequence numbers. The
-//! owner of the log interprets empty records: a session journal skips them. A Raft log must never
-//! be salvaged, because its peers would trust a log with missing entries.
+//! owner of the log interprets empty records: a session journal skips them. A Raft log has a
+//! repair of its own, because a member's peers would trust a log with missing entries.
 
 use std::{
     fs,
@@ -27,6 +27,8 @@ pub struct Inspection {
     pub segments: usize,
     /// Number of intact records.
     pub records: u64,
+    /// The sequence number after the last intact record.
+    pub next: u64,
     /// Size of the torn tail. It was never synced, and the next open truncates it.
     pub torn_bytes: u64,
     /// The ranges of lost records, in log order.
@@ -52,7 +54,7 @@ pub struct Damage {
 /// # Errors
 /// [`SegmentError::Io`] when a file cannot be read.
 pub fn inspect(dir: &Path) -> Result<Inspection, SegmentError> {
-    walk(dir, |_, _| Ok(()))
+    read_intact(dir, |_, _| Ok(()))
 }
 
 /// Replaces the log in `dir` with a new log that holds its intact records. The old files are moved
@@ -70,7 +72,7 @@ pub fn salvage(dir: &Path, aside: &Path) -> Result<Inspection, SegmentError> {
     let options = SegmentOptions { first_sequence: first, ..SegmentOptions::default() };
     let (mut log, _) = SegmentLog::open(&fresh, options)?;
     let mut batch: Vec<Vec<u8>> = Vec::new();
-    let inspection = walk(dir, |sequence, payload| {
+    let inspection = read_intact(dir, |sequence, payload| {
         while log.next() + (batch.len() as u64) < sequence {
             append(&mut log, &mut batch, &[])?;
         }
@@ -98,8 +100,11 @@ fn append(
     Ok(())
 }
 
-/// Calls `each` for every intact record, in order.
-fn walk(
+/// Like [`inspect`], and calls `each` for every intact record, in order.
+///
+/// # Errors
+/// As [`inspect`], or the error of `each`.
+pub fn read_intact(
     dir: &Path,
     mut each: impl FnMut(u64, &[u8]) -> Result<(), SegmentError>,
 ) -> Result<Inspection, SegmentError> {
@@ -122,6 +127,9 @@ fn walk(
             let (file, offset) = bad.take().unwrap_or_else(|| (path.clone(), 0));
             found.damage.push(Damage { file, offset, first: expected, lost: base - expected });
             expected = base;
+        }
+        if !has_header(&bytes, base, &path)? {
+            found.damage.push(Damage { file: path.clone(), offset: 0, first: base, lost: 0 });
         }
         while let Some(rest) = bytes.get(at..).filter(|rest| rest.iter().any(|byte| *byte != 0)) {
             match record::decode(rest, u32::MAX) {
@@ -157,5 +165,15 @@ fn walk(
             found.damage.push(Damage { file, offset, first: expected, lost });
         }
     }
-    Ok(found)
+    Ok(Inspection { next: expected, ..found })
+}
+
+/// Whether a segment file begins with the intact header for `base`.
+fn has_header(bytes: &[u8], base: u64, path: &Path) -> Result<bool, SegmentError> {
+    match bytes.get(..HEADER_BYTES as usize).map(record::decode_header) {
+        Some(Err(record::BadHeader::Version(version))) => {
+            Err(SegmentError::Version { file: path.to_owned(), version, expected: record::VERSION })
+        }
+        header => Ok(matches!(header, Some(Ok(found)) if found == base)),
+    }
 }

@@ -38,6 +38,32 @@ fn ten_synced(dir: &Path) -> SegmentLog {
 }
 
 #[test]
+fn byte_counts_span_files_and_include_purged_records_whose_file_remains() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = SegmentOptions { segment_bytes: 4_000, ..SegmentOptions::default() };
+    let (mut log, _) = SegmentLog::open(dir.path(), options).unwrap();
+    (0..10).for_each(|_| assert!(log.append(&[1; 1_000]).is_ok()));
+    let (reader, one) = (log.reader(), 1_000 + crate::record::RECORD_HEAD_BYTES as u64);
+    let ranges = [(0, 10), (2, 7), (3, 3), (9, 99), (7, 2)];
+    assert_eq!(ranges.map(|(from, to)| reader.bytes_between(from, to) / one), [10, 5, 0, 1, 0]);
+    log.purge_before(5).unwrap();
+    assert_eq!(reader.file_bytes() / one, 7);
+}
+
+#[test]
+fn inspection_reports_a_damaged_file_header() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = SegmentLog::open(dir.path(), SegmentOptions::default()).unwrap();
+    log.append(b"intact").unwrap();
+    let file = crate::scan::segment_path(dir.path(), 0);
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[17] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    let seen = crate::inspect(dir.path()).unwrap();
+    assert_eq!((seen.records, seen.damage.len()), (1, 1));
+}
+
+#[test]
 fn records_survive_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let before = all(&ten_synced(dir.path()));

@@ -132,7 +132,11 @@ impl Repairs {
             |topic: &str| context.common.ports.cluster.get(|now| now.retained().stamp(topic));
         let mut topics =
             topics.into_iter().filter(|(it, _)| stamp_now(it) == before.stamp(it)).peekable();
-        while topics.peek().is_some() {
+        loop {
+            context.common.ports.cluster.flush_retained().await;
+            if topics.peek().is_none() {
+                return Ok(());
+            }
             let (mut taken, mut given) = (Vec::new(), Vec::new());
             for (topic, theirs) in topics.by_ref().take(PORTION) {
                 let ours = ours(context, before, &topic);
@@ -158,7 +162,6 @@ impl Repairs {
             context.deliver(taken).await?;
             tokio::task::yield_now().await;
         }
-        Ok(())
     }
 }
 
@@ -280,6 +283,7 @@ pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) {
     if topics.is_empty() {
         return;
     }
+    context.common.ports.cluster.flush_retained().await;
     let stored = context.common.ports.cluster.get(|state| state.retained().clone());
     let values = topics.iter().filter_map(|topic| ours(context, &stored, topic));
     let mut values = Vec::from_iter(values.filter(|it| it.provenance == Provenance::Here));

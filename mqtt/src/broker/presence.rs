@@ -58,6 +58,15 @@ impl BrokerHandle {
         sync_presence(shared, client_id, epoch).await;
     }
 
+    /// Registers a recovered session whose claim the directory has lost.
+    pub async fn register_recovered(&self, client_id: Arc<str>) {
+        let shared = &self.shared();
+        let _claim = shared.clients.claim(client_id.clone()).await;
+        if crate::worker::unlisted::register_recovered(shared, client_id.clone()).await.is_none() {
+            tracing::warn!(%client_id, "a recovered session could not be registered again");
+        }
+    }
+
     /// Whether this broker instance, which serves one home, has a session for `client_id`.
     #[must_use]
     pub fn has_session(&self, client_id: &str) -> bool {

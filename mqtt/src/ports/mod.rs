@@ -81,6 +81,15 @@ pub trait Propose: Directory + Send + Sync + 'static {
     /// Commits the commands in order, and returns their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
+    /// Like [`Self::propose`], for commands that nobody waits for. A single node may hold them back
+    /// until its next other proposal, so that they share a disk sync.
+    fn propose_deferred(
+        &self,
+        commands: Vec<Command>,
+    ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        self.propose(commands)
+    }
+
     /// Waits until every member with a lease has applied the routes that this node currently has
     /// (docs/guarantees.md, subscribe visibility).
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>>;

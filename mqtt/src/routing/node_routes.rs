@@ -37,6 +37,8 @@ pub(crate) enum RouteOp {
         filter: TopicFilter,
         by: WantedBy,
     },
+    /// Changes no route, but makes the batch's SUBACKs wait for all earlier proposals.
+    Barrier,
     /// The worker's new member counts for a shared group.
     Shared {
         filter: Arc<SharedFilter>,
@@ -182,8 +184,10 @@ impl NodeRoutes {
             // This home started after links began to track filters, so register its filters now.
             self.interest.count_earlier(sums.begin_counting());
         }
+        let mut has_barrier = false;
         for op in ops {
             match op {
+                RouteOp::Barrier => has_barrier = true,
                 RouteOp::Plain { filter, by } => {
                     let entry = unpublished.entry(filter.clone());
                     let workers = entry.or_insert_with(|| sums.view.workers_of(&filter));
@@ -210,8 +214,8 @@ impl NodeRoutes {
         }
         // Make the SUBACK wait for uncommitted retained messages. They were routed before this
         // subscription existed, so the subscriber can only get them from the retained store.
-        let keeps_order =
-            sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
+        let keeps_order = has_barrier
+            || sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
         let waiting = vec![(worker, batch)];
         self.applied.send(Applied { changes: effects.changes, keeps_order, waiting });
     }

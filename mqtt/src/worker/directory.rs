@@ -1,7 +1,6 @@
 //! Claims sessions in the replicated session directory, and keeps it in sync with live connections.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
@@ -51,13 +50,7 @@ pub(crate) async fn claim_session(
             // first, so that the claim can check that the same user is connecting.
             sync_presence(shared, client_id.clone(), UNCLAIMED).await;
         }
-    } else if ends
-        && propose.is_alone()
-        && !propose.has_session(client_id)
-        // Do not skip the claim while retained writes are pending: Raft orders the claim after
-        // them, which ensures that the new client sees those retained messages.
-        && shared.retained_in_flight.load(Ordering::SeqCst) == 0
-    {
+    } else if ends && propose.is_alone() && !propose.has_session(client_id) {
         let (previous, subscriptions) = (None, Vec::new());
         return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
     }
@@ -123,7 +116,7 @@ fn claim(
     }
 }
 
-fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, ReasonCode> {
+pub(super) fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, ReasonCode> {
     match session_reply(reply)? {
         SessionReply::Claimed { epoch, previous, session_present, subscriptions, .. } => {
             Ok(Claimed { epoch, previous, session_present, subscriptions })
@@ -134,7 +127,10 @@ fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, ReasonCode> {
     }
 }
 
-async fn propose_one(shared: &Shared, command: SessionCommand) -> Result<Reply, ProposeError> {
+pub(super) async fn propose_one(
+    shared: &Shared,
+    command: SessionCommand,
+) -> Result<Reply, ProposeError> {
     let replies = shared.ports.propose.propose(vec![Command::Session(command)]).await;
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }

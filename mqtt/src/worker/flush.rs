@@ -101,7 +101,11 @@ impl Worker {
     }
 
     fn propose_commands(&self, commands: Vec<Command>, waiters: Vec<CommandWaiter>) {
-        let mut replies = self.shared.ports.propose.propose(commands);
+        let may_defer = |it: &_| matches!(it, CommandWaiter::Retained { may_defer: true, .. });
+        let mut replies = match waiters.iter().all(may_defer) {
+            true => self.shared.ports.propose.propose_deferred(commands),
+            false => self.shared.ports.propose.propose(commands),
+        };
         // Poll the future once, so that the commands are submitted to Raft before this function
         // returns.
         let known = (&mut replies).now_or_never();
@@ -145,7 +149,7 @@ impl Worker {
                         self.store_subscriptions_later(*key);
                     }
                 }
-                CommandWaiter::Retained { ticket, charge, id, is_local } => {
+                CommandWaiter::Retained { ticket, charge, id, is_local, .. } => {
                     self.refund(*charge);
                     self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
                     let reply = reply.ok_or(replies.as_ref().err());

@@ -62,6 +62,7 @@ mod tentative;
 pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
+pub(crate) mod unlisted;
 mod v3_refusal;
 mod wills;
 

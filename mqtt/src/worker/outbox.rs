@@ -88,6 +88,8 @@ pub(crate) enum CommandWaiter {
         id: spanmq_session::MessageId,
         /// Whether the message was published in this cluster, and did not come over a link.
         is_local: bool,
+        /// Whether nobody waits for the write, and nothing can have overtaken it.
+        may_defer: bool,
     },
     /// The command records in the directory that a will was published. The client's next connection
     /// waits for the reply.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use spanmq_queue::lane_of;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
-use spanmq_state::Epoch;
+use spanmq_state::{Epoch, Timing};
 use spanmq_topic::SharedFilter;
 
 use super::mail::{Delivery, SlotKey, TicketAddress};
@@ -16,7 +16,7 @@ use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes, UNCLAIMED};
+use crate::ports::{BUSY, Done, LinkForward, LinkOut, Outcome, Outcomes, UNCLAIMED};
 
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
@@ -226,14 +226,21 @@ impl Worker {
     /// acknowledgement also waits for this write.
     fn keep_retained(&mut self, message: &Arc<Message>, epoch: Epoch, ticket: Option<u32>) {
         let (rules, stamp) = (self.shared.config.rules.retainer, self.stamp_of(message, epoch));
-        match super::retained::command(message, stamp, self.now, &self.limits, rules) {
+        // A deletion makes room, and a will has no publisher who could send it again.
+        let is_exempt = message.payload.is_empty() || message.id.is_will();
+        let command = match is_exempt || self.shared.ports.retained.has_space() {
+            true => super::retained::command(message, stamp, self.now, &self.limits, rules),
+            false => Err(BUSY),
+        };
+        match command {
             Ok(command) => {
                 self.tickets.hold(ticket);
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
                 let charge =
                     self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
                 let (id, is_local) = (message.id, message.origin.link().is_none());
-                let waiter = CommandWaiter::Retained { ticket, charge, id, is_local };
+                let may_defer = ticket.is_none() && stamp.1 == Timing::Prompt && !id.is_will();
+                let waiter = CommandWaiter::Retained { ticket, charge, id, is_local, may_defer };
                 self.outbox.command(command, waiter);
             }
             Err(code) => {

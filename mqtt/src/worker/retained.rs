@@ -2,6 +2,7 @@
 //! decides for new subscriptions.
 
 use std::num::NonZeroU16;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use super::replay::{Actions, DiskRead, Next};
 use super::timers::Due;
 use crate::clock::expiry_clock_ms_at;
 use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
+use crate::routing::node_routes::RouteOp;
 use crate::rules::RetainerRules;
 
 /// Time budget per tick for one session's retained replays.
@@ -101,6 +103,17 @@ impl Worker {
         if let Some(ticket) = ticket {
             self.release(ticket, outcome);
         }
+    }
+
+    /// Has the retained writes that a single node has deferred stored now, so that a new subscription
+    /// does not get the values before them. Returns the route batch that its SUBACK must wait for, or 0.
+    pub(super) fn await_retained_writes(&mut self) -> u64 {
+        let is_pending = self.shared.retained_in_flight.load(Ordering::SeqCst) > 0;
+        if !is_pending || !self.shared.ports.propose.is_alone() {
+            return 0;
+        }
+        self.outbox.route(RouteOp::Barrier);
+        self.outbox.route_batch()
     }
 
     /// Gives the session as many retained messages as it can send now.

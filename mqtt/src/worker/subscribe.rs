@@ -203,6 +203,7 @@ impl Worker {
             let local = self.shared.sys_retained(slot.node.as_ref(), filter.filter());
             let replays = slot.replays.get_or_insert_default();
             replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
+            pending.batch = pending.batch.max(self.await_retained_writes());
         }
         pending.granted.push(filter);
         Ok(options.qos.as_u8().into())

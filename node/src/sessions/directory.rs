@@ -10,6 +10,7 @@ use spanmq_state::{Event, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::Fence;
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 
 use super::presence::{self, FormerPrimary};
@@ -20,6 +21,9 @@ const BARRIER_RETRY: Duration = Duration::from_secs(2);
 /// Delay before a home that has just moved is reconciled with the directory, so that its clients
 /// can reconnect first.
 const COMPARE_AFTER: Duration = Duration::from_millis(500);
+
+/// Maximum number of recovered sessions that are registered in the directory concurrently.
+const REGISTERED_AT_ONCE: usize = 256;
 
 /// Where a broker instance got its sessions from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,12 +67,44 @@ impl DirectoryFollower {
                 follower.compare(Some(origin)).await;
             });
         } else {
+            self.register_unlisted().await;
             self.compare(Some(origin)).await;
         }
         self.supervise(supervisor, "session directory", move |it| it.run(first.take()));
         self.supervise(supervisor, "presence sync", move |it| {
             presence::follow(it.raft, it.home, it.broker, former)
         });
+    }
+
+    /// Registers the recovered sessions whose claims were in a lost part of a single node's Raft log.
+    async fn register_unlisted(&self) {
+        if !self.raft.is_alone() {
+            return;
+        }
+        let mut unlisted = self.broker.recovered_sessions().await;
+        unlisted.retain(|(client_id, epoch)| {
+            let state = self.raft.state();
+            let is_behind =
+                state.sessions().get(client_id).is_none_or(|it| it.owner.epoch < *epoch);
+            let is_lost =
+                self.raft.was_repaired() || !state.sessions().has_issued(client_id, *epoch);
+            is_behind
+                && is_lost
+                && !legacy::is_left_over(self.home, (client_id, *epoch), None, false)
+        });
+        if !unlisted.is_empty() {
+            let count = unlisted.len();
+            tracing::warn!(count, "the Raft log lacks sessions of the journal; registering them");
+        }
+        for portion in unlisted.chunks(REGISTERED_AT_ONCE) {
+            let mut registering = JoinSet::new();
+            for (client_id, _) in portion {
+                let (broker, client_id) = (self.broker.clone(), client_id.clone());
+                registering.spawn(async move { broker.register_recovered(client_id).await });
+            }
+            registering.join_all().await;
+        }
+        self.raft.finish_repair();
     }
 
     fn supervise<W: Future<Output = ()> + Send + 'static>(

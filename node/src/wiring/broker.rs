@@ -75,8 +75,13 @@ impl Directory for RaftPort {
     }
 }
 
-impl Propose for RaftPort {
-    fn propose(&self, mut commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+impl RaftPort {
+    /// Proposes `commands` in the form that the cluster's feature level knows.
+    fn submit(
+        &self,
+        mut commands: Vec<Command>,
+        may_defer: bool,
+    ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         if self.fence.is_raised() {
             return Box::pin(std::future::ready(Err(ProposeError::Stopping)));
         }
@@ -109,9 +114,25 @@ impl Propose for RaftPort {
             }
         }
         Box::pin(async move {
-            let applied = raft.propose(commands).await;
+            let applied = match may_defer {
+                true => raft.propose_deferred(commands).await,
+                false => raft.propose(commands).await,
+            };
             applied.map_err(|error| refusal(&error))
         })
+    }
+}
+
+impl Propose for RaftPort {
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        self.submit(commands, false)
+    }
+
+    fn propose_deferred(
+        &self,
+        commands: Vec<Command>,
+    ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        self.submit(commands, true)
     }
 
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {
@@ -172,6 +193,10 @@ impl RoutesReader for Reader {
 impl RetainedSource for RaftPort {
     fn stamp(&self, topic: &str) -> Option<Stamp> {
         self.raft.state().retained().stamp(topic)
+    }
+
+    fn has_space(&self) -> bool {
+        !self.raft.is_short_of_space()
     }
 
     fn clock(&self) -> ClockReading {

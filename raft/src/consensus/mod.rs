@@ -1,6 +1,7 @@
 //! The running openraft instance with its storage, and what it knows of the leader, the members and
 //! the replicated state.
 
+mod space;
 mod topology;
 
 use std::{
@@ -20,6 +21,7 @@ use crate::log::LogStore;
 use crate::machine::{PayloadStore, Replica, StateRef};
 use crate::types::{Metrics, NodeId, NodeInfo, Raft};
 
+use space::Space;
 pub(crate) use topology::{Topology, member_set, membership};
 
 /// How long a shutdown waits for Raft to stop before it continues anyway.
@@ -31,6 +33,7 @@ pub(crate) struct Consensus {
     log: LogStore,
     replica: Arc<Replica>,
     payloads: Arc<PayloadStore>,
+    space: Space,
     raft: Raft,
     metrics: watch::Receiver<Metrics>,
     topology: watch::Receiver<Topology>,
@@ -50,7 +53,8 @@ impl Consensus {
         elect_at_once_if_alone(&raft, me).await;
         let metrics = raft.metrics();
         let topology = Topology::follow(metrics.clone());
-        Self { me, log, replica, payloads, raft, metrics, topology, level: AtomicU32::new(0) }
+        let (space, level) = (Space::default(), AtomicU32::new(0));
+        Self { me, log, replica, payloads, space, raft, metrics, topology, level }
     }
 
     pub(crate) fn me(&self) -> NodeId {
@@ -69,8 +73,12 @@ impl Consensus {
         &self.replica
     }
 
-    pub(crate) fn payloads(&self) -> &PayloadStore {
+    pub(crate) fn payloads(&self) -> &Arc<PayloadStore> {
         &self.payloads
+    }
+
+    pub(crate) fn space(&self) -> &Space {
+        &self.space
     }
 
     /// Read-locks the replicated state. Drop the guard quickly, because it blocks applying entries.

@@ -50,6 +50,7 @@ impl Leadership {
             {
                 #[cfg(feature = "testing")]
                 fail::fail_point!("raft::entries");
+                self.consensus.space().admit(|| codec::encoded_bytes(&batch)).await;
                 (started, spacing) = (now, storm_pause(&batch, self.consensus.member_count()));
                 if let Ok(written) = self.consensus.raft().client_write_ff(batch).await {
                     // Time out, because openraft never reports the result of an entry that is

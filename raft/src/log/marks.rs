@@ -22,7 +22,8 @@ pub(crate) enum MarkError {
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
     #[error(
-        "{} is damaged; remove this node from the cluster, empty its data directory and join again",
+        "{} is damaged; run `spanmq repair --data-dir DIR` with this node's data folder to see what \
+         can be saved, and how",
         .0.display()
     )]
     Damaged(PathBuf),
@@ -78,6 +79,11 @@ impl Hint {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         Ok(Self { file: options.open(path)? })
+    }
+
+    /// Reads a hint without creating its file.
+    pub(crate) fn read_from<T: DeserializeOwned>(path: &Path) -> Option<T> {
+        Self { file: File::open(path).ok()? }.read()
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Option<T> {

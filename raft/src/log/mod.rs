@@ -21,6 +21,7 @@ mod writer;
 
 pub(crate) use open::{LogOpenError, LogOptions};
 pub(crate) use store::LogStore;
+pub(crate) use writer::SEGMENT_BYTES_MIN;
 
 #[cfg(test)]
 mod tests;

@@ -21,6 +21,7 @@ use crate::{
 /// Storage settings of the Raft log.
 #[derive(Clone)]
 pub(crate) struct LogOptions {
+    /// Maximum size of a segment file. A short log has smaller ones. Default: 8 MiB.
     pub(crate) segment_bytes: u64,
     /// Preallocation step of segment files. Default: 1 MiB; a sync that does not grow the file is
     /// 2–3 times faster.
@@ -35,7 +36,7 @@ pub(crate) struct LogOptions {
 impl Default for LogOptions {
     fn default() -> Self {
         Self {
-            segment_bytes: 32 << 20,
+            segment_bytes: 8 << 20,
             preallocate_bytes: 1 << 20,
             cache_bytes_max: 2 << 20,
             faults: spanmq_segment::default_faults(),
@@ -54,8 +55,8 @@ pub(crate) enum LogOpenError {
     #[error("cannot open {}", .0.display())]
     Hint(PathBuf, #[source] std::io::Error),
     #[error(
-        "the Raft log in {} ends before entry {next}, but entry {synced} was synced; remove this \
-         node from the cluster, empty its data directory and join again",
+        "the Raft log in {} ends before entry {next}, but entry {synced} was synced; run `spanmq \
+         repair --data-dir DIR` with this node's data folder to see what can be saved, and how",
         dir.display()
     )]
     Shortened { dir: PathBuf, next: u64, synced: u64 },
@@ -101,6 +102,7 @@ impl LogStore {
         let committed = Arc::new(Mutex::new(Committed { last: committed, is_watched: false }));
         let (jobs, thread) = writer::start(Writer {
             segments,
+            segment_bytes_max: options.segment_bytes,
             files,
             view: view.clone(),
             committed: committed.clone(),

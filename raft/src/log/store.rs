@@ -12,7 +12,7 @@ use openraft::{
     storage::{LogFlushed, RaftLogStorage},
 };
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::{
     reader::LogReader,
@@ -22,6 +22,9 @@ use crate::{
     codec,
     types::{Entry, LogId, Snapshot, StorageError, TypeConfig, Vote},
 };
+
+/// The log reports each time that it has grown by this much.
+const GROWTH_STEP_BYTES: usize = 64 << 10;
 
 /// The log. Cheap to clone; the files are closed with the last clone.
 #[derive(Clone)]
@@ -38,6 +41,9 @@ pub(crate) struct LogStore {
     snapshot: Option<watch::Receiver<Option<Snapshot>>>,
     /// The last log ID of a purge that is deferred until a snapshot on disk covers it.
     deferred_purge: Arc<Mutex<Option<LogId>>>,
+    grown: Arc<Notify>,
+    /// Bytes appended since `grown` was last notified.
+    unreported_bytes: usize,
 }
 
 impl LogStore {
@@ -56,6 +62,8 @@ impl LogStore {
             thread: Arc::new(Mutex::new(thread)),
             snapshot: None,
             deferred_purge: Arc::default(),
+            grown: Arc::default(),
+            unreported_bytes: 0,
         }
     }
 
@@ -78,6 +86,29 @@ impl LogStore {
     /// The last entry in the newest snapshot.
     pub(crate) fn snapshot(&self) -> Option<LogId> {
         self.snapshot.as_ref().and_then(|known| reached(&known.borrow()))
+    }
+
+    /// The size of the newest snapshot.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let bytes = |known: &watch::Receiver<Option<Snapshot>>| {
+            known.borrow().as_ref().map(|known| known.snapshot.bytes)
+        };
+        self.snapshot.as_ref().and_then(bytes).unwrap_or(0)
+    }
+
+    /// The size of the log's files.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.reader.segments.file_bytes()
+    }
+
+    /// The size of the entries `from..to` on disk.
+    pub(crate) fn bytes_between(&self, from: u64, to: u64) -> u64 {
+        self.reader.segments.bytes_between(from, to)
+    }
+
+    /// Waits until the log has grown noticeably since the last wait ended.
+    pub(crate) async fn grown(&self) {
+        self.grown.notified().await;
     }
 
     /// Whether writes wait because the disk is full.
@@ -267,8 +298,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 let record = codec::encode(&entry);
                 last = Some(entry.log_id);
                 view.push(entry, record.len());
+                self.unreported_bytes += record.len();
                 records.push(record);
             }
+        }
+        if self.unreported_bytes >= GROWTH_STEP_BYTES {
+            self.unreported_bytes = 0;
+            self.grown.notify_one();
         }
         let last = last.expect("there was a first one");
         let append = Append { first, before, last, records, flushed: callback };

@@ -36,6 +36,10 @@ const GROUP_MAX: usize = 64;
 /// Pause before a write is retried on a full disk.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 
+/// Size of the segment files of a short log. Files are deleted whole, so they must be small on a small
+/// disk.
+pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+
 /// Interval at which the last committed log ID is written to its file while it keeps advancing.
 const HINT_PERIOD: Duration = Duration::from_millis(10);
 
@@ -86,6 +90,7 @@ pub(super) struct Append {
 /// The state owned by the log writer thread.
 pub(super) struct Writer {
     pub(super) segments: SegmentLog,
+    pub(super) segment_bytes_max: u64,
     pub(super) files: LogFiles,
     pub(super) view: Arc<Mutex<View>>,
     pub(super) committed: Arc<Mutex<Committed>>,
@@ -308,6 +313,8 @@ impl Writer {
         }
         assert_eq!(self.segments.next(), first.first, "openraft appends without holes");
         let records: Vec<&Vec<u8>> = group.iter().flat_map(|append| &append.records).collect();
+        let segment_bytes = (self.segments.bytes_on_disk() / 4).max(SEGMENT_BYTES_MIN);
+        self.segments.set_segment_bytes(segment_bytes.min(self.segment_bytes_max));
         self.segments.append_batch(&records)?;
         self.segments.sync()?;
         self.files.synced.write(&last.last);

@@ -1,15 +1,17 @@
 //! Builds a snapshot. Only pointers are copied under the state lock; encoding happens outside it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::{Arc, atomic::Ordering};
+use std::{io, path::Path, time::Duration};
 
 use openraft::{AnyError, RaftSnapshotBuilder, StorageIOError};
 use tokio::sync::watch;
 
 use super::{
     dir::SnapshotDir,
-    file::{SnapshotError, SnapshotWriter},
+    file::{SnapshotError, SnapshotWriter, io_error},
+    replica::Replica,
 };
-use crate::types::{Snapshot, SnapshotMeta, StorageError, TypeConfig};
+use crate::types::{Snapshot, SnapshotFile, SnapshotMeta, StorageError, TypeConfig};
 
 /// Pause before a failed snapshot is retried. Returning the error would stop Raft permanently,
 /// whereas retrying only lets the log grow.
@@ -20,50 +22,110 @@ const RETRY: Duration = Duration::from_secs(2);
 pub(super) type Current = Arc<watch::Sender<Option<Snapshot>>>;
 
 pub(crate) struct SnapshotBuilder {
-    pub(super) dir: SnapshotDir,
-    pub(super) current: Current,
-    pub(super) meta: SnapshotMeta,
-    pub(super) content: spanmq_state::Snapshot,
+    dir: SnapshotDir,
+    current: Current,
+    replica: Arc<Replica>,
+    /// Makes the snapshot's ID unique within this run.
+    number: u64,
+    /// The first attempt. A retry takes the state anew, which may have become small enough to fit.
+    first: Option<Attempt>,
 }
 
-impl SnapshotBuilder {
-    fn write(&self) -> Result<Snapshot, SnapshotError> {
-        let temporary = self.dir.temporary(&format!("build-{}", self.meta.snapshot_id));
-        let mut writer = SnapshotWriter::create(&temporary, &self.meta)?;
+/// One attempt to write a state.
+struct Attempt {
+    meta: SnapshotMeta,
+    content: spanmq_state::Snapshot,
+    weight: u64,
+}
+
+impl Attempt {
+    fn of(replica: &Replica, number: u64) -> Self {
+        replica.with_inner(|inner| {
+            let snapshot_id = inner.applied.map_or_else(
+                || format!("0-0-0-{number}"),
+                |id| {
+                    format!("{}-{}-{}-{number}", id.leader_id.term, id.leader_id.node_id, id.index)
+                },
+            );
+            let (last_log_id, last_membership) = (inner.applied, inner.membership.clone());
+            let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id };
+            Self { meta, content: inner.state.snapshot(), weight: inner.state.weight() }
+        })
+    }
+
+    fn write(&self, dir: &SnapshotDir, temporary: &Path) -> Result<SnapshotFile, SnapshotError> {
+        // Do not fill the disk, even briefly, with a snapshot that cannot fit.
+        if dir.free_bytes() < self.weight {
+            return Err(io_error("write", temporary)(io::ErrorKind::StorageFull.into()));
+        }
+        let mut writer = SnapshotWriter::create(temporary, &self.meta)?;
         for chunk in self.content.encode_chunks() {
             writer.chunk(&chunk)?;
         }
-        let file = writer.finish(&self.dir.path_of(&self.meta))?;
+        writer.finish(&dir.path_of(&self.meta))
+    }
+
+    /// Writes the snapshot and makes it the current one.
+    fn run(
+        self,
+        dir: &SnapshotDir,
+        current: &Current,
+        replica: &Replica,
+    ) -> Result<Snapshot, SnapshotError> {
+        let temporary = dir.temporary(&format!("build-{}", self.meta.snapshot_id));
+        let file = self.write(dir, &temporary).inspect_err(|_| {
+            // Free the space; the write error is the one to report.
+            let _ = std::fs::remove_file(&temporary);
+        })?;
         tracing::info!(meta = %self.meta, bytes = file.bytes, "snapshot written");
         let snapshot = Snapshot { meta: self.meta.clone(), snapshot: Box::new(file) };
-        self.current.send_if_modified(|current| {
+        current.send_if_modified(|current| {
             // A snapshot from the leader may have been installed meanwhile. Keep the newer one.
             let known = current.as_ref().map(|known| known.meta.last_log_id);
             let is_further = known.is_none_or(|known| known <= self.meta.last_log_id);
             if is_further {
+                replica.snapshot_weight.store(self.weight, Ordering::Relaxed);
                 *current = Some(snapshot.clone());
             }
             is_further
         });
-        self.dir.retain_newest()?;
+        if let Err(error) = dir.retain_newest() {
+            tracing::warn!(%error, "cannot delete old snapshots");
+        }
         Ok(snapshot)
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Arc<SnapshotBuilder> {
+impl SnapshotBuilder {
+    pub(super) fn new(
+        dir: SnapshotDir,
+        current: Current,
+        replica: Arc<Replica>,
+        number: u64,
+    ) -> Self {
+        Self { first: Some(Attempt::of(&replica, number)), dir, current, replica, number }
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         loop {
-            let builder = self.clone();
-            let written = tokio::task::spawn_blocking(move || builder.write()).await;
-            match written {
+            let is_first = self.first.is_some();
+            let attempt =
+                self.first.take().unwrap_or_else(|| Attempt::of(&self.replica, self.number));
+            let signature = Some(attempt.meta.signature());
+            let (dir, current, replica) =
+                (self.dir.clone(), self.current.clone(), self.replica.clone());
+            match tokio::task::spawn_blocking(move || attempt.run(&dir, &current, &replica)).await {
                 Ok(Ok(snapshot)) => return Ok(snapshot),
                 Ok(Err(error)) => {
                     let full = error.is_no_space();
-                    tracing::error!(%error, full, "writing a snapshot failed; retrying");
+                    if is_first || !full {
+                        tracing::error!(%error, full, "writing a snapshot failed; retrying");
+                    }
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(panic) => {
-                    let signature = Some(self.meta.signature());
                     let error = AnyError::new(&panic);
                     return Err(StorageIOError::write_snapshot(signature, error).into());
                 }

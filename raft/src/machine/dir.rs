@@ -9,8 +9,8 @@ use std::{
 use super::file::{SnapshotError, io_error};
 use crate::types::SnapshotMeta;
 
-/// Number of snapshots kept. The second newest is the fallback if the newest is damaged and the log
-/// still reaches back far enough.
+/// Maximum number of snapshots. The second newest is the fallback if the newest is damaged, and stays
+/// at most while the log reaches back to it.
 const KEPT: usize = 2;
 
 /// The directory of snapshot files. File names sort by the snapshot's last log index.
@@ -58,10 +58,39 @@ impl SnapshotDir {
         Ok(())
     }
 
+    /// Deletes the snapshots that end before entry `index`, but never the newest.
+    pub(crate) fn remove_before(&self, index: u64) -> Result<(), SnapshotError> {
+        let older = self.newest_first()?.into_iter().skip(1);
+        for file in older.filter(|file| index_of(file) < Some(index)) {
+            fs::remove_file(&file).map_err(io_error("remove the old", &file))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        free_bytes(&self.0)
+    }
+
+    /// Free disk space, plus the size of all files here except the newest snapshot.
+    pub(crate) fn room_for_next(&self) -> u64 {
+        let files = self.files().unwrap_or_default();
+        let newest = files.iter().filter(|it| is_snapshot(it)).max();
+        let others = files.iter().filter(|file| Some(*file) != newest);
+        let bytes = others.filter_map(|file| Some(fs::metadata(file).ok()?.len())).sum();
+        self.free_bytes().saturating_add(bytes)
+    }
+
     fn files(&self) -> Result<Vec<PathBuf>, SnapshotError> {
         let entries = fs::read_dir(&self.0).map_err(io_error("list", &self.0))?;
         entries.map(|entry| Ok(entry.map_err(io_error("list", &self.0))?.path())).collect()
     }
+}
+
+/// Free space on the disk that holds `folder`, or the maximum if that is unknown.
+#[allow(clippy::useless_conversion, reason = "the widths differ between platforms")]
+pub(super) fn free_bytes(folder: &Path) -> u64 {
+    let disk = nix::sys::statvfs::statvfs(folder).ok();
+    disk.map_or(u64::MAX, |it| u64::from(it.blocks_available()) * u64::from(it.fragment_size()))
 }
 
 /// Sanitises `text` for use in a file name, because a snapshot ID may come from another node.

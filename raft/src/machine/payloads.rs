@@ -6,17 +6,18 @@
 
 mod backend;
 mod file;
+mod shrink;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use spanmq_state::{MovablePayload, StoredPayload};
 
 use crate::fatal::{FatalCause, FatalHook};
@@ -46,13 +47,16 @@ pub struct PayloadStore {
     free_bytes_min: AtomicU64,
     fatal: FatalHook,
     /// The payload database, created when the first payload is moved to disk.
-    file: OnceLock<PayloadFile>,
+    file: RwLock<Option<Arc<PayloadFile>>>,
     recent: Mutex<Recent>,
     /// Keys of payloads on disk that are no longer referenced and can be deleted.
     obsolete: Mutex<Vec<u64>>,
     /// The database key for the next payload. The lock is held for a whole write transaction.
     next_key: Mutex<u64>,
     stored_bytes: AtomicU64,
+    /// Total size of the payloads on disk that were released since the file was created.
+    released_bytes: AtomicU64,
+    wants_rewrite: AtomicBool,
     is_short_of_space: AtomicBool,
     wake_writer: mpsc::SyncSender<()>,
     /// Job queue of the thread that reads payloads from disk. It needs no size limit: each client
@@ -92,17 +96,20 @@ impl PayloadStore {
         fatal: FatalHook,
     ) -> std::io::Result<Arc<Self>> {
         let _ = std::fs::remove_file(&path);
+        let _ = std::fs::remove_file(shrink::copy_path(&path));
         let ((wake_writer, wakes), (reads, jobs)) = (mpsc::sync_channel(1), mpsc::channel());
         let store = Arc::new(Self {
             path,
             budget_bytes,
             free_bytes_min: FREE_BYTES_MIN.into(),
             fatal,
-            file: OnceLock::new(),
+            file: RwLock::default(),
             recent: Mutex::default(),
             obsolete: Mutex::default(),
             next_key: Mutex::default(),
             stored_bytes: AtomicU64::new(0),
+            released_bytes: AtomicU64::new(0),
+            wants_rewrite: AtomicBool::new(false),
             is_short_of_space: AtomicBool::new(false),
             wake_writer,
             reads,
@@ -180,9 +187,9 @@ impl PayloadStore {
     /// disk space.
     fn write_transaction(self: &Arc<Self>) -> Result<bool, redb::Error> {
         let mut next_key = self.next_key.lock();
-        let is_flushed = self.file.get().map_or(Ok(true), |file| file.backend.flush())?;
+        let is_flushed = self.file.read().clone().map_or(Ok(true), |file| file.backend.flush())?;
         let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
-        let has_space = is_flushed && file::free_bytes(&self.path) >= free_bytes_min;
+        let has_space = is_flushed && self.free_bytes() >= free_bytes_min;
         let batch = if has_space { self.take_excess() } else { Vec::new() };
         // Delete unreferenced payloads even if disk space is low, because that makes room in the
         // file.
@@ -240,11 +247,17 @@ impl PayloadStore {
 
     /// Returns the payload database, creating it on first use. A caller that may create it must
     /// hold the `next_key` lock.
-    fn file(&self) -> Result<&PayloadFile, redb::Error> {
-        match self.file.get() {
-            Some(file) => Ok(file),
-            None => PayloadFile::create(&self.path).map(|file| self.file.get_or_init(|| file)),
+    fn file(&self) -> Result<Arc<PayloadFile>, redb::Error> {
+        if let Some(file) = &*self.file.read() {
+            return Ok(file.clone());
         }
+        let file = Arc::new(PayloadFile::create(&self.path)?);
+        *self.file.write() = Some(file.clone());
+        Ok(file)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.path.parent().map_or(u64::MAX, super::dir::free_bytes)
     }
 
     /// Stops the node after an I/O error of the payload database. A restart rebuilds the database
@@ -262,6 +275,9 @@ fn write_when_woken(store: &Weak<PayloadStore>, wakes: &mpsc::Receiver<()>) {
     while wakes.recv().is_ok() {
         let Some(store) = store.upgrade() else { return };
         store.write_excess();
+        if store.wants_rewrite.swap(false, Ordering::Relaxed) {
+            store.rewrite();
+        }
         if store.is_short_of_space.load(Ordering::Relaxed) {
             let _ = store.wake_writer.try_send(());
             drop(store);
@@ -280,6 +296,7 @@ impl StoredPayload for PayloadStore {
 
     fn release(&self, key: u64, len: usize) {
         self.stored_bytes.fetch_sub(len as u64, Ordering::Relaxed);
+        self.released_bytes.fetch_add(len as u64, Ordering::Relaxed);
         let mut obsolete = self.obsolete.lock();
         obsolete.push(key);
         if obsolete.len() == OBSOLETE_MAX {

@@ -17,6 +17,8 @@ pub(crate) struct Replica {
     routed: watch::Sender<u64>,
     listeners: Listeners,
     newest_date_ms: AtomicU64,
+    /// The weight of the state in the newest snapshot.
+    pub(super) snapshot_weight: AtomicU64,
 }
 
 pub(super) struct Inner {
@@ -36,6 +38,7 @@ impl Replica {
             routed: watch::Sender::new(position(applied)),
             listeners: Listeners::default(),
             newest_date_ms: state.newest_date_ms().into(),
+            snapshot_weight: state.weight().into(),
             inner: RwLock::new(Inner { state, applied, membership }),
         })
     }
@@ -75,6 +78,10 @@ impl Replica {
         self.newest_date_ms.load(Ordering::Acquire)
     }
 
+    pub(crate) fn snapshot_weight(&self) -> u64 {
+        self.snapshot_weight.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn last_applied(&self) -> Option<LogId> {
         self.inner.read().applied
     }
@@ -110,6 +117,7 @@ impl Replica {
 
     pub(super) fn replace(&self, fresh: Inner) {
         self.newest_date_ms.fetch_max(fresh.state.newest_date_ms(), Ordering::AcqRel);
+        self.snapshot_weight.store(fresh.state.weight(), Ordering::Relaxed);
         // Drop the old state outside the lock, because freeing a large state is slow.
         let _old = std::mem::replace(&mut *self.inner.write(), fresh);
         self.listeners.notify_missed();

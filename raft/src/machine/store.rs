@@ -190,7 +190,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotBuilder = Arc<SnapshotBuilder>;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         Ok(self.replica.with_inner(|inner| (inner.applied, inner.membership.clone())))
@@ -223,26 +223,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(replies)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Arc<SnapshotBuilder> {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.snapshots += 1;
-        let (last_log_id, last_membership, content) = self
-            .replica
-            .with_inner(|inner| (inner.applied, inner.membership.clone(), inner.state.snapshot()));
-        let snapshot_id = last_log_id.map_or_else(
-            || format!("0-0-0-{}", self.snapshots),
-            |id| {
-                format!(
-                    "{}-{}-{}-{}",
-                    id.leader_id.term, id.leader_id.node_id, id.index, self.snapshots
-                )
-            },
-        );
-        Arc::new(SnapshotBuilder {
-            dir: self.dir.clone(),
-            current: self.current.clone(),
-            meta: SnapshotMeta { last_log_id, last_membership, snapshot_id },
-            content,
-        })
+        let (dir, current) = (self.dir.clone(), self.current.clone());
+        SnapshotBuilder::new(dir, current, self.replica.clone(), self.snapshots)
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {

@@ -35,6 +35,7 @@ pub struct RaftNode(Arc<Inner>);
 struct Inner {
     core: Arc<Core>,
     views: ViewReaderFactory,
+    was_repaired: bool,
     proposer: Proposer,
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
@@ -46,6 +47,10 @@ impl Drop for Inner {
             runtime.shutdown_background();
         }
     }
+}
+
+fn repair_marker(core: &Core) -> std::path::PathBuf {
+    core.identity.dir().join("raft").join(crate::repair::MARKER)
 }
 
 impl RaftNode {
@@ -87,7 +92,21 @@ impl RaftNode {
         let joiner = core.joiner.clone();
         handle.spawn(async move { joiner.enter_cluster().await });
         let runtime = Mutex::new(Some(runtime));
-        Ok(Self(Arc::new(Inner { core, views, proposer, handle, runtime })))
+        let was_repaired = repair_marker(&core).exists();
+        Ok(Self(Arc::new(Inner { core, views, was_repaired, proposer, handle, runtime })))
+    }
+
+    /// Whether this run began with a repaired log, so that the state may lack committed changes.
+    pub fn was_repaired(&self) -> bool {
+        self.0.was_repaired
+    }
+
+    /// Records that later runs need not make up for the repair again.
+    pub fn finish_repair(&self) {
+        if self.0.was_repaired {
+            // Ignore a failure: the next start repeats the comparison.
+            let _ = std::fs::remove_file(repair_marker(&self.0.core));
+        }
     }
 
     /// Resolves when the node belongs to its cluster, knows a leader and has applied all entries
@@ -126,6 +145,7 @@ impl RaftNode {
 
     /// Stops proposals and Raft, and closes files and connections. Peers notice immediately.
     pub async fn shutdown(&self) {
+        self.flush_deferred().await;
         let core = self.0.core.clone();
         let stopped = self.0.handle.spawn(async move {
             core.consensus.stop().await;

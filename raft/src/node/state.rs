@@ -26,7 +26,30 @@ impl RaftNode {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose_at(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
-        self.0.proposer.propose(commands).await
+        self.0.proposer.propose(commands, false).await
+    }
+
+    /// [`RaftNode::propose`], for commands that nobody waits for. A single node holds them back until
+    /// its next other proposal or read barrier, or for a second, so that they share a disk sync.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose_deferred(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Reply>, ProposeError> {
+        self.0.proposer.propose(commands, true).await.map(|proposed| proposed.replies)
+    }
+
+    /// Waits until the commands that [`RaftNode::propose_deferred`] holds back are applied or refused.
+    pub async fn flush_deferred(&self) {
+        // Their own proposers get the error.
+        let _ = self.0.proposer.flush().await;
+    }
+
+    /// Whether more retained data would leave this node's disk without room for the next snapshot.
+    pub fn is_short_of_space(&self) -> bool {
+        self.0.core.consensus.space().is_short()
     }
 
     /// Waits until every lease holder has the routes that this node has now, so that a publish
@@ -77,6 +100,7 @@ impl RaftNode {
     /// # Errors
     /// [`ProposeError::NoQuorum`]: the local state may be stale; [`ProposeError::Stopping`].
     pub async fn read_barrier(&self) -> Result<u64, ProposeError> {
+        self.flush_deferred().await;
         let core = self.0.core.clone();
         let waited = self.0.handle.spawn(async move { core.announcer.read_barrier().await });
         waited.await.unwrap_or(Err(ProposeError::Stopping))

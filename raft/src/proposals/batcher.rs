@@ -1,11 +1,16 @@
 //! Batches proposals into log entries. Pure: time is an argument.
 //!
 //! openraft syncs once per entry, so batching provides throughput. For low latency, a proposal is
-//! sent immediately when no batch is in flight.
+//! sent immediately when no batch is in flight. A deferred proposal instead waits for the next other
+//! one, so that both share a sync. The order of proposals is always kept.
 
 use std::{collections::VecDeque, time::Instant};
 
 use crate::options::BatchLimits;
+
+/// Deferred proposals of this size are sent at once. It is far below the amount at which a worker stops
+/// reading from a client.
+const DEFERRED_MAX: Weight = Weight { ops: 512, bytes: 256 << 10 };
 
 /// The size of a proposal, in commands and in encoded bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,12 +35,21 @@ pub(super) struct Batcher<P> {
     in_flight: usize,
     /// When the last batch was taken for sending.
     left_at: Instant,
+    /// Set while all waiting proposals are deferred: when they must be sent.
+    deferred_until: Option<Instant>,
 }
 
 impl<P> Batcher<P> {
     pub(super) fn new(limits: BatchLimits, now: Instant) -> Self {
         let total = Weight { ops: 0, bytes: 0 };
-        Self { limits, waiting: VecDeque::new(), total, in_flight: 0, left_at: now }
+        Self {
+            limits,
+            waiting: VecDeque::new(),
+            total,
+            in_flight: 0,
+            left_at: now,
+            deferred_until: None,
+        }
     }
 
     /// Queues a proposal, or returns it with the reason for rejecting it.
@@ -52,13 +66,39 @@ impl<P> Batcher<P> {
         self.total.ops += weight.ops;
         self.total.bytes += weight.bytes;
         self.waiting.push_back((proposal, weight));
+        self.hurry();
         Ok(())
+    }
+
+    /// Like [`Self::push`], for a proposal that nobody waits for.
+    pub(super) fn defer(
+        &mut self,
+        proposal: P,
+        weight: Weight,
+        now: Instant,
+    ) -> Result<(), (P, Rejection)> {
+        let until =
+            self.waiting.is_empty().then(|| now + self.limits.defer).or(self.deferred_until);
+        self.push(proposal, weight)?;
+        let is_small = self.total.ops < DEFERRED_MAX.ops && self.total.bytes < DEFERRED_MAX.bytes;
+        self.deferred_until = until.filter(|_| is_small);
+        Ok(())
+    }
+
+    /// Stops deferring the proposals that are waiting.
+    pub(super) fn hurry(&mut self) {
+        self.deferred_until = None;
+    }
+
+    pub(super) fn is_deferring(&self) -> bool {
+        self.deferred_until.is_some()
     }
 
     /// Returns the next batch if one is due. The caller must call [`Batcher::finished`] when it
     /// completes.
     pub(super) fn take(&mut self, now: Instant) -> Option<Vec<P>> {
-        if !self.is_due(now) {
+        self.deferred_until.take_if(|until| *until <= now);
+        if self.is_deferring() || !self.is_due(now) {
             return None;
         }
         let mut batch = Vec::new();
@@ -82,7 +122,7 @@ impl<P> Batcher<P> {
     /// reached.
     pub(super) fn due_at(&self) -> Option<Instant> {
         let may_go = !self.waiting.is_empty() && self.in_flight < self.limits.in_flight;
-        may_go.then(|| self.left_at + self.limits.gather)
+        may_go.then(|| self.deferred_until.unwrap_or(self.left_at + self.limits.gather))
     }
 
     /// Sets the maximum number of batches in flight.
@@ -119,6 +159,7 @@ mod tests {
     use super::*;
 
     const GATHER: Duration = Duration::from_millis(2);
+    const DEFER: Duration = Duration::from_secs(1);
 
     fn batcher() -> Batcher<u32> {
         let limits = BatchLimits {
@@ -126,6 +167,7 @@ mod tests {
             bytes: 1_000,
             proposal_bytes: 5_000,
             gather: GATHER,
+            defer: DEFER,
             in_flight: 2,
             waiting_ops: 30,
             waiting_bytes: 10_000,
@@ -197,6 +239,34 @@ mod tests {
         assert_eq!(b.take(t0), Some(vec![1]));
         let (_, why) = b.push(3, Weight { ops: 1, bytes: 5_001 }).unwrap_err();
         assert_eq!(why, Rejection::TooLarge { bytes: 5_001, limit: 5_000 });
+    }
+
+    #[test]
+    fn deferred_proposals_share_a_batch_when_the_oldest_is_due() {
+        let (mut b, t0) = (batcher(), Instant::now());
+        b.defer(1, weight(1), t0).unwrap();
+        b.defer(2, weight(1), t0 + DEFER / 2).unwrap();
+        assert_eq!((b.take(t0 + DEFER / 2), b.due_at()), (None, Some(t0 + DEFER)));
+        assert_eq!(b.take(t0 + DEFER), Some(vec![1, 2]));
+    }
+
+    #[test]
+    fn awaited_proposal_takes_deferred_ones_along_in_order() {
+        let (mut b, t0) = (batcher(), Instant::now());
+        b.defer(1, weight(1), t0).unwrap();
+        b.push(2, weight(1)).unwrap();
+        b.defer(3, weight(1), t0).unwrap();
+        assert_eq!(b.take(t0), Some(vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn many_deferred_proposals_are_sent_at_once() {
+        let t0 = Instant::now();
+        let mut b = Batcher::new(BatchLimits::default(), t0);
+        b.defer(1, weight(DEFERRED_MAX.ops - 1), t0).unwrap();
+        assert_eq!(b.take(t0), None);
+        b.defer(2, weight(1), t0).unwrap();
+        assert_eq!(b.take(t0), Some(vec![1, 2]));
     }
 
     #[test]

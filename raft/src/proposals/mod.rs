@@ -67,6 +67,8 @@ impl From<LeaderError> for ProposeError {
 struct Proposal {
     commands: Vec<Command>,
     reply: oneshot::Sender<Result<Applied, ProposeError>>,
+    /// Set if the proposal may be deferred: a clone of [`Proposer::deferred`].
+    deferred: Option<Arc<()>>,
 }
 
 impl Proposal {
@@ -80,11 +82,26 @@ pub(crate) struct Proposer {
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
     proposals: mpsc::Sender<Proposal>,
+    /// Its clones count the deferred proposals that are not in a batch yet.
+    deferred: Arc<()>,
 }
 
 impl Proposer {
-    /// Queues `commands`, and waits until this node has applied them.
-    pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
+    /// Waits until the deferred proposals, if there are any, are applied.
+    pub(crate) async fn flush(&self) -> Result<(), ProposeError> {
+        if Arc::strong_count(&self.deferred) > 1 {
+            self.propose(Vec::new(), false).await?;
+        }
+        Ok(())
+    }
+
+    /// Queues `commands`, and waits until this node has applied them. Only a single node defers them:
+    /// in a cluster, they could be overtaken by later writes through other members.
+    pub(crate) async fn propose(
+        &self,
+        commands: Vec<Command>,
+        may_defer: bool,
+    ) -> Result<Applied, ProposeError> {
         if self.identity.cluster_id().is_none() {
             return Err(ProposeError::NotAMember);
         }
@@ -99,7 +116,8 @@ impl Proposer {
             return Err(ProposeError::TooNew { needed, level });
         }
         let (reply, answer) = oneshot::channel();
-        let proposal = Proposal { commands, reply };
+        let deferred = (may_defer && self.consensus.is_alone()).then(|| self.deferred.clone());
+        let proposal = Proposal { commands, reply, deferred };
         // Exempt the send from tokio's cooperative budget, because yielding here could queue
         // proposals out of call order.
         let sending = tokio::task::unconstrained(self.proposals.send(proposal));

@@ -78,6 +78,7 @@ impl Pipeline {
             identity: identity.clone(),
             consensus: consensus.clone(),
             proposals: sender,
+            deferred: Arc::default(),
         };
         let pipeline = Self {
             options: options.clone(),
@@ -99,7 +100,7 @@ impl Pipeline {
         let mut proposals = self.proposals.lock().await;
         let mut batcher = Batcher::new(self.options.batch.clone(), Instant::now());
         let (done, mut finished) = mpsc::unbounded_channel();
-        let mut order = Order::new();
+        let (mut order, mut topology) = (Order::new(), self.consensus.watch_topology());
         loop {
             let mode = order.mode(self.leadership.takes_changes(), batcher.is_idle());
             if let Some(mode) = mode {
@@ -137,6 +138,7 @@ impl Pipeline {
                         self.awaited.store(order.awaited(), Ordering::Relaxed);
                     }
                 }
+                Ok(()) = topology.changed(), if batcher.is_deferring() => batcher.hurry(),
                 () = sleep_until(due) => {}
             }
         }
@@ -256,7 +258,11 @@ impl Pipeline {
 
 fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     let weight = proposal.weight();
-    if let Err((proposal, why)) = batcher.push(proposal, weight) {
+    let queued = match proposal.deferred {
+        Some(_) => batcher.defer(proposal, weight, Instant::now()),
+        None => batcher.push(proposal, weight),
+    };
+    if let Err((proposal, why)) = queued {
         let error = match why {
             Rejection::TooLarge { bytes, limit } => ProposeError::TooLarge { bytes, limit },
             Rejection::Full => ProposeError::Busy,

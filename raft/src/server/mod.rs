@@ -132,6 +132,7 @@ impl RequestHandler for RaftRequests {
                 if let Some(first) = commits_first(applied, &request) {
                     server.consensus.raft().append_entries(first).await.map_err(stopping)?;
                 }
+                server.consensus.space().admit(|| body.len()).await;
                 let answer =
                     server.consensus.raft().append_entries(request).await.map_err(stopping)?;
                 Ok(codec::encode(&answer).into())

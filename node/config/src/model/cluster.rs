@@ -133,8 +133,8 @@ settings! {
         /// if a slow network or disk causes needless elections.
         "election_timeout" => election_timeout: Duration = Duration::from_millis(600)
             => Duration::from_millis(30)..=Duration::from_secs(60),
-        /// Number of log entries between snapshots. Raise it to snapshot a large state less often,
-        /// at the cost of a longer log.
+        /// Maximum number of log entries between snapshots. Raise it to snapshot a large state less
+        /// often. A log that takes much disk space is replaced by a snapshot earlier.
         "snapshot_after" => snapshot_after_entries: u64 = 20_000 => 1..=u64::MAX,
     }
 }

@@ -78,6 +78,11 @@ impl Cluster for ClusterPort {
         Some(Box::pin(async move { raft.visible_without(raft.id()).await.is_ok() }))
     }
 
+    fn flush_retained(&self) -> BoxFuture<()> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.flush_deferred().await })
+    }
+
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
         let raft = self.raft.clone();
         Box::pin(

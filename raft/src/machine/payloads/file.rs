@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use redb::{Database, ReadableDatabase, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::backend::Backend;
 
@@ -49,6 +49,27 @@ impl PayloadFile {
         Ok(transaction.commit()?)
     }
 
+    /// Copies all payloads to `other`, in transactions of about `batch_bytes`. Returns false if its
+    /// disk fills up.
+    pub(super) fn copy_to(&self, other: &Self, batch_bytes: usize) -> Result<bool, redb::Error> {
+        let table = self.database.begin_read()?.open_table(TABLE)?;
+        let mut entries = table.iter()?.peekable();
+        loop {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(entry) = entries.next_if(|_| bytes < batch_bytes) {
+                let key = entry?.0.value();
+                let payload = self.get(key)?;
+                bytes += payload.len();
+                batch.push((key, payload));
+            }
+            other.update(batch.iter().map(|(key, payload)| (*key, &payload[..])), &[])?;
+            let has_space = other.backend.flush()?;
+            if !has_space || entries.peek().is_none() {
+                return Ok(has_space);
+            }
+        }
+    }
+
     /// Reads a payload and verifies the checksum stored with it, because redb verifies its own
     /// checksums only during a repair.
     pub(super) fn get(&self, key: u64) -> Result<Bytes, redb::Error> {
@@ -60,11 +81,4 @@ impl PayloadFile {
             _ => Err(redb::Error::Corrupted(format!("payload {key} is missing or damaged"))),
         }
     }
-}
-
-/// Free space on the disk that holds `file`, or the maximum if that is unknown.
-#[allow(clippy::useless_conversion, reason = "the widths differ between platforms")]
-pub(super) fn free_bytes(file: &Path) -> u64 {
-    let disk = file.parent().and_then(|folder| nix::sys::statvfs::statvfs(folder).ok());
-    disk.map_or(u64::MAX, |it| u64::from(it.blocks_available()) * u64::from(it.fragment_size()))
 }

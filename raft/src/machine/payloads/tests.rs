@@ -149,3 +149,20 @@ fn disk_that_fills_during_a_transaction_loses_no_payload() {
     read_all(&rig);
     assert!(backend.flush().unwrap() && rig.stops.lock().is_empty());
 }
+
+#[test]
+fn rewrite_frees_the_space_of_deleted_payloads_and_keeps_the_others() {
+    const TOPICS: usize = 12_000;
+    let mut rig = Rig::new(0);
+    (0..TOPICS).for_each(|topic| rig.set(topic, topic as u8));
+    rig.store.write_excess();
+    // Keep some payloads on most pages.
+    let kept = Vec::from_iter((0..TOPICS).step_by(10).map(|topic| (topic, rig.get(topic))));
+    rig.state = State::default();
+    rig.store.write_excess();
+    let before = rig.store.file_bytes();
+    rig.store.rewrite();
+    assert!(rig.store.file_bytes() < before / 3, "{} of {before}", rig.store.file_bytes());
+    assert!(kept.iter().all(|(topic, it)| it.read() == vec![*topic as u8; SIZE]));
+    assert!(rig.stops.lock().is_empty());
+}

@@ -39,6 +39,12 @@ impl Sessions {
         self.count
     }
 
+    /// Whether this directory can have issued `epoch` to the client. If not, it has lost that claim.
+    #[must_use]
+    pub fn has_issued(&self, client_id: &str, epoch: Epoch) -> bool {
+        epoch <= self.shards.of(client_id).last_epoch
+    }
+
     /// How many persistent sessions a home has.
     #[must_use]
     pub fn persistent_in(&self, home: NodeId) -> u64 {

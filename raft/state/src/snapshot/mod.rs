@@ -70,6 +70,17 @@ pub(crate) fn checksum(kind: u8, body: &[u8]) -> u32 {
 }
 
 impl State {
+    /// A cheap lower bound for the size of a snapshot in bytes, which follows its growth and shrinking.
+    #[must_use]
+    pub fn weight(&self) -> u64 {
+        const RECORD_BYTES_MIN: u64 = 16;
+        let records = self.retained.count()
+            + self.sessions.count()
+            + self.routes.filters()
+            + self.access.iter().len() as u64;
+        self.retained.bytes() + records * RECORD_BYTES_MIN
+    }
+
     /// Takes a cheap snapshot of the current state, which can then be encoded without holding a
     /// lock.
     #[must_use]

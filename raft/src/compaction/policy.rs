@@ -1,0 +1,145 @@
+//! Decides when the log is replaced by a snapshot, and how much of it stays. Pure.
+
+const MB: u64 = 1 << 20;
+/// Under load, a snapshot waits for this much log, or for twice its own size if that is more.
+const BUSY_LOG_BYTES: u64 = 64 * MB;
+/// Without load, this much log may always stay.
+const QUIET_LOG_BYTES: u64 = 12 * MB;
+/// Less log than this is not worth a snapshot, however full the disk is.
+const LOG_BYTES_MIN: u64 = MB / 2;
+/// Space for the entries that are on their way when the state has to stop growing.
+const IN_FLIGHT_BYTES: u64 = 4 * MB;
+/// Space for a small file, on a file system with large blocks.
+const MARK_BYTES: u64 = 64 << 10;
+
+/// The sizes on which the decisions depend, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// The files of the log.
+    pub(super) log: u64,
+    /// The applied entries that the newest snapshot lacks.
+    pub(super) fresh: u64,
+    /// The newest snapshot.
+    pub(super) snapshot: u64,
+    /// A snapshot of the current state, as estimated.
+    pub(super) live: u64,
+    /// The database of retained payloads.
+    pub(super) payloads: u64,
+    /// Free disk space, plus the snapshots that are unfinished or about to be deleted.
+    pub(super) free: u64,
+    /// Whether the log has almost stopped growing.
+    pub(super) is_quiet: bool,
+}
+
+impl Usage {
+    /// The free space that the next snapshot leaves.
+    pub(super) fn spare(&self) -> u64 {
+        self.free.saturating_sub(self.live)
+    }
+
+    /// How much a snapshot must be able to free before it is written. Under load this limits the
+    /// cost of snapshots. Without load it keeps all files within three times the live data.
+    fn limit(&self) -> u64 {
+        let wanted = match self.is_quiet {
+            true => QUIET_LOG_BYTES + (2 * self.live).saturating_sub(self.payloads) / 2,
+            false => BUSY_LOG_BYTES.max(2 * self.live),
+        };
+        wanted.min(self.spare().saturating_add(self.log) / 4).max(LOG_BYTES_MIN)
+    }
+
+    pub(super) fn wants_snapshot(&self) -> bool {
+        let obsolete = self.fresh + self.snapshot.saturating_sub(self.live);
+        obsolete > self.limit() && self.free >= self.live
+    }
+
+    /// How much of the log before the snapshot may stay, so that a member that lags a little needs no
+    /// snapshot.
+    pub(super) fn kept(&self) -> u64 {
+        self.limit() / 4
+    }
+
+    /// Whether a purge can write its mark. If not, it would block all writes to the log.
+    pub(super) fn can_purge(&self) -> bool {
+        self.free >= MARK_BYTES
+    }
+
+    /// Whether the log has taken half of its room, so that writes must not outrun the compaction.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.log > self.spare()
+    }
+
+    /// Whether more retained data would leave no room for a snapshot, without which the log can never
+    /// be purged again. The node's disk reserve covers the snapshot of a small state.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.live > IN_FLIGHT_BYTES && self.spare() < IN_FLIGHT_BYTES + self.live / 16
+    }
+}
+
+/// Estimates the size of a snapshot of a state that weighs `now`, from the last snapshot, which has
+/// `bytes` for a state that weighed `then`.
+pub(super) fn estimate(bytes: u64, then: u64, now: u64) -> u64 {
+    match now.checked_sub(then) {
+        Some(growth) => bytes + growth,
+        None => (u128::from(bytes) * u128::from(now) / u128::from(then)) as u64,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A state of `live` MB that a snapshot already holds, `fresh` MB of log, and `free` MB.
+    fn usage(live: u64, fresh: u64, free: u64) -> Usage {
+        let (live, fresh) = (live * MB, fresh * MB);
+        Usage { log: fresh, fresh, snapshot: live, live, free: free * MB, ..Usage::default() }
+    }
+
+    #[test]
+    fn under_load_a_snapshot_waits_for_twice_its_size_of_log() {
+        let wants = |live, fresh| usage(live, fresh, 100_000).wants_snapshot();
+        assert_eq!([wants(5, 64), wants(5, 65)], [false, true]);
+        assert_eq!([wants(500, 1_000), wants(500, 1_001)], [false, true]);
+    }
+
+    #[test]
+    fn without_load_the_files_stay_within_three_times_the_live_data() {
+        for (live, halves) in
+            [0, 5, 100, 4_000].into_iter().flat_map(|it| [0, 2, 4].map(|n| (it, n)))
+        {
+            let payloads = live * MB * halves / 2;
+            let usage = Usage { payloads, is_quiet: true, ..usage(live, 0, 100_000) };
+            let most = usage.snapshot + payloads + usage.limit() + usage.kept();
+            assert!(most <= (3 * live + 16) * MB, "{usage:?}");
+        }
+    }
+
+    #[test]
+    fn deleted_data_counts_although_its_deletion_takes_little_log() {
+        let usage = Usage { snapshot: 100 * MB, is_quiet: true, ..usage(1, 0, 100_000) };
+        assert!(usage.wants_snapshot());
+        assert!(!Usage { snapshot: usage.live, ..usage }.wants_snapshot());
+    }
+
+    #[test]
+    fn small_disk_gets_a_snapshot_before_writes_are_slowed_or_refused() {
+        let states = |fresh| {
+            let usage = usage(5, fresh, 43 - fresh);
+            [usage.wants_snapshot(), usage.is_crowded(), usage.is_short_of_space()]
+        };
+        assert_eq!(states(9), [false, false, false]);
+        assert_eq!(states(10), [true, false, false]);
+        assert_eq!(states(20), [true, true, false]);
+        assert_eq!(states(35), [true, true, true]);
+    }
+
+    #[test]
+    fn snapshot_that_cannot_fit_is_not_started() {
+        assert!(!usage(20, 10, 19).wants_snapshot());
+    }
+
+    #[test]
+    fn estimate_follows_the_weight_and_is_exact_after_a_snapshot() {
+        assert_eq!([100, 150, 50, 0].map(|now| estimate(300, 100, now)), [300, 350, 150, 0]);
+        assert_eq!(estimate(0, 0, 7), 7);
+    }
+}
