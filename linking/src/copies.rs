@@ -5,15 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use spanmq_segment::Room;
 
 use crate::Linking;
 use crate::buffer::{BufferProgress, CopiedBatch};
 
-/// Replicates on-disk buffer records, so that they survive the loss of this node. Neither method
-/// may block.
+/// Replicates on-disk buffer records, so that they survive the loss of this node. No method may
+/// block.
 pub trait BufferCopies: Send + Sync {
     /// Whether buffer replication is currently enabled in the cluster.
     fn are_wanted(&self) -> bool;
+
+    /// Whether a node that keeps the copies has disk space for more.
+    fn have_space(&self) -> bool;
 
     /// Replicates the batches, each paired with its link's name. Calls `done` with true on success.
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>);
@@ -24,6 +28,20 @@ impl Linking {
     /// messages.
     pub fn copy_buffers_with(&self, copies: Box<dyn BufferCopies>) {
         self.registry.copies.get_or_init(|| copies);
+    }
+
+    /// Fits the files of the link buffers to the disk, and deletes those of empty, idle buffers. May
+    /// block on disk I/O.
+    pub fn reclaim_disk_space(&self) {
+        let space = &self.registry.space;
+        let links = self.registry.all();
+        let file_bytes = space.cleaning_bytes() / links.len().max(1) as u64;
+        for state in links {
+            let buffer = state.buffer.read().clone();
+            if let Some(buffer) = buffer {
+                buffer.lock().reclaim(file_bytes);
+            }
+        }
     }
 
     /// Returns the send progress of one log of a link's buffer, or `None` if the buffer is not
@@ -45,6 +63,13 @@ impl Linking {
         log: Option<&str>,
         batches: Vec<Bytes>,
     ) -> Option<Vec<CopiedBatch>> {
+        // These messages are acknowledged, and leave the disks only by way of this buffer. They may
+        // therefore use half of the reserve.
+        let space = &self.registry.space;
+        space.wrote(batches.iter().map(|batch| batch.len() as u64).sum());
+        if space.room() == Room::Critical {
+            return None;
+        }
         let (state, mut copies) = (self.registry.get(link)?, Vec::new());
         let buffer = state.buffer.read().clone()?;
         let messages = buffer.lock().adopt(log, batches, &mut copies)?;

@@ -117,6 +117,8 @@ pub struct LinkingConfig {
     pub resync_interval: Option<Duration>,
     /// Every append to a buffer is synced (`durability = local-fsync`).
     pub fsync: bool,
+    /// The disk of the buffers.
+    pub space: spanmq_segment::DiskSpace,
     /// This node's ID in the cluster, which is included in its alarms.
     pub node_id: u64,
     /// When the routes of a silent remote actor expire, and how often the leader checks for that.
@@ -157,7 +159,7 @@ impl Linking {
     ) -> std::io::Result<Self> {
         let links = config.data_dir.join("links");
         std::fs::create_dir_all(&links)?;
-        let registry = Arc::new(Registry::new(config.signature.clone()));
+        let registry = Arc::new(Registry::new(config.signature.clone(), config.space.clone()));
         let store = Arc::new(Store::start(registry.clone())?);
         let common = Common {
             local_cluster: config.cluster.clone(),

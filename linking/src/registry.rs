@@ -18,6 +18,7 @@ use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::SuspectTopics;
 use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
+use spanmq_segment::DiskSpace;
 
 use crate::buffer::{BufferStats, LinkBuffer, is_late};
 use crate::mqtt_handle::MqttHandle;
@@ -239,6 +240,7 @@ pub(crate) struct Registry {
     pub(crate) signature: Arc<str>,
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
+    pub(crate) space: DiskSpace,
     pub(crate) coverage: Coverage,
     pub(crate) marks: crate::marks::Marks,
     /// Links whose buffer was dropped on purpose since the node started.
@@ -246,8 +248,8 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(signature: Arc<str>) -> Self {
-        Self { signature, ..Self::default() }
+    pub(crate) fn new(signature: Arc<str>, space: DiskSpace) -> Self {
+        Self { signature, space, ..Self::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<LinkState>> {

@@ -13,7 +13,8 @@ use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
-use spanmq_queue::{Outcome, REJECTED, lane_of};
+use spanmq_queue::IdFlag;
+use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
 use spanmq_supervisor::Critical;
 
 use crate::buffer::{Append, Appends, CopiedBatch, Head};
@@ -42,6 +43,14 @@ pub struct Outbound {
     /// The link over which the message arrived, if that link allows forwarding it over other links
     /// (transit).
     pub came_over: Option<Arc<str>>,
+}
+
+impl Outbound {
+    /// The approximate space that the message takes in the buffers of its links.
+    fn bytes_on_disk(&self) -> u64 {
+        let bytes = self.record.payload.len() + self.record.topic.len() + 64;
+        if self.record.qos == Qos::AtMostOnce { 0 } else { (bytes * self.links.len()) as u64 }
+    }
 }
 
 /// A closure that builds a batch's outbound messages and appends them to the given vector. It runs
@@ -182,6 +191,9 @@ fn run(registry: &Registry, jobs: &Jobs) {
             wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
         let mut kept = vec![Outcome::NoSubscribers; batch.len()];
         let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
+        if registry.space.is_closed() || copies.is_some_and(|it| !it.have_space()) {
+            refuse_for_space(registry, &mut batch, &mut kept);
+        }
         for link in links_of(&batch) {
             if let Some(state) = registry.get(&link) {
                 let mut written = copies.map(|_| Vec::new());
@@ -197,6 +209,7 @@ fn run(registry: &Registry, jobs: &Jobs) {
                 copied.extend(written.into_iter().flatten().map(|batch| (link.clone(), batch)));
             }
         }
+        registry.space.wrote(batch.iter().map(Outbound::bytes_on_disk).sum());
         let answer = move |is_safe: bool| {
             let mut kept = kept
                 .into_iter()
@@ -206,6 +219,25 @@ fn run(registry: &Registry, jobs: &Jobs) {
         match copies {
             Some(copies) if !copied.is_empty() => copies.keep(copied, Box::new(answer)),
             _ => answer(true),
+        }
+    }
+}
+
+/// Refuses the messages that a link would write to disk, and removes them from all their links.
+fn refuse_for_space(registry: &Registry, batch: &mut [Outbound], kept: &mut [Outcome]) {
+    let mut on_disk = links_of(batch);
+    on_disk.retain(|link| {
+        let buffer = registry.get(link).and_then(|state| state.buffer.read().clone());
+        buffer.is_some_and(|buffer| buffer.lock().is_on_disk())
+    });
+    for (outbound, kept) in batch.iter_mut().zip(kept) {
+        let is_stored = outbound.links.iter().any(|link| on_disk.contains(link));
+        // A client cannot connect again until its will is published.
+        let is_will = IdFlag::Will.is_set(&outbound.record.id);
+        if is_stored && outbound.record.qos != Qos::AtMostOnce && !is_will {
+            registry.space.count_refusals(1);
+            outbound.links.clear();
+            *kept = Outcome::Refused(NO_SPACE);
         }
     }
 }

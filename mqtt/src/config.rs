@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_segment::DiskSpace;
 use spanmq_session::{Limits, SharedStrategy};
 use spanmq_state::SecretText;
 
@@ -356,6 +357,8 @@ pub struct StoreConfig {
     /// With `durability = memory`, the maximum message bytes to load from a journal left by an
     /// earlier run. If the journal holds more, its home is not served. Default: no limit.
     pub taken_out_max: Option<u64>,
+    /// The disk of the journals and of the retained messages. Default: it never fills.
+    pub space: DiskSpace,
 }
 
 /// The files with a server's certificate, key and trusted authorities.

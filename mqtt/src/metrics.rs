@@ -223,6 +223,12 @@ metrics! {
     retained_refused: Counter,
     /// Bytes of retained payloads that this node keeps on disk instead of in memory.
     retained_disk_bytes: Gauge,
+    /// Free bytes on the disk of the data folder.
+    disk_free_bytes: Gauge,
+    /// The part of the free bytes that new messages may not use.
+    disk_reserve_bytes: Gauge,
+    /// Messages not stored, because a disk was down to its reserve. Counts once per destination.
+    disk_refused: Counter,
     /// Reloads of the configuration that were applied.
     reloads_applied: Counter,
     /// Reloads of the configuration that changed nothing because of an error, which is in the log.

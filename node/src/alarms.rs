@@ -14,6 +14,8 @@ use spanmq_state::{AlarmKind, Command};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::PeerPort;
 
+use crate::api_port::ApiPort;
+use crate::disk::Disk;
 use crate::revocation::CrlProblems;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -50,6 +52,7 @@ struct Sources {
     broker: BrokerHandle,
     access: Arc<Access>,
     crls: Arc<CrlProblems>,
+    disk: Disk,
 }
 
 impl Sources {
@@ -73,12 +76,23 @@ impl Sources {
     }
 }
 
-const LIMITS: [Limit; 12] = [
+const LIMITS: [Limit; 14] = [
     Limit {
         kind: AlarmKind::MemberPathBroken,
         message: "the direct path to a member is broken, and its traffic takes a detour: fix the \
                   network or firewall between the two",
         trigger: Trigger::Problems(|of| crate::unreachable::broken_paths(&of.raft)),
+    },
+    Limit {
+        kind: AlarmKind::DiskFilling,
+        message: "the disk is filling up: at its reserve, messages that must be stored are refused",
+        trigger: Trigger::Problems(|of| of.disk.warning()),
+    },
+    Limit {
+        kind: AlarmKind::DiskReserveReached,
+        message: "messages are refused, because this node's disk or those of its mirrors are down to \
+                  their reserve: the alarm disk_filling names the largest queues",
+        trigger: Trigger::Hits(|of| of.metrics.disk_refused.get()),
     },
     Limit {
         kind: AlarmKind::CrlUnusable,
@@ -203,17 +217,15 @@ impl Watch {
 
 /// Starts the task that raises and clears the alarms until the node stops.
 pub(crate) fn watch(
-    raft: &RaftNode,
-    broker: &BrokerHandle,
+    port: &ApiPort,
     peers: Arc<PeerPort>,
-    access: Arc<Access>,
     crls: Arc<CrlProblems>,
     supervisor: &Supervisor,
 ) {
-    let raft = raft.clone();
-    let broker = broker.clone();
+    let (raft, broker) = (port.raft.clone(), port.broker.clone());
+    let (access, disk) = (port.access.clone(), port.disk.clone());
     let metrics = broker.metrics();
-    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access, crls };
+    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access, crls, disk };
     let sources = Arc::new(sources);
     supervisor.spawn("alarms", move || monitor(raft.clone(), sources.clone()));
 }

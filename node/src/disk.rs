@@ -2,6 +2,8 @@
 //! replaced. A full disk is reported in ways that need no write: `/readyz`, and an alarm that is
 //! kept in memory. Some disk space is reserved for the next start.
 
+mod warning;
+
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,15 +17,21 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use spanmq_api::ports::LocalAlarm;
 use spanmq_config::Config;
+use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::metrics::Gauge;
 use spanmq_raft::RaftNode;
+use spanmq_segment::{DiskSpace, DiskUsage};
 use spanmq_state::AlarmKind;
 use spanmq_supervisor::{Critical, Supervisor};
+use tokio::task::spawn_blocking;
 
 use crate::settings;
 
 /// Interval between disk checks.
 const PERIOD: Duration = Duration::from_secs(1);
+/// Interval between updates of the early warning.
+const WARNING_PERIOD: Duration = Duration::from_secs(3);
 /// The disk counts as full with less free space than this, because files grow in steps of this
 /// size.
 const FREE_BYTES_MIN: u64 = 1 << 20;
@@ -49,14 +57,18 @@ impl DiskStatus {
     }
 }
 
-/// The Unix time in milliseconds since which the disk has been full, if it is. Cheap to clone.
+/// The findings of the checks. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Disk(Arc<Mutex<Option<u64>>>);
+pub(crate) struct Disk {
+    /// The Unix time in milliseconds since which the disk has been full, if it is.
+    full_since: Arc<Mutex<Option<u64>>>,
+    warning: Arc<Mutex<Vec<String>>>,
+}
 
 impl Disk {
     /// Records the result of a check, and logs when the disk fills up or recovers.
     fn note(&self, status: DiskStatus, now_ms: u64) {
-        let mut since = self.0.lock();
+        let mut since = self.full_since.lock();
         match (status.is_full(), *since) {
             (true, None) => {
                 tracing::error!(free = status.free, "{FULL}");
@@ -75,47 +87,111 @@ impl Disk {
     /// # Errors
     /// The reason that the probe reports, if the disk is full.
     pub(crate) fn ready(&self) -> Result<(), String> {
-        self.0.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
+        self.full_since.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
     }
 
     pub(crate) fn alarms(&self) -> Vec<LocalAlarm> {
-        let since = *self.0.lock();
+        let since = *self.full_since.lock();
         let alarm =
             |since_ms| LocalAlarm { name: AlarmKind::DiskFull.name(), message: FULL, since_ms };
         since.map(alarm).into_iter().collect()
     }
 
+    /// The details of the early warning; empty while the disk has enough space.
+    pub(crate) fn warning(&self) -> Vec<String> {
+        self.warning.lock().clone()
+    }
+
     /// Starts checking the disk periodically. Exits the process if the data folder disappears.
     pub(crate) fn watch(
-        dir: &Path,
+        config: &Config,
+        space: &DiskSpace,
         raft: &RaftNode,
         broker: &BrokerHandle,
+        linking: &Arc<Linking>,
         supervisor: &Supervisor,
     ) -> Self {
-        let disk = Self::default();
-        let folder = Arc::new(Folder::of(dir));
-        let (raft, broker, kept) = (raft.clone(), broker.clone(), disk.clone());
-        supervisor.spawn("disk", move || {
-            let (raft, broker, kept) = (raft.clone(), broker.clone(), kept.clone());
-            let (folder, metrics) = (folder.clone(), broker.metrics());
-            async move {
-                loop {
-                    let checked = folder.clone();
-                    let free = tokio::task::spawn_blocking(move || checked.free());
-                    let is_writable = !raft.is_disk_full() && broker.keeps();
-                    kept.note(
-                        DiskStatus { free: free.await.ok().flatten(), is_writable },
-                        spanmq_clock::wall_ms(),
-                    );
-                    let (gauge, bytes) =
-                        (&metrics.retained_disk_bytes, raft.payloads().stored_bytes());
-                    gauge.add(bytes.cast_signed() - gauge.get());
-                    tokio::time::sleep(PERIOD).await;
-                }
-            }
+        let monitor = Arc::new(Monitor {
+            disk: Self::default(),
+            folder: Folder::of(&config.node.data_dir),
+            space: space.clone(),
+            raft: raft.clone(),
+            broker: broker.clone(),
+            linking: linking.clone(),
         });
+        let (disk, warner) = (monitor.disk.clone(), monitor.clone());
+        supervisor.spawn("disk", move || monitor.clone().measure());
+        supervisor.spawn("disk warning", move || warner.clone().warn());
         disk
     }
+}
+
+/// What the periodic checks need.
+struct Monitor {
+    disk: Disk,
+    folder: Folder,
+    space: DiskSpace,
+    raft: RaftNode,
+    broker: BrokerHandle,
+    linking: Arc<Linking>,
+}
+
+impl Monitor {
+    async fn measure(self: Arc<Self>) {
+        let (metrics, space) = (self.broker.metrics(), &self.space);
+        let set = |gauge: &Gauge, bytes: u64| gauge.add(bytes.cast_signed() - gauge.get());
+        loop {
+            space.set_snapshot_bytes(self.raft.state().retained().bytes());
+            let monitor = self.clone();
+            let usage = spawn_blocking(move || {
+                monitor.folder.exit_if_gone();
+                monitor.space.measure()
+            });
+            let free = usage.await.ok().flatten().map(|usage| usage.free);
+            let is_writable = !self.raft.is_disk_full() && self.broker.keeps();
+            self.disk.note(DiskStatus { free, is_writable }, spanmq_clock::wall_ms());
+            set(&metrics.retained_disk_bytes, self.raft.payloads().stored_bytes());
+            set(&metrics.disk_free_bytes, free.unwrap_or(0));
+            set(&metrics.disk_reserve_bytes, space.reserve());
+            metrics.disk_refused.add(space.refusals().saturating_sub(metrics.disk_refused.get()));
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// Frees the files of idle link buffers, and keeps the early warning up to date. This can wait
+    /// for the disk and for the workers, so it has its own task.
+    async fn warn(self: Arc<Self>) {
+        loop {
+            let monitor = self.clone();
+            let found = spawn_blocking(move || {
+                monitor.linking.reclaim_disk_space();
+                let (usage, reserve) = (monitor.space.measure()?, monitor.space.reserve());
+                let uses = warning::may_be_due(usage, reserve)
+                    .then(|| warning::uses(&monitor.folder.dir))?;
+                let is_due = warning::is_due(usage, reserve, uses.values().sum());
+                (is_due || monitor.space.is_closed()).then_some(((usage, reserve), uses))
+            });
+            let mut details = Vec::new();
+            if let Ok(Some((usage, uses))) = found.await {
+                let queues = self.broker.largest_queues(warning::NAMED_MAX).await;
+                details = warning::details(usage, uses, &queues);
+            }
+            *self.disk.warning.lock() = details;
+            tokio::time::sleep(WARNING_PERIOD).await;
+        }
+    }
+}
+
+/// Opens the account of the data folder's disk.
+pub(crate) fn space(config: &Config) -> DiskSpace {
+    let dir = config.node.data_dir.clone();
+    DiskSpace::new(config.limits.disk_reserve.map(|size| size.0), move || usage_of(&dir))
+}
+
+fn usage_of(dir: &Path) -> Option<DiskUsage> {
+    let stat = statvfs(dir).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+    Some(DiskUsage { capacity: bytes(stat.blocks()), free: bytes(stat.blocks_available()) })
 }
 
 /// Identifies the data folder that the node opened, to detect its removal or replacement.
@@ -130,9 +206,9 @@ impl Folder {
         Self { dir: dir.to_owned(), lock: lock_of(dir).ok() }
     }
 
-    /// Returns the free bytes. Exits the process if the folder was removed or replaced, because
-    /// data written to unlinked files would be lost.
-    fn free(&self) -> Option<u64> {
+    /// Exits the process if the folder was removed or replaced, because data written to unlinked
+    /// files would be lost.
+    fn exit_if_gone(&self) {
         let now = lock_of(&self.dir);
         let is_gone = match (&now, self.lock) {
             (Ok(now), Some(before)) => *now != before,
@@ -144,7 +220,6 @@ impl Folder {
             Critical("the node")
                 .end(&format!("has lost its data folder {folder}, which was removed or replaced"));
         }
-        statvfs(&self.dir).ok().map(|stat| stat.blocks_available() * stat.fragment_size())
     }
 }
 
@@ -168,7 +243,7 @@ pub(crate) fn private_dir(dir: &Path) -> anyhow::Result<()> {
 /// Any startup error other than a full disk.
 pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
     let dir = &config.node.data_dir;
-    let free = statvfs(dir).ok().map(|stat| stat.blocks_available() * stat.fragment_size());
+    let free = usage_of(dir).map(|usage| usage.free);
     if free.is_some_and(|free| free < RESERVE as u64)
         && fs::remove_file(dir.join(RESERVE_FILE)).is_ok()
     {

@@ -224,12 +224,12 @@ impl Node {
             history: Arc::default(),
             health_checks: Default::default(),
             certificates: Certificates::new(&config, https.clone()),
-            disk: Disk::watch(&config.node.data_dir, &raft, &broker, &supervisor),
+            disk: Disk::watch(&config, homes.space(), &raft, &broker, &linking, &supervisor),
         });
         reload.on_hangup(ReloadTargets::new(&port, peers.clone(), announcer.clone(), https));
         serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
-        alarms::watch(&raft, &broker, peers, port.access.clone(), crls, &supervisor);
+        alarms::watch(&port, peers, crls, &supervisor);
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
@@ -306,12 +306,14 @@ fn launcher(
 ) -> anyhow::Result<Launcher> {
     let name = Arc::<str>::from(config.node.name.as_str());
     let router = HomeRouter::new(raft.clone(), name.clone());
+    let space = disk::space(config);
     let parts = Parts {
         raft: raft.clone(),
         router: router.clone(),
         broker: broker.clone(),
         supervisor: supervisor.clone(),
         fsync: config.durability == Durability::LocalFsync,
+        space: space.clone(),
         bytes_max: usize::try_from(config.limits.peer_spool.0).unwrap_or(usize::MAX),
         overflow: match config.limits.session_overflow {
             SessionOverflow::DropOldest => Overflow::DropOldest,
@@ -321,13 +323,14 @@ fn launcher(
     Ok(Launcher {
         upgrading: crate::sessions::legacy::Marker::new(&config.node.data_dir),
         peers: PeerPort::new(parts, &config.node.data_dir)?,
-        placer: Arc::new(Placer::new(raft.clone(), router.clone(), config)),
+        placer: Arc::new(Placer::new(raft.clone(), router.clone(), space.clone(), config)),
         events: EventOrder::start(raft.clone(), router.clone(), links.clone()),
         raft: raft.clone(),
         name,
         router,
         links: links.clone(),
         access: Arc::new(AccessPort::new(access.clone(), raft.clone())),
+        space,
         lost_after: config.cluster.lost_after,
         last_subscribe: Default::default(),
         runtime: runtime.clone(),
@@ -394,8 +397,8 @@ fn start_linking(
         durable: DurableHub::start(raft, supervisor),
         node: config.node.name.as_str().into(),
     });
-    let settings =
-        settings::linking(config, raft.id(), crate::wiring::links::policy::signature(raft));
+    let signature = crate::wiring::links::policy::signature(raft);
+    let settings = settings::linking(config, raft.id(), signature, homes.space().clone());
     let linking = Arc::new(Linking::start(&settings, ports.ports(), runtime.clone())?);
     homes.copy_link_buffers(&linking);
     crate::wiring::links::cluster_port::serve(raft, linking.clone());

@@ -11,11 +11,13 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 /// The broker metrics that are gauges. All others are counters.
-pub(crate) const GAUGES: [&str; 10] = [
+pub(crate) const GAUGES: [&str; 12] = [
     "bans",
     "connections",
     "connections_pending",
     "retained_disk_bytes",
+    "disk_free_bytes",
+    "disk_reserve_bytes",
     "clients",
     "clients_carried",
     "sessions",

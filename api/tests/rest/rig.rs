@@ -334,6 +334,7 @@ fn make_node(
     let member = Member { id, name: name(id), ..member() };
     replicated.apply(vec![Command::Cluster(ClusterCommand::PutMember(member))]).unwrap();
     let config = LinkingConfig {
+        space: Default::default(),
         lost_after: std::time::Duration::from_secs(60),
         cluster: CLUSTER.into(),
         node: name(id),

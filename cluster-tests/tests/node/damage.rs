@@ -143,6 +143,10 @@ impl SmallDisk {
         Ok(Some(Self(dir)))
     }
 
+    pub(crate) fn path(&self) -> &std::path::Path {
+        self.0.path()
+    }
+
     /// Uses up all free space.
     fn fill(&self) -> anyhow::Result<()> {
         let mut file = fs::File::create(self.0.path().join("filler"))?;
@@ -173,6 +177,8 @@ pub(crate) fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
         name: "n1@127.0.0.1".into(),
         cluster: "full".into(),
         flags: ["--dev", "--init"].map(String::from).to_vec(),
+        // Without a reserve, retained messages reach the Raft log until it cannot be written.
+        config: Some("limits.disk_reserve_bytes = 0".into()),
         ..NodeOptions::default()
     };
     Node::new(&disk.0.path().join("n1"), options)

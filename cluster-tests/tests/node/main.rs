@@ -3,6 +3,7 @@
 
 mod basics;
 mod damage;
+mod disk_reserve;
 mod disk_retries;
 mod monitoring;
 mod packaging;

@@ -43,6 +43,10 @@ impl<K: Copy + Eq + Hash, V, const CAPACITY: usize> FifoMap<K, V, CAPACITY> {
         self.values.contains_key(key)
     }
 
+    pub fn len(&self) -> usize {
+        self.order.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }

@@ -26,7 +26,7 @@ pub use fifo_map::{FifoMap, FifoSet};
 pub use gather::Gather;
 pub use id_flags::IdFlag;
 pub use outcome::{
-    BUSY, EXPIRED, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
+    BUSY, EXPIRED, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
 };
 pub use overflow::{Admission, Overflow};
 pub use queue::{Queue, Queued, Tier, Usage};

@@ -11,6 +11,10 @@ pub const UNREACHABLE: ReasonCode = ReasonCode::SERVER_UNAVAILABLE;
 /// and links keep the message and retry; a publisher gets the code from [`Outcome::for_publisher`].
 pub const BUSY: ReasonCode = ReasonCode::SERVER_BUSY;
 
+/// Temporary refusal (0x9F) to protect the reserve of a disk. It can last for days, so unlike
+/// [`BUSY`] it is reported at once to a publisher that still waits. From feature level 10.
+pub const NO_SPACE: ReasonCode = ReasonCode::new(0x9F);
+
 /// Refused by a link whose buffer is full and configured to reject new messages (0x96). Unlike a
 /// full session queue, this is always reported to the publisher.
 pub const REJECTED: ReasonCode = ReasonCode::MESSAGE_RATE_TOO_HIGH;
@@ -59,13 +63,13 @@ impl Outcome {
         }
     }
 
-    /// Maps [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`], whose reason codes are not allowed in a
-    /// PUBACK, to Quota exceeded.
+    /// Maps [`BUSY`], [`NO_SPACE`], [`REJECTED`] and [`NOT_RETAINED`], whose reason codes are not
+    /// allowed in a PUBACK, to Quota exceeded.
     #[must_use]
     #[inline]
     pub fn for_publisher(self) -> Self {
         match self {
-            Self::Refused(BUSY | REJECTED | NOT_RETAINED) => {
+            Self::Refused(BUSY | NO_SPACE | REJECTED | NOT_RETAINED) => {
                 Self::Refused(ReasonCode::QUOTA_EXCEEDED)
             }
             other => other,

@@ -26,6 +26,7 @@ mod reader;
 mod record;
 mod salvage;
 mod scan;
+mod space;
 mod spool;
 
 pub use background::sync_in_background;
@@ -38,6 +39,7 @@ pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};
 pub use salvage::{Damage, Inspection, inspect, read_intact, salvage};
 pub use scan::{OpenReport, TornTail};
+pub use space::{DiskSpace, DiskUsage, Room};
 pub use spool::{Replayed, Spool, folders_in};
 
 #[cfg(test)]

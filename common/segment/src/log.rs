@@ -108,6 +108,25 @@ impl SegmentLog {
         index.segments.iter().take(sealed).map(|segment| segment.end).sum::<u64>() + self.allocated
     }
 
+    /// Size of the file that records are appended to.
+    pub fn newest_bytes(&self) -> u64 {
+        self.allocated
+    }
+
+    /// Starts a new file, so that all existing records can be deleted with theirs. Does nothing if
+    /// the newest file is empty.
+    ///
+    /// # Errors
+    /// [`SegmentError::Io`]: records are still appended to the old file.
+    pub fn seal(&mut self) -> Result<(), SegmentError> {
+        self.check_running()?;
+        if self.index.lock().newest().end == HEADER_BYTES {
+            return Ok(());
+        }
+        self.reopen()?;
+        self.roll()
+    }
+
     /// Changes [`SegmentOptions::segment_bytes`], from the next append on.
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.options.segment_bytes = bytes;

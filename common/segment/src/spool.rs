@@ -72,6 +72,20 @@ impl Spool {
         self.log.set_segment_bytes((bytes / 8).clamp(1 << 20, most));
     }
 
+    /// Sets the segment size to `bytes`, within the same bounds as [`Spool::size_files_for`].
+    pub fn limit_files_to(&mut self, bytes: u64) {
+        self.size_files_for(bytes.saturating_mul(8));
+    }
+
+    /// Deletes all files of a spool whose messages are all done. Unlike [`Spool::clear`], it keeps
+    /// the record numbers even across a crash, but needs a little free space.
+    pub fn shrink(&mut self) {
+        if self.log.seal().is_ok() {
+            let purged = self.log.purge_before(self.end());
+            self.warn(purged, "old files of a spool could not be removed");
+        }
+    }
+
     /// Appends messages in one write, and returns the record number of the first.
     ///
     /// # Errors

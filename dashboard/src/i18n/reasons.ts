@@ -358,6 +358,8 @@ export const ALARMS: Record<string, string> = {
   data_folder_restored: "该节点从数据目录的旧副本启动：它会从其他成员追上最新状态，但没有副本的会话已回到较旧的状态。",
   crl_unusable: "证书吊销列表缺失、无法读取或已过期：继续使用最后一份有效列表，没有列表的客户端会被拒绝。详情见节点日志。",
   part_restarted: "节点的一个组件崩溃后已重新启动：请把日志中 panicked 之前的内容反馈给我们。",
+  disk_filling: "磁盘即将写满：只剩预留空间时，必须保存的消息会被拒绝。",
+  disk_reserve_reached: "消息被拒绝：本节点或其镜像的磁盘只剩预留空间。告警 disk_filling 会列出最大的队列。",
   disk_full: "磁盘已满：在腾出空间之前，新客户端和必须保存的消息会被拒绝。",
   memory_high: "内存超过 limits.memory_high_percent：新的连接和发布会被拒绝。",
 };

@@ -66,12 +66,15 @@ impl LinkBuffer {
             if self.config.mode == BufferMode::Disk
                 && let Err(error) = class.logs[place.1].write(&mut entries, copies.as_deref_mut())
             {
-                let error = &error as &dyn std::error::Error;
-                tracing::error!(error, "a link buffer cannot be written");
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::error!(error, "a link buffer cannot be written");
+                }
                 class.counted.rejected += entries.len() as u64;
                 positions.into_iter().for_each(|at| outcomes[at] = Outcome::Refused(REJECTED));
                 continue;
             }
+            self.is_failing &= entries.iter().all(|entry| entry.record.is_none());
             self.pace.came(Instant::now(), entries.len(), self.config.replay_rate);
             self.insert(place, entries, &mut wake);
         }

@@ -23,6 +23,9 @@ const SETTLED_PER_MARK: u32 = 64;
 /// Minimum interval between saves of the send position when the log becomes empty. Without it, a
 /// link that keeps up would cause an extra disk write every few messages.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
+/// An empty log that has been idle for this long deletes its files, unless they are this small.
+const SHRINK_AFTER: Duration = Duration::from_secs(2);
+const SHRINK_FROM_BYTES: u64 = 256 << 10;
 /// Bit position of the log's ID within a message's sequence number; the lower bits are a counter.
 const ID_SHIFT: u32 = 48;
 /// In a class with the `latest` option (only the newest message per topic is kept), compaction
@@ -363,6 +366,22 @@ impl Log {
             (self.settled_since_mark, self.marked_at) = (0, Instant::now());
             let oldest = self.oldest_record();
             self.spool.iter_mut().for_each(|spool| spool.trim(oldest));
+        }
+    }
+
+    /// Limits the size of new files, and deletes all files if the log is empty and idle. The log
+    /// of a class sizes its files itself.
+    pub(super) fn reclaim(&mut self, file_bytes: u64) {
+        let held = self.queue.usage(Tier::Disk);
+        let Some(spool) = &mut self.spool else { return };
+        if self.name.is_none() {
+            spool.limit_files_to(file_bytes);
+        }
+        if held.messages == 0
+            && self.marked_at.elapsed() >= SHRINK_AFTER
+            && spool.bytes_on_disk() >= SHRINK_FROM_BYTES
+        {
+            spool.shrink();
         }
     }
 

@@ -80,6 +80,8 @@ pub(crate) struct LinkBuffer {
     /// The classes that wait for another node's backlog, each with the time after which it does.
     holds: Vec<(Arc<str>, u64)>,
     pub(crate) sent_values: SentValues,
+    /// Whether the last write failed. Consecutive failures are logged only once.
+    is_failing: bool,
     pace: Pace,
     drain: Drain,
     /// Accumulated counters of the classes that were removed.
@@ -119,6 +121,7 @@ impl LinkBuffer {
             adopted_ms: 0,
             holds: Vec::new(),
             sent_values: SentValues::default(),
+            is_failing: false,
             pace: Pace::default(),
             drain: Drain::default(),
             counted: BufferStats::default(),
@@ -135,6 +138,15 @@ impl LinkBuffer {
         }
         buffer.apply_classes();
         Ok(buffer)
+    }
+
+    /// See [`Log::reclaim`].
+    pub(crate) fn reclaim(&mut self, file_bytes: u64) {
+        self.logs_mut().for_each(|log| log.reclaim(file_bytes));
+    }
+
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.config.mode == BufferMode::Disk
     }
 
     fn open_spool(&mut self, (class, log): (usize, usize)) -> Result<(), SegmentError> {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use rangemap::RangeMap;
-use spanmq_queue::{BUSY, Outcome};
+use spanmq_queue::{BUSY, NO_SPACE, Outcome};
 
 use crate::frame::{Item, RangeOutcome, push_answer};
 
@@ -68,7 +68,7 @@ impl Receiver {
             }
             match self.states.get(&item.sequence).copied() {
                 Some(State::InProgress) => {}
-                Some(State::Answered(Outcome::Refused(BUSY))) => {
+                Some(State::Answered(Outcome::Refused(BUSY | NO_SPACE))) => {
                     self.begin(item.sequences());
                     again.push(item.sequence);
                     return true;

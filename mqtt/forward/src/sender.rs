@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
+use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, Tier, Usage};
 use spanmq_reason_code::ReasonCode;
 
 use crate::event::{Command, Event, Process, Token};
@@ -142,6 +142,16 @@ impl<T> Queued for Unanswered<T> {
 }
 
 impl<T> Unanswered<T> {
+    /// Whether the message stays queued after this answer. If the peer has no disk space, only
+    /// messages in the spool do, because their publishers are acknowledged from there.
+    fn must_retry(&self, outcome: Outcome) -> bool {
+        match outcome {
+            Outcome::Refused(BUSY) => !self.elsewhere,
+            Outcome::Refused(NO_SPACE) => self.spool != SpoolState::Not,
+            _ => false,
+        }
+    }
+
     /// Whether the message is only for shared groups and is already acknowledged to its publisher.
     fn is_acked_for_groups_only(&self) -> bool {
         let for_groups = !self.item.plain && !self.item.groups.is_empty();
@@ -396,7 +406,7 @@ impl<T: Token> Sender<T> {
                 else {
                     continue;
                 };
-                if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {
+                if entry.must_retry(outcome) {
                     self.busy_until = Some(now + self.limits.pause);
                 } else if outcome != Outcome::Held && entry.is_acked_for_groups_only() {
                     entry.reassigning = true;

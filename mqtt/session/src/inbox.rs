@@ -379,7 +379,6 @@ impl Inbox {
         self.qos0.len() + self.acked.len()
     }
 
-    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -388,7 +387,6 @@ impl Inbox {
         self.spilled.len()
     }
 
-    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const fn spilled_bytes(&self) -> u64 {
         self.spilled_bytes
     }

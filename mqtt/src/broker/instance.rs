@@ -78,7 +78,7 @@ impl Starting {
         let NodeResources { config, node, threads } = resources;
         let mailboxes: Vec<Mailbox<Mail>> =
             threads.workers.iter().map(|_| Mailbox::new()).collect();
-        let store = journal.clone().map(StoreHandle::new);
+        let store = journal.clone().map(|it| StoreHandle::new(it, config.store.space.clone()));
         let shared = Shared::new(config.clone(), ports, mailboxes, store, node.clone());
         let shared = Arc::new(shared);
         let ((steps, taken), (ending, ended)) = (mpsc::unbounded_channel(), oneshot::channel());

@@ -382,6 +382,14 @@ impl BrokerHandle {
         all
     }
 
+    /// The `count` persistent sessions with the most queued bytes, largest first.
+    pub async fn largest_queues(&self, count: usize) -> Vec<(u64, Arc<str>)> {
+        let mut queues = self.ask_all(move |worker| worker.largest_queues(count)).await;
+        queues.sort_unstable_by(|a, b| b.cmp(a));
+        queues.truncate(count);
+        queues
+    }
+
     /// The broker's metrics.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {

@@ -40,7 +40,9 @@ pub use self::links::{
     Verdict,
 };
 pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
-pub use spanmq_queue::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
+pub use spanmq_queue::{
+    BUSY, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
+};
 
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

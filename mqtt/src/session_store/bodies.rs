@@ -15,6 +15,7 @@ pub(super) struct Bodies {
     /// skipped, if its body was copied to a newer record or is no longer referenced.
     places: VecDeque<(u64, MessageId)>,
     bytes: u64,
+    references: u64,
     /// Whether the journal is being read for recovery. Unreferenced message bodies are then kept,
     /// as a later record may need them again.
     reading: bool,
@@ -41,6 +42,7 @@ impl Bodies {
         let body = self.known.entry(id.into()).or_default();
         self.bytes -= body.needed_bytes();
         body.needed_by += 1;
+        self.references += 1;
         self.bytes += body.needed_bytes();
     }
 
@@ -49,6 +51,7 @@ impl Bodies {
         let Entry::Occupied(mut entry) = self.known.entry(id.into()) else { return };
         let body = entry.get_mut();
         self.bytes -= body.needed_bytes();
+        self.references -= u64::from(body.needed_by > 0);
         body.needed_by = body.needed_by.saturating_sub(1);
         self.bytes += body.needed_bytes();
         if body.needed_by == 0 && !(self.reading && body.place.is_some()) {
@@ -111,6 +114,11 @@ impl Bodies {
             self.places.pop_front();
         }
         None
+    }
+
+    /// The number of queued and in-flight messages in all sessions.
+    pub(super) fn references(&self) -> u64 {
+        self.references
     }
 
     /// Total size of all referenced bodies.

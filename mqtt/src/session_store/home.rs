@@ -3,12 +3,14 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use spanmq_segment::{SegmentError, SegmentLog, SegmentOptions, SegmentReader};
+use spanmq_segment::{Room, SegmentError, SegmentLog, SegmentOptions, SegmentReader};
 use spanmq_session::Limits;
 
+use super::budget::FILE_BYTES;
 use super::error::StoreError;
 use super::rebuild::{Rebuild, Updates};
 use super::records::Stored;
@@ -16,8 +18,8 @@ use super::recovery::{Recovery, SharedIndex};
 use crate::mailbox::Recipient;
 use crate::ports::Directory;
 
-/// Size of a journal segment file. Small, because disk space is freed only in whole segments.
-pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
+/// Size limit of a journal file. The primary normally starts a new one earlier.
+const SEGMENT_BYTES: u64 = 2 * FILE_BYTES.1;
 /// Maximum journal records that one call of `read_ahead` reads.
 const READ_AHEAD: usize = 16_384;
 
@@ -44,6 +46,9 @@ pub struct HomeJournal {
     mirrors: OnceLock<Weak<dyn Mirrors>>,
     acks: Mutex<PendingAcks>,
     pub(super) index: SharedIndex,
+    /// The best [`Room`] among the mirrors in sync, plus one; 0 without such mirrors.
+    best_mirror: AtomicU8,
+    has_tight_mirror: AtomicBool,
 }
 
 #[derive(Default)]
@@ -67,6 +72,29 @@ impl HomeJournal {
             tracing::warn!(bytes = torn.bytes, "truncated a torn write in the session journal");
         }
         Ok(log)
+    }
+
+    /// Whether a copy of a journal must start a new file with this record.
+    #[must_use]
+    pub fn starts_file(record: &[u8]) -> bool {
+        record == super::record::FILE_START
+    }
+
+    /// Notes the best and the worst disk among the mirrors in sync, if there are any.
+    pub fn set_mirror_disks(&self, range: Option<(Room, Room)>) {
+        self.best_mirror.store(range.map_or(0, |(best, _)| best as u8 + 1), Ordering::Relaxed);
+        let is_tight = range.is_some_and(|(_, worst)| worst >= Room::Tight);
+        self.has_tight_mirror.store(is_tight, Ordering::Relaxed);
+    }
+
+    /// The disk of the mirror in sync that has the most free space.
+    #[inline]
+    pub fn best_mirror(&self) -> Option<Room> {
+        self.best_mirror.load(Ordering::Relaxed).checked_sub(1).map(Room::from_number)
+    }
+
+    pub(super) fn has_tight_mirror(&self) -> bool {
+        self.has_tight_mirror.load(Ordering::Relaxed)
     }
 
     /// Opens a journal that has no mirrors.

@@ -1,16 +1,20 @@
-//! Writing, reading and cleaning the journal's files.
+//! Writing and reading the journal's files.
+
+pub(super) mod cleaning;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_segment::{SegmentError, SegmentLog};
+use spanmq_segment::{DiskSpace, SegmentError, SegmentLog};
 use spanmq_session::MessageId;
 
+use super::budget::LiveData;
 use super::home::HomeJournal;
 use super::index::{Index, OldReferences};
 use super::links::LinkBatch;
+use super::owed::Owed;
 use super::rebuild::load_body;
 use super::record::{self, Read};
 use super::records::Change;
@@ -19,19 +23,11 @@ use super::round::{IndexUpdate, Payloads, Round};
 use super::{Loaded, Queue, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
-/// Disk space that the journal may use beyond twice its live data, before it is cleaned.
-const SPARE_BYTES: u64 = 32 << 20;
-/// Extra disk space for old records that a mirror still needs to catch up. Beyond it, the records
-/// are purged anyway, and the mirror must copy the journal from scratch.
-const FILLING_BYTES: u64 = 512 << 20;
-/// Estimated journal size of a session without messages.
-const SESSION_BYTES: u64 = 256;
-/// Maximum number of sessions and message bodies that one cleaning pass copies from old files to
-/// the end of the journal, so that new writes are not delayed long.
-const MOVES_PER_ROUND: usize = 256;
 /// How long a failing write waits for a mirror to take over, and the pause between its attempts.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(8);
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+/// Minimum time between logged failures. On a full disk, small writes succeed between large ones.
+const LOG_PAUSE: Duration = Duration::from_secs(30);
 /// A hand-over is written, and sent to the mirrors, in parts of about this size.
 const HANDOVER_PART_BYTES: usize = 256 << 10;
 /// A client ID that MQTT does not allow, for records that must change no session.
@@ -40,6 +36,12 @@ pub(super) const UNUSED_ID: &str = "\0";
 pub(super) struct Journal {
     /// The queue of the store thread that writes this journal.
     pub(super) queue: Weak<Queue>,
+    /// The disk that the files are on.
+    pub(super) space: DiskSpace,
+    owed: Owed,
+    live: LiveData,
+    /// When a worker's records were last written.
+    written_at: Option<Instant>,
     log: SegmentLog,
     sync: bool,
     home: Arc<HomeJournal>,
@@ -47,8 +49,10 @@ pub(super) struct Journal {
     /// confirmed those before `end`.
     purging: Option<(u64, u64)>,
     index: Index,
-    /// Whether the last write failed. Consecutive failures are logged only once.
+    /// Whether the last write failed.
     failing: bool,
+    /// When a failure was last logged, and whether its end has been.
+    reported: Option<(Instant, bool)>,
     /// The message bodies in the current write, with their record numbers and sizes. They are
     /// indexed after the write, unless no session's queue refers to them.
     new_bodies: Vec<(MessageId, u64, u32)>,
@@ -65,12 +69,17 @@ impl Journal {
         let queue = Weak::new();
         Self {
             queue,
+            space: DiskSpace::default(),
+            owed: Owed::default(),
+            live: LiveData::default(),
+            written_at: None,
             log,
             sync,
             home,
             purging: None,
             index,
             failing: false,
+            reported: None,
             new_bodies,
             to_compact,
             spare: Payloads::default(),
@@ -86,6 +95,10 @@ impl Journal {
     pub(super) fn write(&mut self, batches: &[StoreBatch]) -> bool {
         let mut round = Round::reusing(std::mem::take(&mut self.spare));
         let mut written = true;
+        if !batches.is_empty() {
+            self.written_at = Some(round.now);
+        }
+        let reused = self.add_queued_bodies(batches, &mut round);
         for StoreBatch { records, .. } in batches {
             round.messages(&records.bodies);
             let mut ops = records.ops.as_slice();
@@ -113,12 +126,32 @@ impl Journal {
             }
         }
         written &= self.append(&mut round);
+        reused.into_iter().for_each(|id| self.index.bodies.release(id));
         let mut to_compact = std::mem::take(&mut self.to_compact);
         to_compact.dedup();
         for client_id in to_compact {
             self.rewrite_session(&client_id);
         }
         written
+    }
+
+    /// Adds the queued messages that the journal lacks. Returns the others, each with a reference
+    /// for the caller to release, because an earlier record of the round may end its last delivery.
+    fn add_queued_bodies(
+        &mut self,
+        batches: &[StoreBatch],
+        round: &mut Round<'_>,
+    ) -> Vec<MessageId> {
+        let mut reused = Vec::new();
+        for message in batches.iter().flat_map(|batch| &batch.records.queued_bodies) {
+            if self.index.bodies.sequence_of(message.id).is_some() {
+                self.index.bodies.need(message.id);
+                reused.push(message.id);
+            } else {
+                round.messages(std::slice::from_ref(message));
+            }
+        }
+        reused
     }
 
     fn append(&mut self, round: &mut Round<'_>) -> bool {
@@ -144,12 +177,15 @@ impl Journal {
             }
             if self.sync { self.log.sync().map(|()| first) } else { Ok(first) }
         });
+        self.space.wrote(payloads.bytes_on_disk());
         if payloads.is_small() {
             self.spare = payloads;
         }
         match appended {
             Ok(first) => {
-                if std::mem::take(&mut self.failing) {
+                self.failing = false;
+                if let Some((_, has_ended @ false)) = &mut self.reported {
+                    *has_ended = true;
                     tracing::info!("the session journal is writable again");
                 }
                 self.update_index(first, entries);
@@ -158,7 +194,12 @@ impl Journal {
             Err(error) => {
                 #[cfg(feature = "mutants")]
                 fail::fail_point!("mutant::full-disk-ignored", |_| true);
-                if !std::mem::replace(&mut self.failing, true) {
+                self.failing = true;
+                if self
+                    .reported
+                    .is_none_or(|(at, has_ended)| has_ended && at.elapsed() >= LOG_PAUSE)
+                {
+                    self.reported = Some((Instant::now(), false));
                     tracing::error!(
                         error = &error as &dyn std::error::Error,
                         "the session journal cannot be written; QoS 1 and 2 are refused"
@@ -311,60 +352,6 @@ impl Journal {
             }
         }
         batches
-    }
-
-    /// Reclaims disk space by copying the live data of the oldest files to the end, and purging
-    /// them.
-    pub(super) fn clean(&mut self) {
-        let held = self.index.bodies.bytes() + self.index.sessions() as u64 * SESSION_BYTES;
-        let allowed = SPARE_BYTES + 2 * held;
-        for _ in 0..MOVES_PER_ROUND {
-            if self.log.bytes_on_disk() <= allowed || self.failing {
-                return;
-            }
-            let moved = match (self.index.oldest_session(), self.index.bodies.first()) {
-                _ if self.purge(allowed) => true,
-                _ if self.purging.is_some() => false,
-                (Some(client_id), _) => self.rewrite_session(&client_id),
-                (None, Some((_, id))) => self.move_body(id),
-                (None, None) => false,
-            };
-            if !moved {
-                return;
-            }
-        }
-    }
-
-    /// Deletes the files that hold no needed record. Returns false if no space was freed.
-    fn purge(&mut self, allowed: u64) -> bool {
-        let before = self.log.bytes_on_disk();
-        let Some(keep) = self.needed_from(allowed) else { return false };
-        if let Err(error) = self.log.purge_before(keep) {
-            tracing::warn!(%error, "old files of the session journal could not be removed");
-        }
-        self.log.bytes_on_disk() < before
-    }
-
-    /// The number of the oldest record to keep; `None` if nothing may be purged yet. With mirrors,
-    /// old records stay until the newer records that replace them are confirmed and synced, because
-    /// the next primary may truncate any unconfirmed record.
-    fn needed_from(&mut self, allowed: u64) -> Option<u64> {
-        let keep = self.index.oldest().unwrap_or_else(|| self.log.next());
-        if !self.home.has_primary() {
-            return Some(keep);
-        }
-        if self.purging.is_none() && self.log.frees_file(keep) {
-            let mut round = Round::new();
-            if let Some(keys) = self.home.index.received.lock().to_rewrite(keep) {
-                round.received(&keys);
-            }
-            self.purging = self.append(&mut round).then(|| (keep, self.log.next()));
-        }
-        let has_space = self.log.bytes_on_disk() <= 2 * allowed + FILLING_BYTES;
-        let unsent = if has_space { self.home.mirrors()?.needed_from() } else { u64::MAX };
-        let (keep, _) =
-            self.purging.take_if(|(keep, end)| *keep <= unsent && self.home.is_confirmed(*end))?;
-        self.log.sync().ok().map(|()| keep)
     }
 
     fn move_body(&mut self, id: MessageId) -> bool {

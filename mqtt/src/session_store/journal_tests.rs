@@ -9,7 +9,7 @@ use std::path::Path;
 use super::super::{Rebuild, Records, Update};
 use super::*;
 use crate::ports::{Directory, KnownSession};
-use crate::session_store::home::SEGMENT_BYTES;
+use crate::session_store::budget::FILE_BYTES;
 
 pub(super) fn message(id: u8) -> Arc<Message> {
     Arc::new(Message {
@@ -274,7 +274,7 @@ fn journal_cleanup_frees_delivered_messages_and_keeps_queued_ones() {
         journal.clean();
     }
     let bytes = journal.log.bytes_on_disk();
-    assert!(bytes < SPARE_BYTES + 2 * SEGMENT_BYTES, "{bytes}");
+    assert!(bytes < 3 * FILE_BYTES.1, "{bytes}");
     drop(journal);
     let (journal, sessions) = open(dir.path());
     let waiting = |session: &Session| session.inbox_messages() + session.spilled_messages();
@@ -363,7 +363,7 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
     assert_eq!(journal.log.first(), 0);
     journal.home.confirm(journal.end());
     journal.clean();
-    assert!(journal.log.bytes_on_disk() < SEGMENT_BYTES);
+    assert!(journal.log.bytes_on_disk() < 2 * FILE_BYTES.1);
     drop(journal);
     let (journal, _) = open(dir.path());
     assert_eq!(
@@ -380,11 +380,69 @@ fn standby_with_durability_memory_fails_if_the_messages_would_not_fit() {
     client.deliver(1);
     client.write(&mut journal);
     let load = |durability, taken_out_max| {
-        let config = crate::config::StoreConfig { durability, dir: None, taken_out_max };
+        let config = crate::config::StoreConfig { durability, taken_out_max, ..Default::default() };
         let mirror = HomeJournal::of(journal.log.reader());
         mirror.updates(&config, &limits(), &EmptyDirectory).map(|it| it.len()).ok()
     };
     use crate::config::Durability::{Local, Memory};
     assert_eq!(load(Memory, Some(99)), None);
     assert_eq!([load(Memory, Some(9_999)), load(Local, Some(99))], [Some(1); 2]);
+}
+
+/// Cleans the journal as if it were one of twelve that are all idle.
+fn clean_when_idle(journal: &mut Journal) {
+    journal.space.set_journals(12);
+    journal.written_at = None;
+    assert!((0..1_000).any(|_| journal.clean() != Some(Duration::ZERO)), "cleaning never ends");
+}
+
+#[test]
+fn idle_journal_shrinks_to_its_share_of_the_budget() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((mut journal, _), mut client) = (open(dir.path()), Client::new("c"));
+    for id in 1..=10 {
+        let message = Message { payload: vec![0; 1 << 20].into(), ..(*message(id)).clone() };
+        client.deliver_message(Arc::new(message));
+        client.take_and_ack(&mut journal);
+    }
+    client.deliver(11);
+    client.write(&mut journal);
+    clean_when_idle(&mut journal);
+    assert!(journal.log.bytes_on_disk() < 1 << 10);
+    drop(journal);
+    let (journal, sessions) = open(dir.path());
+    assert!(sessions.len() == 1 && journal.load(&[MessageId([11; 16])])[0].1.is_some());
+}
+
+#[test]
+fn cleaning_ends_although_the_index_underestimates_the_live_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    for number in 0..60 {
+        Client::new(&format!("{number}{}", "x".repeat(60_000))).write(&mut journal);
+    }
+    clean_when_idle(&mut journal);
+    let end = journal.end();
+    clean_when_idle(&mut journal);
+    assert_eq!(journal.end(), end);
+}
+
+#[test]
+fn session_that_is_written_whole_adds_only_the_messages_that_the_journal_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((mut journal, _), mut client) = (open(dir.path()), Client::new("c"));
+    client.deliver(1);
+    client.write(&mut journal);
+    let place = journal.index.bodies.sequence_of(message(1).id);
+    client.deliver(2);
+    let mut records = Records::default();
+    records.forget("c".into());
+    [1, 2].into_iter().for_each(|id| records.queued_body(&message(id)));
+    records.replace("c".into(), client.session.snapshot());
+    assert!(journal.write(&[StoreBatch { worker: 0, batch: 1, records }]));
+    assert_eq!(journal.index.bodies.sequence_of(message(1).id), place);
+    assert_eq!(journal.index.bodies.references(), 2);
+    drop(journal);
+    let loaded = open(dir.path()).0.load(&[message(1).id, message(2).id]);
+    assert!(loaded.iter().all(|(_, body)| body.is_some()));
 }

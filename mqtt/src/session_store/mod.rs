@@ -5,6 +5,7 @@
 //! copies only live data out of old segments.
 
 mod bodies;
+mod budget;
 mod error;
 pub(crate) mod handover;
 mod home;
@@ -13,6 +14,7 @@ mod journal;
 mod known;
 mod links;
 mod old_queues;
+mod owed;
 mod rebuild;
 mod received;
 mod record;
@@ -28,11 +30,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use spanmq_segment::{DiskSpace, Room};
 use spanmq_session::{Limits, Message, MessageId};
 use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
 use self::journal::Journal;
+use self::journal::cleaning::PAUSE_WHILE_WATCHING;
 use self::rebuild::Rebuild;
 use crate::config::{Durability, StoreConfig};
 use crate::mailbox::Recipient;
@@ -87,18 +91,20 @@ struct Queue {
     /// The records to write last.
     handover: Mutex<Vec<Vec<u8>>>,
     home: Arc<HomeJournal>,
+    space: DiskSpace,
 }
 
 impl Queue {
-    /// Waits for requests and moves them to `into`. While journal writes are failing, it returns
-    /// after `RETRY` even without a request, so that the write is retried.
-    fn take(&self, into: &mut Vec<Request>) {
+    /// Waits for requests and moves them to `into`. It returns after `limit` even without a
+    /// request, or after `RETRY` while journal writes are failing, so that the write is retried.
+    fn take(&self, into: &mut Vec<Request>, limit: Option<Duration>) {
+        let limit = if self.failing.load(Ordering::Relaxed) { Some(RETRY) } else { limit };
         let mut waiting = self.requests.lock();
         while waiting.is_empty() {
-            if !self.failing.load(Ordering::Relaxed) {
-                self.arrived.wait(&mut waiting);
-            } else if self.arrived.wait_for(&mut waiting, RETRY).timed_out() {
-                break;
+            match limit {
+                None => self.arrived.wait(&mut waiting),
+                Some(limit) if self.arrived.wait_for(&mut waiting, limit).timed_out() => break,
+                Some(_) => {}
             }
         }
         std::mem::swap(&mut *waiting, into);
@@ -107,8 +113,14 @@ impl Queue {
 
 impl StoreHandle {
     /// Creates the handle. Requests are queued until [`open`] starts the store.
-    pub(crate) fn new(home: Arc<HomeJournal>) -> Self {
-        Self(Arc::new(Queue { home, ..Queue::default() }))
+    pub(crate) fn new(home: Arc<HomeJournal>, space: DiskSpace) -> Self {
+        Self(Arc::new(Queue { home, space, ..Queue::default() }))
+    }
+
+    /// As [`HomeJournal::best_mirror`].
+    #[inline]
+    pub(crate) fn best_mirror(&self) -> Option<Room> {
+        self.0.home.best_mirror()
     }
 
     /// Writes records without sending an acknowledgement to any worker.
@@ -148,7 +160,8 @@ impl StoreHandle {
         let _ = freed.await;
     }
 
-    pub(crate) fn write(&self, batch: StoreBatch) {
+    pub(crate) fn write(&self, mut batch: StoreBatch) {
+        batch.records.claim(&self.0.space);
         self.send(Request::Write(batch));
     }
 
@@ -263,6 +276,7 @@ pub(crate) fn open(
     let mut journal =
         Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
     journal.queue = Arc::downgrade(&handle.0);
+    journal.space = handle.0.space.clone();
     let thread = std::thread::Builder::new().name("store".into()).spawn({
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
         move || {
@@ -301,12 +315,12 @@ fn check_size(config: &StoreConfig, bytes: u64) -> Result<(), StoreError> {
 
 /// The main loop of the store thread.
 fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> index::Index {
-    let mut requests = Vec::new();
+    let (mut requests, mut clean_after) = (Vec::new(), Some(PAUSE_WHILE_WATCHING));
     loop {
         *queue.busy_since.lock() = None;
-        queue.take(&mut requests);
+        queue.take(&mut requests, clean_after);
         *queue.busy_since.lock() = Some(Instant::now());
-        if requests.is_empty() {
+        if requests.is_empty() && journal.is_failing() {
             journal.try_again();
         }
         let mut batches = Vec::new();
@@ -332,7 +346,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
         for load in loads {
             load(&journal);
         }
-        journal.clean();
+        clean_after = journal.clean();
         queue.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             let handover = std::mem::take(&mut *queue.handover.lock());

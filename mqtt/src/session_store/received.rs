@@ -33,6 +33,11 @@ impl Received {
         self.keys.contains(&key(message, client_id))
     }
 
+    /// The size of the journal record that lists all remembered pairs.
+    pub(super) fn bytes(&self) -> u64 {
+        (self.keys.len() * size_of::<Key>()) as u64
+    }
+
     /// Remembers each QoS 2 message that `ops` add to the session's inbox. `record` is the number
     /// of the journal record that contains `ops`.
     pub(super) fn note(&mut self, record: u64, client_id: &str, ops: &[JournalOp]) {

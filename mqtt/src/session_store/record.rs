@@ -32,6 +32,9 @@ const LINK_DONE: u8 = 8;
 /// Record kind: a part of a hand-over, which `handover` decodes. From feature level 10.
 const HANDOVER: u8 = 9;
 pub(super) const HANDOVER_PREFIX: [u8; 2] = [VERSION, HANDOVER];
+/// The first record of a file. Mirrors start a file there too, so that they can delete the same
+/// files as their primary. It ends a session that cannot exist, which every release ignores.
+pub(super) const FILE_START: [u8; 6] = [VERSION, FORGET, 0, 2, 0, 0];
 
 /// A decoded journal record.
 #[derive(Debug)]

@@ -3,9 +3,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use spanmq_segment::DiskSpace;
 use spanmq_session::{JournalOp, Message, MessageId};
 
 use super::links::LinkBatch;
+use super::owed::Owed;
 
 /// The most entries of a kind for which [`Records::take`] leaves room.
 const RESERVED_MAX: usize = 2_048;
@@ -16,9 +18,12 @@ const RESERVED_MAX: usize = 2_048;
 pub(crate) struct Records {
     /// Message bodies, written before the changes, and only once for all sessions.
     pub(super) bodies: Vec<Arc<Message>>,
+    /// The messages of sessions that are written whole. The journal usually has them already.
+    pub(super) queued_bodies: Vec<Arc<Message>>,
     pub(super) changes: Vec<Change>,
     /// The ops of all [`Change::Ops`] entries, concatenated in order.
     pub(super) ops: Vec<JournalOp>,
+    owed: Owed,
 }
 
 #[derive(Debug)]
@@ -74,10 +79,17 @@ impl Records {
     pub(crate) fn take(&mut self) -> Self {
         let next = Self {
             bodies: Vec::with_capacity(self.bodies.len().min(RESERVED_MAX)),
+            queued_bodies: Vec::new(),
             changes: Vec::with_capacity(self.changes.len().min(RESERVED_MAX)),
             ops: Vec::with_capacity(self.ops.len().min(RESERVED_MAX)),
+            owed: Owed::default(),
         };
         std::mem::replace(self, next)
+    }
+
+    /// Counts the payloads against the free disk space for as long as these records exist.
+    pub(crate) fn claim(&mut self, space: &DiskSpace) {
+        self.owed.set(space, self.bodies.iter().map(|it| it.payload.len() as u64).sum());
     }
 
     /// Number of session ops collected.
@@ -91,6 +103,12 @@ impl Records {
         if !self.bodies.last().is_some_and(|last| Arc::ptr_eq(last, message)) {
             self.bodies.push(message.clone());
         }
+    }
+
+    /// Adds a message body for a following [`Self::replace`]. It is written only if the journal
+    /// lacks it, so that a client's return does not double its queue on disk.
+    pub(crate) fn queued_body(&mut self, message: &Arc<Message>) {
+        self.queued_bodies.push(message.clone());
     }
 
     /// Takes changes of a session from `ops`.

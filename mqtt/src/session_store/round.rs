@@ -63,6 +63,11 @@ impl Payloads {
         self.ends.is_empty()
     }
 
+    /// The approximate size of the records, with their headers.
+    pub(super) fn bytes_on_disk(&self) -> u64 {
+        (self.bytes.len() + 24 * self.ends.len()) as u64
+    }
+
     /// Whether the buffers are small enough to keep between rounds.
     pub(super) fn is_small(&self) -> bool {
         self.bytes.capacity() <= KEPT_BYTES_MAX
@@ -81,7 +86,7 @@ impl Payloads {
 }
 
 pub(super) struct Round<'a> {
-    now: Instant,
+    pub(super) now: Instant,
     now_ms: u64,
     payloads: Payloads,
     /// Index updates, each with the position of its record in this write.

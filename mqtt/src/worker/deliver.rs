@@ -111,9 +111,13 @@ impl Worker {
 
     /// Records on the ticket that one destination refused the message (0x97).
     pub(super) fn refuse_ticket(&mut self, ticket: Option<u32>) {
+        self.refuse_with(ticket, ReasonCode::QUOTA_EXCEEDED);
+    }
+
+    pub(super) fn refuse_with(&mut self, ticket: Option<u32>, code: ReasonCode) {
         if let Some(ticket) = ticket {
             self.tickets.hold(ticket);
-            self.release(ticket, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
+            self.release(ticket, Outcome::Refused(code));
         }
     }
 
@@ -172,12 +176,8 @@ impl Worker {
             return None;
         }
         let qos = message.qos.min(options.qos);
-        if slot.unsaved
-            && qos.is_acknowledged()
-            && let Some(ticket) = ticket
-        {
-            self.tickets.hold(ticket);
-            self.release(ticket, Outcome::Refused(BUSY));
+        if slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
+            self.refuse_with(ticket, BUSY);
             return None;
         }
         let once = plain && qos == QoS::ExactlyOnce;
@@ -188,12 +188,13 @@ impl Worker {
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
         {
-            // If the first delivery was spilled and its write failed, the queue has no body for it.
-            if slot.session.spilled_messages() > 0 && self.store.is_enabled() {
-                self.store.journal_body(message, None, &mut self.tickets);
-                self.qos2_history.bodies_rewritten += 1;
-            }
-            self.store.await_copies(ticket, &mut self.tickets);
+            let has_spilled = slot.session.spilled_messages() > 0;
+            self.on_qos2_duplicate(message, has_spilled, ticket);
+            return None;
+        }
+        let is_stored = ticket.is_some() && qos.is_acknowledged() && slot.session.is_persistent();
+        if is_stored && let Some(code) = self.shared.space_refusal(message, !plain, &self.store) {
+            self.refuse_with(ticket, code);
             return None;
         }
         let delivered = slot.session.deliver(self.now, message, options, &mut self.scratch.ops);
@@ -204,6 +205,20 @@ impl Worker {
             slot.residence.note_received(message.id);
         }
         self.after_offer(key, delivered, message, ticket)
+    }
+
+    fn on_qos2_duplicate(
+        &mut self,
+        message: &Arc<Message>,
+        has_spilled: bool,
+        ticket: Option<u32>,
+    ) {
+        // If the first delivery was spilled and its write failed, the queue has no body for it.
+        if has_spilled && self.store.is_enabled() {
+            self.store.journal_body(message, None, &mut self.tickets);
+            self.qos2_history.bodies_rewritten += 1;
+        }
+        self.store.await_copies(ticket, &mut self.tickets);
     }
 
     /// Updates the metrics and the journal, and schedules sending, after a session has queued or

@@ -16,7 +16,7 @@ use super::outbox::CommandWaiter;
 use super::output::gate::Passing;
 use super::store_gate::Released;
 use super::ticket::NO_TICKET;
-use crate::ports::{Outcome, ProposeError};
+use crate::ports::{BUSY, Outcome, Outcomes, ProposeError};
 use crate::session_store::Stored;
 
 impl Worker {
@@ -192,15 +192,15 @@ impl Worker {
                     }
                 }
                 Released::Peers(batches) => self.outbox.forward(&self.shared, batches),
+                Released::RefusedPeers(batches) => {
+                    let refused = Outcomes::All(Outcome::Refused(BUSY));
+                    batches.iter().for_each(|it| self.on_external(it.tickets(), Some(&refused)));
+                }
             }
         }
     }
 
-    pub(super) fn on_external(
-        &mut self,
-        tickets: &[u32],
-        outcomes: Option<&crate::ports::Outcomes>,
-    ) {
+    pub(super) fn on_external(&mut self, tickets: &[u32], outcomes: Option<&Outcomes>) {
         if outcomes.is_none() && self.shared.is_stopping() {
             // During shutdown, the messages' destination may stop just before this worker. Leave
             // the publishers without an acknowledgement instead of refusing their messages.

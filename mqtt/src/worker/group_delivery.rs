@@ -138,6 +138,7 @@ impl Worker {
         let batch = self.tickets.open_batch(forwards.len(), done);
         let mut targets = self.scratch.targets.take().unwrap_or_default();
         for (index, Forward { message, groups, lane, .. }) in forwards.into_iter().enumerate() {
+            let message = super::disk_space::rerouted(&message);
             let ticket = self.tickets.open(Owner::of_peer(batch, index));
             self.routes.targets(&message.topic, &mut targets);
             for (group, filter) in groups {

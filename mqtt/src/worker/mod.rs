@@ -19,6 +19,7 @@ mod deliver;
 mod denial_log;
 pub(crate) mod denied;
 pub(crate) mod directory;
+mod disk_space;
 pub(crate) mod event_order;
 pub(crate) mod events;
 pub(crate) mod external_authorization;

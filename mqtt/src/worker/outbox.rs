@@ -375,6 +375,10 @@ impl PeerBatch {
         Self { node, forwards: Vec::new(), tickets: Vec::new() }
     }
 
+    pub(super) fn tickets(&self) -> &[u32] {
+        &self.tickets
+    }
+
     /// Adds a message outside any burst, because a shared-group message may need to be rerouted
     /// alone.
     pub(super) fn push(&mut self, forward: Forward, ticket: Option<u32>) {

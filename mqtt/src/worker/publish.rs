@@ -16,7 +16,7 @@ use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{BUSY, Done, LinkForward, LinkOut, Outcome, Outcomes, UNCLAIMED};
+use crate::ports::{BUSY, Done, LinkForward, LinkOut, NO_SPACE, Outcome, Outcomes, UNCLAIMED};
 
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
@@ -64,6 +64,17 @@ impl Worker {
         lane: u64,
         ticket: Option<u32>,
     ) {
+        // If the journal lacks the ID of this QoS 2 message, a retry after a failover would get a
+        // new one, and subscribers could not recognise it.
+        if self.outbox.only_when_stored
+            && self
+                .outbox
+                .publisher
+                .and_then(|key| self.slots.get(key))
+                .is_some_and(|it| it.unsaved)
+        {
+            return ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
+        }
         let met = self.route(message, lane, ticket);
         if let Some(ticket) = ticket {
             self.release(ticket, met.outcome());
@@ -226,13 +237,8 @@ impl Worker {
     /// acknowledgement also waits for this write.
     fn keep_retained(&mut self, message: &Arc<Message>, epoch: Epoch, ticket: Option<u32>) {
         let (rules, stamp) = (self.shared.config.rules.retainer, self.stamp_of(message, epoch));
-        // A deletion makes room, and a will has no publisher who could send it again.
-        let is_exempt = message.payload.is_empty() || message.id.is_will();
-        let command = match is_exempt || self.shared.ports.retained.has_space() {
-            true => super::retained::command(message, stamp, self.now, &self.limits, rules),
-            false => Err(BUSY),
-        };
-        match command {
+        match super::retained::command(message, stamp, self.now, &self.limits, rules) {
+            Ok(_) if !self.has_space_to_retain(message) => self.refuse_with(ticket, NO_SPACE),
             Ok(command) => {
                 self.tickets.hold(ticket);
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);

@@ -8,6 +8,7 @@ use spanmq_session::{DropReason, Message, QoS, Redispatch};
 use spanmq_state::MemberCount;
 use spanmq_topic::SharedFilter;
 
+use super::disk_space::rerouted;
 use super::groups::{Chosen, Dispatch};
 use super::mail::{Mail, SlotKey};
 use super::ticket::Owner;
@@ -71,7 +72,7 @@ impl Worker {
     }
 
     fn start_redelivery(&mut self, key: SlotKey, back: Redispatch) {
-        let (message, filter) = (back.message.clone(), back.filter.clone());
+        let (message, filter) = (rerouted(&back.message), back.filter.clone());
         let index = self.groups.redeliveries.begin(key, back);
         let ticket = self.tickets.open(Owner::Redelivery { index });
         let is_online_here = self.view.has_online_besides(&filter, self.id.into());
@@ -159,6 +160,7 @@ impl Worker {
     pub(super) fn route_leftovers(&mut self) {
         for _ in 0..self.groups.leftovers.room() {
             let Some((filter, message)) = self.groups.leftovers.pop() else { return };
+            let message = rerouted(&message);
             let ticket = self.tickets.open(Owner::Leftover);
             let mut targets = self.scratch.targets.take().unwrap_or_default();
             self.routes.targets(&message.topic, &mut targets);

@@ -47,7 +47,8 @@ impl Worker {
     pub(super) fn close_v3_refused(&mut self) {
         let can_return = |worker: &mut Self| {
             let memory_is_high = worker.shared.config.connections.memory_is_high.is_high();
-            worker.routes.has_lease() && !memory_is_high && !worker.store.has_unsaved()
+            let can_store = !worker.store.has_unsaved() && !worker.shared.lacks_space();
+            worker.routes.has_lease() && !memory_is_high && can_store
         };
         if self.v3_refused.is_empty() || !can_return(self) {
             return;

@@ -274,6 +274,7 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
             durability: Durability::Memory,
             dir: Some(dir.path().to_owned()),
             taken_out_max: Some(999),
+            ..StoreConfig::default()
         };
     });
     let text = format!("{:?}", refused.err().unwrap());

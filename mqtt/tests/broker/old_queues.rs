@@ -22,7 +22,7 @@ fn long_old_queue_arrives_in_order_in_several_batches() {
     let store = StoreConfig {
         durability: Durability::Local,
         dir: Some(dir.path().into()),
-        taken_out_max: None,
+        ..StoreConfig::default()
     };
     let former = TestBroker::with(|config| config.store = store);
     offline_session(&former);

@@ -49,7 +49,7 @@ impl Homes {
     fn own_balance_status(&self) -> BalanceStatus {
         BalanceStatus {
             is_on: self.config.balance,
-            is_willing: self.is_willing(),
+            is_willing: self.is_willing() && !self.is_low(),
             anchor: self.launcher.placer.anchor(),
         }
     }

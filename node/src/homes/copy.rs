@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::feed::Feeds;
 use super::preparation::{Preparation, READ_AHEAD_FROM};
-use super::wire::{Hello, MirrorReply, json};
+use super::wire::{Hello, json};
 
 /// Name of the file, next to the journal's segment files, that records where each epoch begins
 /// ([`History`]).
@@ -224,12 +224,8 @@ impl JournalCopy {
     }
 
     /// Handles the handshake of a primary. Returns the number of the new replication stream, and
-    /// the reply. Unless `may_discard`, it refuses a primary that has none of this copy's records.
-    pub(super) fn follow(
-        &self,
-        hello: &Hello,
-        may_discard: bool,
-    ) -> anyhow::Result<(u64, MirrorReply)> {
+    /// the next record that it expects. Unless `may_discard`, it refuses a primary that has none of this copy's records.
+    pub(super) fn follow(&self, hello: &Hello, may_discard: bool) -> anyhow::Result<(u64, u64)> {
         self.note_epoch(hello.history.epoch());
         let mut files = self.files.lock();
         ensure!(!files.is_lent, "its node still serves this home, or is stopping");
@@ -267,7 +263,7 @@ impl JournalCopy {
         self.reached(&mut files, next);
         let mut status = self.status.lock();
         (status.position, status.active_in) = (files.history.position(next), files.history.epoch());
-        Ok((files.stream, MirrorReply::Follows { run: status.copy.run, next }))
+        Ok((files.stream, next))
     }
 
     /// Appends records from a replication stream. Returns the number of the next expected record.
@@ -292,7 +288,7 @@ impl JournalCopy {
             self.preparation.asked.notify_one();
         }
         let next = written.inspect_err(|error| {
-            // Close the files, unless the disk was merely full: that leaves them unchanged.
+            // Close the files, unless the disk was merely full: their content is then known.
             if !error.is_no_space() {
                 self.distrust(&mut files);
             }
@@ -375,7 +371,12 @@ impl JournalCopy {
 }
 
 fn write(log: &mut SegmentLog, append: &Append<'_>, fsync: bool) -> Result<u64, SegmentError> {
-    log.append_batch(&append.records)?;
+    for records in append.records.chunk_by(|_, next| !HomeJournal::starts_file(next)) {
+        if records.first().is_some_and(|first| HomeJournal::starts_file(first)) {
+            log.seal()?;
+        }
+        log.append_batch(records)?;
+    }
     let purges = log.frees_file(append.keep);
     // Purge old records only after the records that replace them are synced to disk.
     if fsync || purges {

@@ -16,11 +16,12 @@ use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{HomeJournal, Mirrors};
 use spanmq_port::{WireSession, WireTx};
 use spanmq_replica::{Append, History, Primary};
-use spanmq_segment::SegmentReader;
+use spanmq_segment::{Room, SegmentReader};
 use spanmq_state::{Home, NodeId, Replica};
 use spanmq_transport::Channel;
 use tokio::sync::Notify;
 
+use super::mirror_disks::{self, MirrorDisk};
 use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, json};
 use super::{Homes, blocking};
 
@@ -55,6 +56,21 @@ struct Feed {
     sent: u64,
     is_live: bool,
     behind: Arc<Notify>,
+    /// The free disk space in the mirror's last answer.
+    room: Room,
+    /// The first needed record that the last poll has told the mirror.
+    polled_keep: u64,
+}
+
+impl State {
+    fn disks(&self) -> Vec<MirrorDisk> {
+        let disk = |(&node, feed): (&NodeId, &Feed)| MirrorDisk {
+            node,
+            room: feed.room,
+            is_in_sync: self.primary.is_in_sync(node),
+        };
+        self.feeds.iter().map(disk).collect()
+    }
 }
 
 impl Mirrors for Feeds {
@@ -131,6 +147,45 @@ impl Feeds {
         result
     }
 
+    /// Sends an empty append to the mirrors that an idle journal would leave uninformed: it lets
+    /// them delete purged records, and makes them report their disk space while any is short.
+    pub(super) fn poll(&self) {
+        let (mut state, keep) = (self.state.lock(), self.reader.first());
+        let is_tight = self.homes.launcher.space.room() > Room::Ample;
+        for feed in state.feeds.values_mut().filter(|feed| feed.is_live) {
+            if is_tight || feed.room > Room::Ample || feed.polled_keep != keep {
+                let append = Append { from: feed.sent, keep, records: Vec::new() };
+                if feed.wire.try_send(LAST, append.encode().into()).is_ok() {
+                    feed.polled_keep = keep;
+                }
+            }
+        }
+        self.update_disks(&state);
+    }
+
+    /// Tells the journal about its mirrors' disks, and returns them. While no mirror in sync is
+    /// connected, their last state stays: a primary that gives up its home disconnects them itself.
+    fn update_disks(&self, state: &State) -> Vec<MirrorDisk> {
+        let disks = state.disks();
+        let range = mirror_disks::range(&disks);
+        if range.is_some() || !state.primary.has_mirrors() {
+            self.journal.set_mirror_disks(range);
+        }
+        disks
+    }
+
+    /// Records the disk space that a mirror has reported.
+    ///
+    /// # Errors
+    /// The stream must end, to leave the mirror the rest of its reserve.
+    fn note_room(&self, node: NodeId, room: Room) -> anyhow::Result<()> {
+        let mut state = self.state.lock();
+        state.feeds.entry(node).and_modify(|feed| feed.room = room);
+        let disks = self.update_disks(&state);
+        ensure!(!mirror_disks::must_spare(node, &disks), "its disk has almost no space left");
+        Ok(())
+    }
+
     /// Returns the fraction of the journal that a mirror has, and its current problem, if any.
     pub(super) fn progress(&self, node: NodeId) -> (f64, Option<String>) {
         let (state, first) = (self.state.lock(), self.reader.first());
@@ -193,19 +248,27 @@ impl Feeds {
         let (backlog, fsync) = (records.end, self.homes.durability == Durability::LocalFsync);
         let hello = Hello { home: self.home.id, history: self.history.clone(), records, fsync };
         wire.send(LAST, json(&hello)).await?;
-        let (run, next) = parse_reply(&session.ack().await?.body)?;
+        let (run, next, room) = parse_reply(&session.ack().await?.body)?;
         let behind = Arc::new(Notify::new());
         let is_in_sync = self.with(|state| {
             state.primary.connected(Instant::now(), Replica { node, run }, next);
             state.feeds.insert(
                 node,
-                Feed { wire: wire.clone(), sent: next, is_live: false, behind: behind.clone() },
+                Feed {
+                    wire: wire.clone(),
+                    sent: next,
+                    is_live: false,
+                    behind: behind.clone(),
+                    room,
+                    polled_keep: 0,
+                },
             );
-            if next >= backlog {
+            if next >= backlog && room < Room::Critical {
                 state.problems.remove(&node);
             }
             state.primary.is_in_sync(node)
         });
+        self.note_room(node, room)?;
         self.changed.notify_one();
         let sending = async {
             loop {
@@ -225,10 +288,13 @@ impl Feeds {
         node: NodeId,
         session: &mut WireSession,
     ) -> anyhow::Result<std::convert::Infallible> {
+        let mut was_ample = false;
         loop {
             let ack = session.ack().await?;
-            if !ack.body.is_empty() {
-                parse_reply(&ack.body)?;
+            let room = if ack.body.is_empty() { Room::Ample } else { parse_reply(&ack.body)?.2 };
+            if room > Room::Ample || !was_ample {
+                was_ample = room == Room::Ample;
+                self.note_room(node, room)?;
             }
             self.with(|state| {
                 state.problems.remove(&node);
@@ -274,9 +340,9 @@ impl Feeds {
     }
 }
 
-fn parse_reply(body: &[u8]) -> anyhow::Result<(u64, u64)> {
+fn parse_reply(body: &[u8]) -> anyhow::Result<(u64, u64, Room)> {
     match serde_json::from_slice(body)? {
-        MirrorReply::Follows { run, next } => Ok((run, next)),
+        MirrorReply::Follows { run, next, room } => Ok((run, next, Room::from_number(room))),
         MirrorReply::Failed(why) => bail!(why),
     }
 }

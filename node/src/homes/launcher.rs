@@ -8,6 +8,7 @@ use spanmq_config::Config;
 use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Standby};
 use spanmq_raft::RaftNode;
+use spanmq_segment::DiskSpace;
 use spanmq_state::{Home, Incarnation, NodeId};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::{Fence, HomeRouter, PeerPort, Served};
@@ -38,6 +39,7 @@ pub(crate) struct Launcher {
     pub(crate) events: Arc<EventOrder>,
     pub(crate) links: Arc<LinkPort>,
     pub(crate) access: Arc<AccessPort>,
+    pub(crate) space: DiskSpace,
     pub(crate) lost_after: Duration,
     pub(crate) last_subscribe: LastSubscribe,
     pub(crate) upgrading: crate::sessions::legacy::Marker,
@@ -72,7 +74,8 @@ impl Prepared {
 impl Launcher {
     /// Opens the listeners, and starts the broker without any home.
     pub(super) fn start(&self, config: &Config) -> anyhow::Result<BrokerHandle> {
-        let settings = settings::broker(config)?;
+        let mut settings = settings::broker(config)?;
+        settings.store.space = self.space.clone();
         crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
         Ok(Broker::start(settings, self.plan(NO_HOME, 0).0)?)
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
 use spanmq_mqtt::{BrokerHandle, BufferId, LinkBatch};
+use spanmq_segment::Room;
 use spanmq_state::NodeId;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -73,6 +74,12 @@ impl BufferCopies for LinkCopies {
     fn are_wanted(&self) -> bool {
         self.homes.router.registers().contains_key(&self.homes.raft.id())
             && self.homes.copies_kept() > 1
+    }
+
+    fn have_space(&self) -> bool {
+        let own = self.homes.copy(self.homes.raft.id());
+        let feeds = own.and_then(|copy| copy.feeds.lock().upgrade());
+        feeds.is_none_or(|feeds| feeds.journal.best_mirror() < Some(Room::Low))
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use spanmq_port::{WireFrame, WireInbound};
 use spanmq_replica::Append;
+use spanmq_segment::{DiskSpace, Room};
 use tokio::runtime::Handle;
 
 use super::copy::JournalCopy;
@@ -44,10 +45,10 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     }
     let runtime = Handle::current();
     let (followed, wire) = blocking(move || {
-        let followed = copy.follow(&hello, may_discard).and_then(|(stream, answer)| {
-            let mut stream =
-                Stream { copy: &copy, number: stream, fsync: hello.fsync, pieces: BytesMut::new() };
-            let ended = stream.run(&runtime, &mut wire, &answer);
+        let followed = copy.follow(&hello, may_discard).and_then(|(number, next)| {
+            let (space, pieces) = (&homes.launcher.space, BytesMut::new());
+            let mut stream = Stream { copy: &copy, space, number, fsync: hello.fsync, pieces };
+            let ended = stream.run(&runtime, &mut wire, next);
             copy.unfollow(stream.number);
             ended
         });
@@ -64,6 +65,7 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
 
 struct Stream<'a> {
     copy: &'a JournalCopy,
+    space: &'a DiskSpace,
     number: u64,
     fsync: bool,
     /// The frames received so far of an append that spans several frames.
@@ -71,13 +73,10 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    fn run(
-        &mut self,
-        runtime: &Handle,
-        wire: &mut WireInbound,
-        answer: &MirrorReply,
-    ) -> anyhow::Result<()> {
-        runtime.block_on(wire.acker().ack(0, json(answer)))?;
+    fn run(&mut self, runtime: &Handle, wire: &mut WireInbound, next: u64) -> anyhow::Result<()> {
+        // The handshake may have emptied the copy.
+        self.space.measure();
+        runtime.block_on(wire.acker().ack(0, self.follows(next)))?;
         let mut frames = Vec::new();
         while runtime.block_on(wire.recv_many(&mut frames, FRAMES_AT_ONCE)) > 0 {
             let whole: Vec<Bytes> = frames.drain(..).filter_map(|frame| self.join(frame)).collect();
@@ -86,10 +85,18 @@ impl Stream<'_> {
                 #[cfg(feature = "testing")]
                 fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));
                 let next = self.copy.append(self.number, &append, self.fsync)?;
-                runtime.block_on(wire.acker().ack(next, Bytes::new()))?;
+                self.space.wrote(whole.iter().map(|bytes| bytes.len() as u64).sum());
+                let is_ample = self.space.room() == Room::Ample;
+                let body = if is_ample { Bytes::new() } else { self.follows(next) };
+                runtime.block_on(wire.acker().ack(next, body))?;
             }
         }
         Ok(())
+    }
+
+    fn follows(&self, next: u64) -> Bytes {
+        let (run, room) = (self.copy.status().copy.run, self.space.room() as u8);
+        json(&MirrorReply::Follows { run, next, room })
     }
 
     fn join(&mut self, frame: WireFrame) -> Option<Bytes> {

@@ -14,6 +14,7 @@ mod launcher;
 mod left_behind;
 mod links;
 mod mirror;
+mod mirror_disks;
 mod opening;
 mod preparation;
 mod probation;
@@ -35,6 +36,7 @@ use spanmq_config::{Config, Durability, SessionConfig};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_port::{PeerId, WireHandler, WireInbound};
 use spanmq_raft::RaftNode;
+use spanmq_segment::{DiskSpace, Room};
 use spanmq_state::command::{ClusterCommand, ClusterReply};
 use spanmq_state::{Command, Home, NodeId, Reply};
 use spanmq_supervisor::{Critical, ticker};
@@ -207,6 +209,7 @@ impl Homes {
         loop {
             ids.extend(registers.borrow_and_update().keys());
             ids.drain(..).for_each(|id| drop(self.watch(id, false)));
+            self.launcher.space.set_journals(self.copies.lock().len());
             tokio::select! {
                 _ = registers.changed() => {}
                 _ = ticks.tick() => {}
@@ -221,6 +224,16 @@ impl Homes {
     /// Whether this node volunteers as primary for homes that other nodes could also serve.
     fn is_willing(&self) -> bool {
         !self.is_stopping() && !self.broker.is_draining() && !self.raft.is_disk_full()
+    }
+
+    /// The account of this node's disk.
+    pub(crate) fn space(&self) -> &DiskSpace {
+        &self.launcher.space
+    }
+
+    /// Whether this node's disk is down to its reserve, so that others should serve its homes.
+    fn is_low(&self) -> bool {
+        self.space().room() >= Room::Low
     }
 
     /// Charges bytes of a new copy to `session.copy_rate`. Returns when the next may be sent.

@@ -29,11 +29,14 @@ pub(super) struct Report {
     /// The node to which the reporting primary is moving the home.
     #[serde(default)]
     moving_to: Option<NodeId>,
+    /// Whether the node's disk is down to its reserve.
+    #[serde(default)]
+    pub(super) is_low: bool,
 }
 
 impl From<Report> for Answer {
-    fn from(Report { standing, is_willing, reaches_primary, .. }: Report) -> Self {
-        Self::Status { status: standing, is_willing, reaches_primary }
+    fn from(Report { standing, is_willing, reaches_primary, is_low, .. }: Report) -> Self {
+        Self::Status { status: standing, is_willing: is_willing && !is_low, reaches_primary }
     }
 }
 
@@ -84,6 +87,7 @@ impl Homes {
             copies: copies.unwrap_or_default(),
             reaches_primary: self.is_up(home.server),
             moving_to,
+            is_low: self.is_low(),
         })
     }
 
@@ -221,7 +225,7 @@ impl Homes {
         home.server != home.id
             && self.is_up(home.id)
             && !self.failures(home.id).is_on_probation
-            && self.ask(home.id, home.id).await.is_ok_and(|it| it.is_willing)
+            && self.ask(home.id, home.id).await.is_ok_and(|it| it.is_willing && !it.is_low)
     }
 
     /// Returns the primaries of all under-replicated homes.

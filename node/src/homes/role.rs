@@ -144,9 +144,12 @@ impl HomeRole {
         let (homes, copy) = (&self.homes, &self.copy);
         let is_left_behind =
             !homes.raft.state().cluster().left_behind(self.id, homes.raft.id()).is_empty();
+        // A home without mirrors has no other candidate, so its clients need even a low disk.
+        let defers =
+            homes.is_low() && homes.router.register(self.id).is_some_and(|it| it.has_mirrors());
         OwnCopy {
             status: copy.status(),
-            is_willing: homes.is_willing() && copy.is_fit(),
+            is_willing: homes.is_willing() && copy.is_fit() && !defers,
             is_partial: from_disk && copy.is_partial(),
             is_left_behind,
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_config::Durability;
 use spanmq_replica::{Change, Condition, Departure, Steward, is_spare};
+use spanmq_segment::Room;
 use spanmq_state::command::{ClusterCommand, RouteCommand};
 use spanmq_state::{Command, Home, NodeId};
 use spanmq_supervisor::Critical;
@@ -205,6 +206,7 @@ impl Serving {
     /// Carries out the steward's next plan. Returns false if this primary has given up the home.
     async fn tick(&mut self, home: &Home, served: Option<&Served>) -> bool {
         let (homes, view) = (self.homes.clone(), self.homes.view(home.id));
+        self.feeds.poll();
         let failing = view.members.iter().filter(|it| self.feeds.progress(it.node).1.is_some());
         let condition = Condition {
             departure: match homes.is_stopping() {
@@ -215,7 +217,8 @@ impl Serving {
             is_anchor: homes.launcher.placer.anchor() == Some(home.id),
             is_in_use: served
                 .is_none_or(|it| it.broker.has_sessions() || !it.broker.link_buffers().is_empty()),
-            cannot_write: served.is_some_and(cannot_write),
+            cannot_write: served.is_some_and(cannot_write)
+                || homes.is_low() && self.feeds.journal.best_mirror() == Some(Room::Ample),
             failing: failing.map(|it| it.node).collect(),
         };
         let plan = self.feeds.primary(|primary| {
@@ -274,7 +277,8 @@ impl Serving {
         let (homes, home, broker) = (self.homes.clone(), home.clone(), served.broker.clone());
         self.searching.spawn(async move {
             for node in successors {
-                if !homes.ask(node, home.id).await.is_ok_and(|report| report.is_willing) {
+                let report = homes.ask(node, home.id).await;
+                if !report.is_ok_and(|it| it.is_willing && (!it.is_low || homes.is_low())) {
                     continue;
                 }
                 if homes.durability == Durability::Memory && !broker.start_journal().await {

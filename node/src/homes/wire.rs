@@ -2,8 +2,8 @@
 //!
 //! The primary sends [`Hello`] and receives a [`MirrorReply`], both as JSON. Then it sends
 //! [`Append`](spanmq_replica::Append)s, and each acknowledgement carries the number of the next
-//! record that the mirror expects. An acknowledgement with a body is a [`MirrorReply::Failed`], and
-//! ends the stream.
+//! record that the mirror expects. An acknowledgement has a body only if the mirror is short of
+//! disk space, or has [failed](MirrorReply::Failed), which ends the stream.
 
 use std::ops::Range;
 
@@ -33,7 +33,13 @@ pub(super) struct Hello {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum MirrorReply {
     /// The mirror's journal matches the primary's before record `next`, and has no later records.
-    Follows { run: u64, next: u64 },
+    Follows {
+        run: u64,
+        next: u64,
+        /// The [`Room`](spanmq_segment::Room) on its disk. Earlier releases neither send nor read it.
+        #[serde(default)]
+        room: u8,
+    },
     /// The reason why the mirror cannot replicate, shown in the home's status.
     Failed(String),
 }

@@ -8,6 +8,7 @@ use spanmq_config::{Config, OrphanMode};
 use spanmq_mqtt::ports::Placement;
 use spanmq_raft::RaftNode;
 use spanmq_replica::{Choice, Intake, IntakeLimits, Quota};
+use spanmq_segment::{DiskSpace, Room};
 use spanmq_state::command::BALANCE_LEVEL;
 use spanmq_state::{Home, NodeId};
 use spanmq_transport::HomeRouter;
@@ -21,6 +22,7 @@ const DEMANDS_MAX: usize = 64;
 pub(crate) struct Placer {
     raft: RaftNode,
     router: Arc<HomeRouter>,
+    space: DiskSpace,
     name: Arc<str>,
     home_size: u64,
     homes_per_node: usize,
@@ -33,12 +35,18 @@ pub(crate) struct Placer {
 }
 
 impl Placer {
-    pub(crate) fn new(raft: RaftNode, router: Arc<HomeRouter>, config: &Config) -> Self {
+    pub(crate) fn new(
+        raft: RaftNode,
+        router: Arc<HomeRouter>,
+        space: DiskSpace,
+        config: &Config,
+    ) -> Self {
         let session = &config.session;
         Self {
             intake: Mutex::new(Intake::new(raft.id())),
             raft,
             router,
+            space,
             name: config.node.name.as_str().into(),
             home_size: session.home_size.into(),
             homes_per_node: session.homes_per_node as usize,
@@ -90,7 +98,9 @@ impl Placer {
         if quota.room > 0 && failures(cluster, self.raft.id()).is_on_probation {
             quota.room = 0;
         }
-        let can_open = cluster.features() >= BALANCE_LEVEL && !self.raft.is_disk_full();
+        let can_open = cluster.features() >= BALANCE_LEVEL
+            && !self.raft.is_disk_full()
+            && self.space.room() < Room::Low;
         can_open.then_some(IntakeLimits { home_size: self.home_size, quota })
     }
 

@@ -135,6 +135,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
             },
             dir: None,
             taken_out_max: crate::process::available_memory().map(|free| free / 2),
+            ..StoreConfig::default()
         },
         subscribe_visibility: match config.cluster.subscribe_visibility {
             SubscribeVisibility::Cluster => Visibility::Cluster,
@@ -279,6 +280,7 @@ pub(crate) fn linking(
     config: &Config,
     node_id: u64,
     signature: std::sync::Arc<str>,
+    space: spanmq_segment::DiskSpace,
 ) -> LinkingConfig {
     let links = &config.links;
     LinkingConfig {
@@ -287,6 +289,7 @@ pub(crate) fn linking(
         data_dir: config.node.data_dir.clone(),
         resync_interval: (!links.resync_interval.is_zero()).then_some(links.resync_interval),
         fsync: config.durability == ConfigDurability::LocalFsync,
+        space,
         node_id,
         signature,
         packet_bytes_max: usize::try_from(config.mqtt.max_packet_size.0).unwrap_or(usize::MAX),

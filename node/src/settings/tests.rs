@@ -115,7 +115,7 @@ fn tcp_websocket_and_tls_options_reach_the_listeners() {
 #[test]
 fn link_settings_reach_the_link_component_and_dashboard_settings_reach_the_api() {
     let config = config();
-    let expiry = linking(&config, 1, "".into()).expiry;
+    let expiry = linking(&config, 1, "".into(), Default::default()).expiry;
     assert_eq!(expiry.gc_interval, Duration::from_secs(12));
     assert_eq!(expiry.ttl, Duration::from_secs(13));
     assert_eq!(expiry.route_hold, Duration::from_secs(14));

@@ -211,8 +211,8 @@ impl HomeRouter {
         }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
-            let is_local = from == self.raft.id();
-            return fence.guard(inbox::receive(broker, from, is_local, inbox, wire)).await;
+            let raft = self.raft.clone();
+            return fence.guard(inbox::receive(broker, from, raft, inbox, wire)).await;
         }
         let mut serving = std::pin::pin!(accept_relayed(broker, name, wire));
         tokio::select! {

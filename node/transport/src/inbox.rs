@@ -8,10 +8,12 @@ use spanmq_forward::{
     ANSWER_DELAY, Delayed, Frame, Item, RangeOutcome, Receiver, Urgency, Version, push_answer,
 };
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
+use spanmq_mqtt::ports::{BUSY, Done, NO_SPACE, Outcome, Outcomes, PeerMessage};
 use spanmq_port::{WireAcker, WireInbound};
+use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
+use spanmq_state::command::NO_SPACE_LEVEL;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
@@ -117,12 +119,11 @@ impl Inbox {
     }
 }
 
-/// Receives a peer's messages from a wire until it closes. A wire between two homes of this node
-/// `is_local`.
+/// Receives a peer's messages from a wire until it closes.
 pub(super) async fn receive(
     broker: BrokerHandle,
     from: NodeId,
-    is_local: bool,
+    raft: RaftNode,
     inbox: Arc<Mutex<Inbox>>,
     mut wire: WireInbound,
 ) {
@@ -147,13 +148,13 @@ pub(super) async fn receive(
                     let frame = Frame::Answers { stream, outcomes: received.answers };
                     answers.give(0, &frame, Urgency::Now);
                 }
-                if !is_local {
+                if from != raft.id() {
                     let counts =
                         received.deliver.iter().map(Item::sequences).map(|it| it.end - it.start);
                     broker.metrics().messages_from_peers.add(counts.sum());
                 }
                 let items = (received.deliver, received.again);
-                deliver(&broker, &inbox, stream, items, answers.clone());
+                deliver(&broker, raft.clone(), &inbox, stream, items, answers.clone());
             }
             Ok((Frame::Answers { .. }, _)) => {}
             Err(error) => {
@@ -166,6 +167,7 @@ pub(super) async fn receive(
 
 fn deliver(
     broker: &BrokerHandle,
+    raft: RaftNode,
     inbox: &Arc<Mutex<Inbox>>,
     stream: u64,
     (items, again): (Vec<Item>, Vec<u64>),
@@ -187,7 +189,12 @@ fn deliver(
             return;
         }
         let unanswered = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
-        let outcome = |index| outcomes.as_ref().map_or(unanswered, |all| all.get(index));
+        let outcome = |index| match outcomes.as_ref().map_or(unanswered, |all| all.get(index)) {
+            Outcome::Refused(NO_SPACE) if raft.state().cluster().features() < NO_SPACE_LEVEL => {
+                Outcome::Refused(BUSY)
+            }
+            outcome => outcome,
+        };
         let mut known = Vec::new();
         for (index, sequence) in sequences.into_iter().flatten().enumerate() {
             push_answer(&mut known, (sequence..sequence + 1, outcome(index)));

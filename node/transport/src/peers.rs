@@ -17,7 +17,7 @@ use spanmq_mqtt::FullQueues;
 use spanmq_mqtt::metrics::Counter;
 use spanmq_mqtt::ports::{BoxFuture, Done, Forward, Outcomes, Pipe};
 use spanmq_raft::RaftNode;
-use spanmq_segment::SegmentError;
+use spanmq_segment::{DiskSpace, SegmentError};
 use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::mpsc;
@@ -48,6 +48,7 @@ struct Common {
     router: Arc<HomeRouter>,
     spools: PathBuf,
     fsync: bool,
+    space: DiskSpace,
     limits: Limits,
     /// The current value of `limits.bytes_max`.
     bytes_max: AtomicUsize,
@@ -70,6 +71,8 @@ pub struct Parts {
     /// Whether spooled messages are synced to disk before they are acknowledged (`durability =
     /// local+fsync`).
     pub fsync: bool,
+    /// The disk of the spools.
+    pub space: DiskSpace,
     /// Size limit of one peer queue, in bytes.
     pub bytes_max: usize,
     pub overflow: Overflow,
@@ -81,7 +84,7 @@ impl PeerPort {
     /// # Errors
     /// [`SegmentError`]: a spool cannot be read, and it may hold acknowledged messages.
     pub fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
-        let Parts { raft, router, broker, supervisor, fsync, bytes_max, overflow } = parts;
+        let Parts { raft, router, broker, supervisor, fsync, space, bytes_max, overflow } = parts;
         let spools = data_dir.join("peers");
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
@@ -96,6 +99,7 @@ impl PeerPort {
             router,
             spools,
             fsync,
+            space,
             limits: Limits { bytes_max, overflow, spool_delay, ..Limits::default() },
             bytes_max: AtomicUsize::new(bytes_max),
             refused: Arc::default(),

@@ -2,7 +2,7 @@
 //! and receiving answers meanwhile. Operations run in submission order, one batch at a time.
 
 use spanmq_forward::Item;
-use spanmq_segment::SegmentError;
+use spanmq_segment::DiskSpace;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
@@ -33,6 +33,9 @@ pub(super) struct Written {
 /// A spool together with the lock that gives exclusive access to its files.
 struct Held {
     spool: PeerSpool,
+    space: DiskSpace,
+    /// Whether the last append failed. Consecutive failures are logged only once.
+    is_failing: bool,
     _lock: OwnedMutexGuard<()>,
 }
 
@@ -48,9 +51,9 @@ pub(super) struct SpoolWork {
 
 impl SpoolWork {
     /// `lock` is released only after the spool's files are closed, even if the queue panics.
-    pub(super) fn new(spool: PeerSpool, lock: OwnedMutexGuard<()>) -> Self {
+    pub(super) fn new(spool: PeerSpool, space: DiskSpace, lock: OwnedMutexGuard<()>) -> Self {
         let records = spool.records();
-        let held = Some(Box::new(Held { spool, _lock: lock }));
+        let held = Some(Box::new(Held { spool, space, is_failing: false, _lock: lock }));
         Self { held, round: None, waiting: Vec::new(), records }
     }
 
@@ -77,7 +80,7 @@ impl SpoolWork {
         let Some(mut held) = self.held.take() else { return };
         let works = std::mem::take(&mut self.waiting);
         self.round = Some(tokio::task::spawn_blocking(move || {
-            let written = perform(works, |work| held.spool.perform(work));
+            let written = perform(works, |work| held.perform(work));
             (held, written)
         }));
     }
@@ -128,21 +131,34 @@ fn perform<E>(works: Vec<Work>, mut one: impl FnMut(Work) -> Result<(), E>) -> V
     written
 }
 
-impl PeerSpool {
-    fn perform(&mut self, work: Work) -> Result<(), SegmentError> {
+impl Held {
+    fn perform(&mut self, work: Work) -> Result<(), ()> {
         match work {
-            Work::Append { stream, items } => self.append(stream, &items).inspect_err(|error| {
-                let error = error as &dyn std::error::Error;
-                tracing::error!(error, "the spool of a peer cannot be written");
-            }),
+            Work::Append { items, .. } if self.space.is_closed() => {
+                self.space.count_refusals(items.len());
+                Err(())
+            }
+            Work::Append { stream, items } => {
+                let appended = self.spool.append(stream, &items);
+                self.space.wrote(items.iter().map(|item| item.weight() as u64).sum());
+                let was_failing = std::mem::replace(&mut self.is_failing, appended.is_err());
+                appended.map_err(|error| {
+                    if !was_failing {
+                        let error = &error as &dyn std::error::Error;
+                        tracing::error!(error, "the spool of a peer cannot be written");
+                    }
+                })
+            }
             Work::Forget(upto) => {
-                self.forget(upto);
+                self.spool.forget(upto);
                 Ok(())
             }
-            Work::Rewrite { stream, items } => self.rewrite(stream, &items).inspect_err(|error| {
-                let error = error as &dyn std::error::Error;
-                tracing::warn!(error, "cannot compact a full spool");
-            }),
+            Work::Rewrite { stream, items } => {
+                self.spool.rewrite(stream, &items).map_err(|error| {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::warn!(error, "cannot compact a full spool");
+                })
+            }
         }
     }
 }
@@ -183,7 +199,7 @@ mod tests {
         let dir = dir.path().join("2");
         let lock = std::sync::Arc::new(tokio::sync::Mutex::new(()));
         let spool = PeerSpool::open(dir.clone(), false).unwrap().spool;
-        let mut work = SpoolWork::new(spool, lock.clone().lock_owned().await);
+        let mut work = SpoolWork::new(spool, DiskSpace::default(), lock.clone().lock_owned().await);
         (1..=3).for_each(|sequence| work.add(append(sequence)));
         work.add(Work::Forget(2));
         let mut kept = 0;

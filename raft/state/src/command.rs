@@ -82,6 +82,9 @@ pub const EVENT_ORDER_LEVEL: u32 = 10;
 /// The feature level at which every node of a hub understands the initial values of a new site.
 pub const INITIAL_VALUES_LEVEL: u32 = 10;
 
+/// The feature level from which nodes understand a refusal for lack of disk space.
+pub const NO_SPACE_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

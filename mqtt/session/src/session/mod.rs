@@ -114,7 +114,6 @@ impl Session {
 
     /// Bytes of the messages queued in memory.
     #[must_use]
-    #[cfg(any(test, feature = "fuzz"))]
     pub const fn inbox_bytes(&self) -> u64 {
         self.inbox.bytes()
     }
@@ -127,7 +126,6 @@ impl Session {
 
     /// Bytes of the messages spilled to the store.
     #[must_use]
-    #[cfg(any(test, feature = "fuzz"))]
     pub const fn spilled_bytes(&self) -> u64 {
         self.inbox.spilled_bytes()
     }

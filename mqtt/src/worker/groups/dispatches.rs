@@ -9,7 +9,7 @@ use spanmq_state::NodeId;
 use spanmq_topic::SharedFilter;
 
 use super::chooser::Chosen;
-use crate::ports::{BUSY, Outcome, UNREACHABLE};
+use crate::ports::{BUSY, NO_SPACE, Outcome, UNREACHABLE};
 use crate::routing::group::whole_group;
 use crate::worker::ticket::Tickets;
 
@@ -125,9 +125,10 @@ impl Dispatches {
             Outcome::Refused(UNREACHABLE) => {
                 dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
             }
-            Outcome::Refused(code @ (ReasonCode::QUOTA_EXCEEDED | BUSY)) => {
-                // Prefer `BUSY`, which tells the publisher that a retry may succeed.
-                dispatch.full = Some(if dispatch.full == Some(BUSY) { BUSY } else { code });
+            Outcome::Refused(code @ (ReasonCode::QUOTA_EXCEEDED | BUSY | NO_SPACE)) => {
+                // Prefer a temporary refusal, which tells the publisher that a retry may succeed.
+                let temporary = dispatch.full.filter(|it| *it != ReasonCode::QUOTA_EXCEEDED);
+                dispatch.full = temporary.or(Some(code));
             }
             Outcome::Held | Outcome::Refused(_) => return self.end(index, outcome, false),
         }

@@ -55,6 +55,7 @@ pub(crate) struct StoreGate {
     stuck_at: Option<(u64, Instant)>,
     /// QoS 2 publishes for peers that wait for the journal. Bounded by Receive Maximum.
     held_peers: VecDeque<(u64, Vec<PeerBatch>)>,
+    refused_peers: Vec<PeerBatch>,
     waiters: Vec<(u64, oneshot::Sender<bool>)>,
     unsaved: Unsaved,
 }
@@ -67,6 +68,8 @@ pub(super) enum Released {
     Output(SlotKey),
     /// QoS 2 publishes that may now be forwarded to peers.
     Peers(Vec<PeerBatch>),
+    /// QoS 2 publishes that must not reach peers, because the journal may lack their IDs.
+    RefusedPeers(Vec<PeerBatch>),
 }
 
 impl StoreGate {
@@ -84,6 +87,7 @@ impl StoreGate {
             held_outputs: VecDeque::new(),
             stuck_at: None,
             held_peers: VecDeque::new(),
+            refused_peers: Vec::new(),
             waiters: Vec::new(),
             unsaved: Unsaved::default(),
         }
@@ -165,7 +169,7 @@ impl StoreGate {
         }
         slot.journaled = true;
         for message in messages.iter().filter(|message| message.qos.is_acknowledged()) {
-            self.records.body(message);
+            self.records.queued_body(message);
         }
         self.records.replace(slot.client.client_id.clone(), slot.session.snapshot());
         self.send_this_tick();
@@ -315,7 +319,11 @@ impl StoreGate {
         // so before releasing tickets, because a refused sender may retry immediately.
         self.unsaved.end_rewrite(batch, slots);
         match unwritten {
-            Some(unwritten) => self.note_unwritten(unwritten, slots, clients),
+            Some(unwritten) => {
+                // Also those that wait for a later batch: their flows may have begun in this one.
+                self.refused_peers.extend(self.held_peers.drain(..).flat_map(|(_, held)| held));
+                self.note_unwritten(unwritten, slots, clients);
+            }
             None => self.rewrite(REWRITES_MAX, slots),
         }
         for (_, waiter) in self.waiters.extract_if(.., |(of, _)| *of <= batch) {
@@ -333,6 +341,10 @@ impl StoreGate {
         (pop_confirmed(&mut self.held_tickets, batch).map(Released::Tickets))
             .or_else(|| pop_confirmed(&mut self.held_outputs, batch).map(Released::Output))
             .or_else(|| pop_confirmed(&mut self.held_peers, batch).map(Released::Peers))
+            .or_else(|| {
+                let refused = std::mem::take(&mut self.refused_peers);
+                (!refused.is_empty()).then_some(Released::RefusedPeers(refused))
+            })
     }
 
     fn note_unwritten(&mut self, unwritten: Vec<Unwritten>, slots: &mut Slots, clients: &Clients) {
@@ -374,7 +386,11 @@ mod tests {
 
     /// Creates a `StoreGate` that has sent batch 1 to a store that never runs.
     fn gate() -> StoreGate {
-        let mut gate = StoreGate::new(0, Some(StoreHandle::new(Arc::default())), Rc::default());
+        let mut gate = StoreGate::new(
+            0,
+            Some(StoreHandle::new(Arc::default(), Default::default())),
+            Rc::default(),
+        );
         send_batch(&mut gate);
         gate
     }
@@ -396,6 +412,19 @@ mod tests {
         assert!(matches!(gate.next_released(), Some(Released::Tickets(_))));
         assert!(matches!(gate.next_released(), Some(Released::Peers(_))));
         assert!(gate.hold_peers(Vec::new()).is_some());
+    }
+
+    #[test]
+    fn publishes_for_peers_are_not_sent_after_a_failed_journal_write() {
+        let mut gate = gate();
+        send_batch(&mut gate);
+        assert!(gate.hold_peers(Vec::new()).is_none());
+        confirm(&mut gate, 1, Some(Vec::new()));
+        confirm(&mut gate, 2, None);
+        assert!(
+            std::iter::from_fn(|| gate.next_released())
+                .all(|it| matches!(it, Released::Tickets(_)))
+        );
     }
 
     #[test]

@@ -72,6 +72,10 @@ settings! {
         /// Percentage of `memory_bytes` above which the node refuses new connections and publishes.
         /// Lower it if the node runs out of memory before this protection acts.
         "memory_high_percent" => memory_high_percent: u8 = 75 => 1..=100,
+        /// Disk space that new messages may not use, so that clients can still connect and fetch
+        /// their queues. If unset, it is 2 % of the disk, between 64 MB and 1 GB, but at most a
+        /// quarter. The size of the retained messages is added. `0` turns the reserve off.
+        "disk_reserve_bytes" => disk_reserve: Option<ByteSize> = None,
         /// Maximum bytes that this node queues for each unreachable session home, in memory and,
         /// for QoS 1 and 2, on disk. A member can serve several homes. Beyond it,
         /// `session_overflow` applies, starting with the sessions that have the largest backlog.

@@ -75,7 +75,7 @@ impl PeerQueue {
         // open.
         let lock = files.lock_owned().await;
         let Opened { spool, stream, held } = open_spool(&common, node).await;
-        let spool = SpoolWork::new(spool, lock);
+        let spool = SpoolWork::new(spool, common.space.clone(), lock);
         // Continue after the last sequence number that a previous run of this task used, because it
         // may be higher than any in the spool.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));

@@ -64,6 +64,17 @@ alarm_kinds! {
         remedy: "`spanmq cluster status` shows which copies are missing, and why. Restart or \
             replace the members that should hold them.",
     }
+    DiskFilling = "disk_filling" {
+        meaning: "The node has used three quarters of the disk space that it can get, or less than \
+            twice `limits.disk_reserve_bytes` is free. The alarm names the largest queues.",
+        remedy: "Bring their consumers back, end an abandoned session with `spanmq clients kick \
+            ID`, or enlarge the disk.",
+    }
+    DiskReserveReached = "disk_reserve_reached" {
+        meaning: "A message was refused, because the node's disk or those of all its mirrors are \
+            down to `limits.disk_reserve_bytes`. Clients still connect and get their messages.",
+        remedy: "As for `disk_filling`. The node accepts messages again when queues shrink.",
+    }
     DiskFull = "disk_full" {
         meaning: "The data folder has less than 1 MiB free, or writes fail. The node fails \
             `/readyz`, and refuses new clients and anything that it must store.",

@@ -1,0 +1,268 @@
+//! The free space of a node's disk, shared by everything that writes to it (decision 50).
+//!
+//! New messages may not use the last part of the disk, the *reserve*. It is left for the writes that
+//! free space or keep the cluster running: acknowledgements, cleaning and Raft. This module only
+//! keeps the account. Each writer asks [`DiskSpace::is_closed`] before it accepts a message.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64};
+
+/// The bounds of the automatic reserve. A small disk gets less than the lower one.
+const RESERVE_BYTES: (u64, u64) = (64 << 20, 1 << 30);
+/// The disk is measured again whenever this fraction of the reserve has been written.
+const SAMPLES_PER_RESERVE: u64 = 32;
+
+/// How much of a disk is free, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Room {
+    /// At least twice the reserve.
+    #[default]
+    Ample,
+    /// Less than twice the reserve.
+    Tight,
+    /// Only the reserve.
+    Low,
+    /// Less than half of the reserve.
+    Critical,
+}
+
+impl Room {
+    /// The inverse of `room as u8`. These numbers are sent between nodes.
+    #[must_use]
+    pub fn from_number(number: u8) -> Self {
+        match number {
+            0 => Self::Ample,
+            1 => Self::Tight,
+            2 => Self::Low,
+            _ => Self::Critical,
+        }
+    }
+
+    /// The state after a measurement. To leave `Low`, an eighth more than the reserve must be free,
+    /// so that the state does not change with every message.
+    fn after(self, free: u64, reserve: u64) -> Self {
+        let margin = if self >= Self::Low { reserve / 8 } else { 0 };
+        match free {
+            _ if free < reserve / 2 => Self::Critical,
+            _ if free < reserve.saturating_add(margin) => Self::Low,
+            _ if free < reserve.saturating_mul(2) => Self::Tight,
+            _ => Self::Ample,
+        }
+    }
+}
+
+/// One measurement of a file system, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskUsage {
+    pub capacity: u64,
+    pub free: u64,
+}
+
+impl DiskUsage {
+    fn automatic_reserve(self) -> u64 {
+        (self.capacity / 50).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1).min(self.capacity / 4)
+    }
+}
+
+type Probe = Box<dyn Fn() -> Option<DiskUsage> + Send + Sync>;
+
+/// The account of one disk. Cheap to clone. The default is a disk that never fills.
+#[derive(Debug, Clone)]
+pub struct DiskSpace(Arc<Account>);
+
+#[derive(derive_more::Debug)]
+struct Account {
+    #[debug(skip)]
+    probe: Probe,
+    configured: Option<u64>,
+    room: AtomicU8,
+    /// Free bytes beyond the reserve; negative while the room is `Low` or worse.
+    spare: AtomicI64,
+    owed: AtomicI64,
+    /// The reserve without `snapshot_bytes`. Never zero, because it determines the size of files.
+    base: AtomicU64,
+    snapshot_bytes: AtomicU64,
+    journals: AtomicU64,
+    unmeasured: AtomicU64,
+    refusals: AtomicU64,
+}
+
+impl Default for DiskSpace {
+    fn default() -> Self {
+        Self::new(None, || None)
+    }
+}
+
+impl DiskSpace {
+    /// Measures the disk at once, because it may be full at the start. Without `reserve`, its size
+    /// follows from the disk's capacity. With a reserve of zero, no message is refused in advance.
+    pub fn new(
+        reserve: Option<u64>,
+        probe: impl Fn() -> Option<DiskUsage> + Send + Sync + 'static,
+    ) -> Self {
+        let space = Self(Arc::new(Account {
+            probe: Box::new(probe),
+            configured: reserve,
+            room: AtomicU8::new(Room::Ample as u8),
+            spare: AtomicI64::new(i64::MAX),
+            owed: AtomicI64::new(0),
+            base: AtomicU64::new(RESERVE_BYTES.1),
+            snapshot_bytes: AtomicU64::new(0),
+            journals: AtomicU64::new(1),
+            unmeasured: AtomicU64::new(0),
+            refusals: AtomicU64::new(0),
+        }));
+        space.measure();
+        space
+    }
+
+    /// Asks the file system, and updates the account. `None` if it gives no answer.
+    pub fn measure(&self) -> Option<DiskUsage> {
+        let account = &*self.0;
+        account.unmeasured.store(0, Relaxed);
+        let usage = (account.probe)().filter(|usage| usage.capacity > 0)?;
+        let base = account.configured.filter(|bytes| *bytes > 0);
+        account.base.store(base.unwrap_or_else(|| usage.automatic_reserve()).max(1), Relaxed);
+        let reserve = self.reserve();
+        if reserve > 0 {
+            let room = self.room().after(usage.free, reserve);
+            let spare = i64::try_from(usage.free.saturating_sub(reserve)).unwrap_or(i64::MAX);
+            account.room.store(room as u8, Relaxed);
+            account.spare.store(if room >= Room::Low { -1 } else { spare }, Relaxed);
+        }
+        Some(usage)
+    }
+
+    /// Reports a write. A fast writer can use up a small reserve between two periodic
+    /// measurements, so this measures again after a fraction of it.
+    pub fn wrote(&self, bytes: u64) {
+        let unmeasured = self.0.unmeasured.fetch_add(bytes, Relaxed) + bytes;
+        if unmeasured >= self.0.base.load(Relaxed) / SAMPLES_PER_RESERVE {
+            self.measure();
+        }
+    }
+
+    /// Changes the bytes that accepted messages still need beyond the reserve: writes that wait in
+    /// memory, and the records of their future delivery.
+    pub fn owe(&self, change: i64) {
+        self.0.owed.fetch_add(change, Relaxed);
+    }
+
+    /// Whether new messages must be refused.
+    #[must_use]
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.0.owed.load(Relaxed) > self.0.spare.load(Relaxed)
+    }
+
+    /// The result of the last measurement.
+    #[must_use]
+    pub fn room(&self) -> Room {
+        Room::from_number(self.0.room.load(Relaxed))
+    }
+
+    /// The bytes that new messages may not use.
+    #[must_use]
+    pub fn reserve(&self) -> u64 {
+        match self.0.configured {
+            Some(0) => 0,
+            _ => self.0.base.load(Relaxed).saturating_add(self.0.snapshot_bytes.load(Relaxed)),
+        }
+    }
+
+    /// Enlarges the reserve by the next Raft snapshot, which is written before the last is deleted.
+    pub fn set_snapshot_bytes(&self, bytes: u64) {
+        self.0.snapshot_bytes.store(bytes, Relaxed);
+    }
+
+    /// The part of the reserve that cleaning may use for data that is in two files for a moment.
+    #[must_use]
+    pub fn cleaning_bytes(&self) -> u64 {
+        self.0.base.load(Relaxed) / 4
+    }
+
+    /// The number of session journals on this disk, including the copies of other nodes' journals.
+    #[must_use]
+    pub fn journals(&self) -> u64 {
+        self.0.journals.load(Relaxed)
+    }
+
+    /// Sets [`Self::journals`].
+    pub fn set_journals(&self, count: usize) {
+        self.0.journals.store(count.max(1) as u64, Relaxed);
+    }
+
+    /// Counts messages that were refused to protect a reserve.
+    pub fn count_refusals(&self, count: usize) {
+        self.0.refusals.fetch_add(count as u64, Relaxed);
+    }
+
+    /// The sum of [`Self::count_refusals`].
+    #[must_use]
+    pub fn refusals(&self) -> u64 {
+        self.0.refusals.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+
+    /// A disk of 1,000 MB, and its free bytes.
+    fn disk(reserve: Option<u64>, free: u64) -> (DiskSpace, Arc<AtomicU64>) {
+        let free = Arc::new(AtomicU64::new(free));
+        let read = free.clone();
+        let probe = move || Some(DiskUsage { capacity: 1_000 * MB, free: read.load(Relaxed) });
+        (DiskSpace::new(reserve, probe), free)
+    }
+
+    #[test]
+    fn automatic_reserve_follows_the_capacity() {
+        let reserve = |mb| DiskUsage { capacity: mb * MB, free: 0 }.automatic_reserve() / MB;
+        assert_eq!([40, 1_000, 10_000, 1_000_000].map(reserve), [10, 64, 200, 1_024]);
+    }
+
+    #[test]
+    fn disk_that_is_low_at_the_start_is_closed_until_a_margin_is_free() {
+        let (space, free) = disk(None, 63 * MB);
+        assert!(space.is_closed());
+        let steps = [(31, Room::Critical), (71, Room::Low), (72, Room::Tight), (65, Room::Tight)];
+        for (mb, room) in steps.into_iter().chain([(128, Room::Ample)]) {
+            free.store(mb * MB, Relaxed);
+            space.measure();
+            assert_eq!((space.room(), space.is_closed()), (room, room >= Room::Low), "{mb}");
+        }
+    }
+
+    #[test]
+    fn writes_trigger_a_measurement() {
+        let (space, free) = disk(None, 65 * MB);
+        free.store(63 * MB, Relaxed);
+        space.wrote(MB);
+        assert!(!space.is_closed());
+        space.wrote(MB);
+        assert!(space.is_closed());
+    }
+
+    #[test]
+    fn owed_bytes_and_the_next_snapshot_close_the_disk_early() {
+        let (space, _) = disk(Some(10 * MB), 100 * MB);
+        space.owe(91 << 20);
+        assert_eq!((space.is_closed(), space.room()), (true, Room::Ample));
+        space.owe(-(91 << 20));
+        assert!(!space.is_closed());
+        space.set_snapshot_bytes(91 * MB);
+        space.measure();
+        assert_eq!(space.room(), Room::Low);
+    }
+
+    #[test]
+    fn disk_without_a_reserve_never_closes() {
+        let (space, _) = disk(Some(0), 0);
+        space.owe(1 << 40);
+        assert_eq!((space.is_closed(), space.room()), (false, Room::Ample));
+    }
+}
